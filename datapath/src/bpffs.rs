@@ -231,7 +231,7 @@ pub(crate) fn ensure_mounted(path: &Path) -> Result<bool, Error> {
 }
 
 /// Whether a bpf file system is at `path` or above it.
-fn is_bpffs(path: &Path) -> bool {
+pub(crate) fn is_bpffs(path: &Path) -> bool {
     statfs(path).is_ok_and(|fs| fs.filesystem_type() == BPF_FS_MAGIC)
 }
 

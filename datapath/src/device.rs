@@ -39,10 +39,10 @@ pub struct Device {
 /// What the kernel says of a tunnel device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Tunnel {
-    encapsulation: Encapsulation,
-    port: u16,
+    pub(crate) encapsulation: Encapsulation,
+    pub(crate) port: u16,
     /// Where to is told with each packet.
-    external: bool,
+    pub(crate) external: bool,
 }
 
 /// The devices, wanted and made.
@@ -246,7 +246,7 @@ pub(crate) fn tunnel(info: &LinkInfo) -> Option<Tunnel> {
 }
 
 /// Makes a device, down. It takes packets without a UDP checksum over IPv6, as the programs send them.
-async fn create(netlink: &Netlink, node: NodeId, name: &str, tunnel: Tunnel) -> Result<(), Error> {
+pub(crate) async fn create(netlink: &Netlink, node: NodeId, name: &str, tunnel: Tunnel) -> Result<(), Error> {
     let group = LinkAttribute::Group(group(node));
     let message = match tunnel.encapsulation {
         Encapsulation::Vxlan => LinkMessageBuilder::<LinkVxlan>::new(name)

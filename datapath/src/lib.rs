@@ -66,6 +66,7 @@ mod offload;
 mod opening;
 mod part;
 mod port;
+pub mod preflight;
 #[cfg(test)]
 mod privileged;
 mod probe;

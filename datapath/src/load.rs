@@ -84,7 +84,7 @@ fn is_entry(program: &str) -> bool {
     Hook::ALL.into_iter().any(|hook| hook.program() == program)
 }
 
-fn load_program(ebpf: &mut Ebpf, name: &'static str) -> Result<(), Error> {
+pub(crate) fn load_program(ebpf: &mut Ebpf, name: &'static str) -> Result<(), Error> {
     let program = ebpf.program_mut(name).ok_or(Error::Part(name))?;
     let program: &mut SchedClassifier = program.try_into().map_err(Error::program("load", name))?;
     object::load(program).map_err(Error::program("load", name))

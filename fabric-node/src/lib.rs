@@ -24,4 +24,5 @@ pub mod exit;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod node_args;
+mod output;
 mod wallclock;

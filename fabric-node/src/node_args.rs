@@ -6,6 +6,7 @@ use clap::{Args, Parser, Subcommand};
 use membership::id::{Label, NodeId};
 
 use crate::config::{API_PORT, Address, Config, Kept, Reached};
+use crate::output::Output;
 
 /// The peer that runs on every host of a Fabric cluster.
 #[derive(Debug, Parser)]
@@ -129,6 +130,29 @@ runs `fabricctl node remove` on an anchor.")]
     /// Prints the commented default configuration, the manual of all keys
     #[command(after_help = "Example:\n  fabric-node config > /etc/fabric/fabric-node.toml")]
     Config,
+
+    /// Checks the configuration, kernel features, bpffs, ports, MTU and clock; changes nothing
+    #[command(after_help = "Example:
+  fabric-node check --config new.toml
+
+Works before `init` or `join`, and while the daemon runs. Exits with 2 for an invalid configuration and with 1 if another
+check fails. Warnings do not affect the exit code.")]
+    Check {
+        /// Output format
+        #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t = Output::Table)]
+        output: Output,
+
+        /// The settings to check
+        #[command(flatten)]
+        settings: Settings,
+    },
+
+    /// Writes a completion script to standard output
+    #[command(after_help = "Example:\n  fabric-node completions bash > /etc/bash_completion.d/fabric-node")]
+    Completions {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
 }
 
 /// Flags that win over the configuration file. `init` and `join` keep them for `run`.

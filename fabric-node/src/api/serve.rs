@@ -101,7 +101,7 @@ pub async fn serve(listener: UnixListener, router: Router, stop: impl Future<Out
     connections.end().await;
 }
 
-fn gid_of(name: &str) -> Result<nix::unistd::Gid, ServeError> {
+pub(crate) fn gid_of(name: &str) -> Result<nix::unistd::Gid, ServeError> {
     match Group::from_name(name) {
         Ok(Some(group)) => Ok(group.gid),
         Ok(None) | Err(_) => Err(ServeError::NoGroup(name.to_owned())),

@@ -11,8 +11,9 @@ mod user;
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand};
 use membership::id::Label;
 use overlay::object::Kind;
 
@@ -30,6 +31,7 @@ use crate::api::kinds;
 use crate::api::types::{FailMode, FunctionHook};
 use crate::api::version::Precondition;
 use crate::exit;
+pub use crate::output::Output;
 
 /// Hands of the operator: asks the node on this host, or another one, which speaks for the whole cluster.
 #[derive(Debug, Parser)]
@@ -57,23 +59,25 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// How answers are written.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Output {
-    /// For people
-    Table,
-    /// As the API gives it
-    Json,
-    /// The same as YAML
-    Yaml,
-}
-
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Shows this node, its cluster, its datapath and what is wrong
-    #[command(after_help = "Examples:\n  fabricctl status\n  fabricctl status -o json | jq .alarms")]
-    Status,
+    #[command(
+        after_help = "Examples:\n  fabricctl status\n  fabricctl status -o json | jq .alarms\n  fabricctl status --wait --timeout 2m
+
+A node is healthy when every domain is programmed, its tunnel self-test reports no problem, it reaches at least one peer (if
+it has any), and no alarm says that it cannot forward or accept changes."
+    )]
+    Status {
+        /// Wait until the node is healthy; on timeout, exit with 75, or with 69 if no daemon answers
+        #[arg(long)]
+        wait: bool,
+
+        /// How long to wait
+        #[arg(long, requires = "wait", default_value = "60s", value_name = "DURATION", value_parser = humantime::parse_duration)]
+        timeout: Duration,
+    },
 
     /// Shows the other nodes of the cluster
     #[command(
@@ -236,6 +240,10 @@ pub struct ApplyArgs {
     #[arg(long)]
     pub wait: bool,
 
+    /// Validate and show what would change, without writing anything
+    #[arg(long)]
+    pub dry_run: bool,
+
     /// Return when N other nodes have it on their disks, too (20 s at most, then exit code 75; nothing is lost)
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub replicas: usize,
@@ -285,6 +293,10 @@ pub struct DeleteArgs {
     /// Delete what depends on it as well
     #[arg(long)]
     pub cascade: bool,
+
+    /// Show what would be deleted, without deleting anything
+    #[arg(long)]
+    pub dry_run: bool,
 
     /// Return when N other nodes have that on their disks, too (20 s at most, then exit code 75; nothing is lost)
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]

@@ -10,6 +10,7 @@ mod changes;
 mod client;
 mod cluster;
 mod files;
+mod health;
 mod identity;
 mod left;
 mod pages;
@@ -27,3 +28,4 @@ mod watch;
 
 pub use problem::Problem;
 pub use run::{leave, node_behind, run};
+pub(crate) use show::show;

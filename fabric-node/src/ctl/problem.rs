@@ -69,6 +69,9 @@ pub enum Problem {
     /// The daemon said no.
     #[error("{0}")]
     Api(#[from] ApiError),
+    /// `status --wait` timed out.
+    #[error("the node is not healthy: {0}")]
+    Unhealthy(String),
     /// It was done, but is not in force everywhere.
     #[error("not in force yet on {0}")]
     NotInForce(String),
@@ -122,7 +125,7 @@ impl Problem {
             Self::Permission(_) | Self::Identity { .. } | Self::Stranger { .. } | Self::NotLetIn { .. } => {
                 Exit::Permission
             }
-            Self::Silent(_) | Self::NotInForce(_) | Self::FewReplicas { .. } => Exit::TryAgain,
+            Self::Silent(_) | Self::Unhealthy(_) | Self::NotInForce(_) | Self::FewReplicas { .. } => Exit::TryAgain,
             Self::Api(error) => error.code.exit(),
             Self::Manifest { .. } => Exit::InvalidManifest,
             Self::NoIdentity(_) | Self::NoDomain | Self::OtherDomain | Self::File { .. } => Exit::Usage,

@@ -15,7 +15,7 @@ use super::client::Client;
 use super::problem::Problem;
 use super::show::{self, show};
 use super::user::{self, Created};
-use super::{anchor, backup, ca, changes, cluster, files, pages, quarantine, tables, watch};
+use super::{anchor, backup, ca, changes, cluster, files, health, pages, quarantine, tables, watch};
 use crate::api::changes::{Conflicts, Diff, History, Resolve, Resolved, Rollback, RolledBack};
 use crate::api::nodes::NodeRemoved;
 use crate::api::quarantine::{Quarantined, Released};
@@ -38,7 +38,11 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
         err,
     };
     match cli.command {
-        Command::Status => session.status().await,
+        Command::Status { wait: false, .. } => session.status().await,
+        Command::Status { wait: true, timeout } => {
+            let answer = health::wait(&session.client, timeout).await?;
+            session.show(&answer, tables::status)
+        }
         Command::Peers => session.peers().await,
         Command::Apply(args) => session.apply(args).await,
         Command::Get(args) => session.get(args).await,
@@ -187,10 +191,14 @@ impl<O: Write, E: Write> Session<'_, O, E> {
             manifests: files::read(&args.files)?,
             objects: Vec::new(),
             wait: args.wait,
+            dry_run: args.dry_run,
         };
         let only_if = args.only_if.as_ref();
         let path = format!("/v1/apply{}", replicas('?', args.replicas));
         let answer: Applied = self.client.post_if(&path, &request, only_if).await?;
+        if args.dry_run {
+            return self.show(&answer, |answer| dry_run(&tables::applied(answer)));
+        }
         self.show(&answer, tables::applied)?;
         self.warn(&answer.warnings)?;
         enough(args.replicas, answer.replicated)?;
@@ -229,8 +237,12 @@ impl<O: Write, E: Write> Session<'_, O, E> {
 
     async fn delete(&mut self, args: DeleteArgs) -> Result<(), Problem> {
         let (path, more) = (object_path(&args.object)?, replicas('&', args.replicas));
-        let path = format!("{path}?cascade={}{more}", args.cascade);
+        let preview = if args.dry_run { "&dry_run=true" } else { "" };
+        let path = format!("{path}?cascade={}{more}{preview}", args.cascade);
         let answer: Deleted = self.client.delete_if(&path, args.only_if.as_ref()).await?;
+        if args.dry_run {
+            return self.show(&answer, |answer| dry_run(&tables::deleted(answer)));
+        }
         self.show(&answer, tables::deleted)?;
         self.warn(&answer.warnings)?;
         enough(args.replicas, answer.replicated)
@@ -310,6 +322,10 @@ impl<O: Write, E: Write> Session<'_, O, E> {
         }
         Ok(())
     }
+}
+
+fn dry_run(lines: &str) -> String {
+    lines.replace('\n', " (dry run)\n")
 }
 
 fn list_path(kind: Kind, domain: Option<&Label>) -> String {

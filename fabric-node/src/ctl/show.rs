@@ -8,7 +8,7 @@ use super::args::Output;
 use super::problem::Problem;
 
 /// Writes `value`; `table` makes the form for people.
-pub(super) fn show<T: Serialize>(
+pub(crate) fn show<T: Serialize>(
     out: &mut impl Write,
     output: Output,
     value: &T,

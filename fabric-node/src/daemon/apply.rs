@@ -38,6 +38,9 @@ pub(super) async fn apply(
     let documents = read(&request)?;
     let asked = asked(&documents, only_if)?;
     replicas::check(node, replicas)?;
+    if request.dry_run {
+        return preview(node, &documents, &asked);
+    }
     let changes = write(node, &node.author(author), &documents, &asked).await?;
     // Named at once: what somebody else writes while others are waited for is not this request's.
     let (marks, held) = (marks(node, &changes), |object: &Object| {
@@ -124,6 +127,43 @@ fn asked(documents: &[Document], only_if: Option<Precondition>) -> Result<Vec<(u
     Ok(asked)
 }
 
+/// Runs the checks of an apply and reports what it would change.
+fn preview(node: &Node, documents: &[Document], asked: &[(usize, Precondition)]) -> Result<Applied, ApiError> {
+    let objects: Vec<Object> = documents.iter().map(|document| document.object.clone()).collect();
+    let verdicts = node.sight.with_catalogue(|catalogue| admit(catalogue, &objects));
+    let admitted = planned(node, verdicts, documents)?;
+    version::check(node, &guarded(&admitted, documents, asked))?;
+    let mut changes: Vec<Change> = admitted.into_iter().flat_map(|(_, changes)| changes).collect();
+    changes.sort_by_key(|change| change.index);
+    let previewed = |change: &Change| {
+        let object = &change.object;
+        let before = node
+            .sight
+            .with_catalogue(|catalogue| catalogue.domain(&object.domain)?.get(object.kind(), &object.name));
+        AppliedObject {
+            before: before.and_then(|spec| serde_json::to_value(spec).ok()),
+            after: serde_json::to_value(&object.spec).ok(),
+            ..shown(change, version::held(node, &object.scope(), &object.key()))
+        }
+    };
+    Ok(Applied {
+        objects: changes.iter().map(previewed).collect(),
+        ..Applied::default()
+    })
+}
+
+/// The admitted changes by domain, including those that only resolve a conflict.
+fn planned(
+    node: &Node,
+    verdicts: Verdicts,
+    documents: &[Document],
+) -> Result<Vec<(DomainName, Vec<Change>)>, ApiError> {
+    let mut admitted = admitted(verdicts, documents)?;
+    let changes = admitted.iter_mut().flat_map(|(_, changes)| changes);
+    changes.for_each(|change| settle(node, change));
+    Ok(admitted)
+}
+
 /// Admits and writes, while nothing else that matters to it is written on this node.
 async fn write(
     node: &Node,
@@ -151,9 +191,7 @@ async fn write_admitted(
     asked: &[(usize, Precondition)],
     verdicts: Verdicts,
 ) -> Result<Vec<Change>, ApiError> {
-    let mut admitted = admitted(verdicts, documents)?;
-    let changes = admitted.iter_mut().flat_map(|(_, changes)| changes);
-    changes.for_each(|change| settle(node, change));
+    let admitted = planned(node, verdicts, documents)?;
     let guarded = guarded(&admitted, documents, asked);
     let saw = version::check(node, &guarded)?;
     let saw: Vec<_> = guarded.iter().map(|it| &it.scope).zip(saw).collect();
@@ -301,6 +339,8 @@ fn shown(change: &Change, version: Option<Version>) -> AppliedObject {
             Outcome::Unchanged => Action::Unchanged,
         },
         version,
+        before: None,
+        after: None,
     }
 }
 

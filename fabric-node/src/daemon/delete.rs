@@ -50,6 +50,13 @@ pub(super) async fn delete(
         .into_iter()
         .collect();
     let saw = version::check(node, &guarded)?;
+    let deleted = gone.iter().map(|(kind, name)| title(*kind, domain, name)).collect();
+    if ask.dry_run {
+        return Ok(Deleted {
+            deleted,
+            ..Deleted::default()
+        });
+    }
     let endpoints = gone.iter().filter(|(kind, _)| *kind == Kind::Endpoint);
     let endpoints: Vec<&Label> = endpoints.map(|(_, name)| name).collect();
     let cut_off = objects::attachments(node, domain, &endpoints);
@@ -74,7 +81,7 @@ pub(super) async fn delete(
     tracing::info!(%author, %domain, %kind, %name, objects = gone.len(), "deleted");
     Ok(Deleted {
         replicated: replicas::wait(node, &marks, ask.replicas).await,
-        deleted: gone.iter().map(|(kind, name)| title(*kind, domain, name)).collect(),
+        deleted,
         warnings: cut_off.iter().map(|(name, at)| warning(domain, name, at)).collect(),
     })
 }

@@ -24,6 +24,7 @@ mod attach;
 mod backup;
 mod binding;
 mod ca;
+mod check;
 mod claims;
 mod conflicts;
 mod credentials;
@@ -76,6 +77,8 @@ pub(crate) use wire::read_call;
 
 use std::io::{self, BufRead, Read, Write};
 
+use clap::CommandFactory as _;
+
 use crate::config::resolve::ResolveError;
 use crate::config::{COMMENTED_DEFAULT, Config, ConfigError, DiscoveryError, Kept};
 use crate::exit::Exit;
@@ -97,6 +100,12 @@ pub struct Failure {
 pub async fn main(cli: Cli, out: &mut impl Write) -> Result<(), Failure> {
     match cli.command {
         Command::Config => Ok(out.write_all(COMMENTED_DEFAULT.as_bytes())?),
+        Command::Check { output, settings } => check::check(settings, output, out).await,
+        Command::Completions { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "fabric-node", &mut script);
+            Ok(out.write_all(&script)?)
+        }
         Command::Init {
             cluster_name,
             restore,

@@ -247,6 +247,8 @@ impl Backend for Fleet {
             name: text(name),
             action,
             version: Some(version()),
+            before: None,
+            after: None,
         };
         let objects = vec![
             object("Domain", "red", Action::Unchanged),
@@ -270,7 +272,7 @@ impl Backend for Fleet {
         &self,
         author: &Author,
         (kind, domain, name): (Kind, &Label, &Label),
-        DeleteQuery { cascade, replicas }: DeleteQuery,
+        DeleteQuery { cascade, replicas, .. }: DeleteQuery,
         only_if: Option<Precondition>,
     ) -> Result<Deleted, ApiError> {
         refused(only_if.as_ref())?;

@@ -98,6 +98,9 @@ pub struct Apply {
     pub objects: Vec<serde_json::Value>,
     /// Return when all reachable hosts have programmed it, after 30 s at most.
     pub wait: bool,
+    /// Validate and report what would change, without writing anything.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 /// A text with objects.
@@ -147,6 +150,12 @@ pub struct AppliedObject {
     pub action: Action,
     /// Its version behind that; null if that cannot be told.
     pub version: Option<Version>,
+    /// In a dry run: the current spec, if the object exists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before: Option<serde_json::Value>,
+    /// In a dry run: the spec that would be stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after: Option<serde_json::Value>,
 }
 
 /// What `apply` does to an object.
@@ -205,6 +214,8 @@ pub struct ApplyQuery {
 pub struct DeleteQuery {
     /// Delete what depends on it as well.
     pub cascade: bool,
+    /// Report what would be deleted, without deleting anything.
+    pub dry_run: bool,
     /// Answer when so many other nodes have that on their disks, too, or after 20 s; `replicated` tells.
     pub replicas: usize,
 }

@@ -1,0 +1,180 @@
+//! `fabric-node check`: whether this host can run a node with this configuration.
+
+mod ports;
+
+use std::io::Write;
+use std::path::Path;
+
+use datapath::{UnderlayMtu, preflight};
+use overlay::name::Mtu;
+use serde::Serialize;
+
+use super::{Failure, begin, chain, host};
+use crate::config::Config;
+use crate::config::resolve::Addresses;
+use crate::ctl::args::Output;
+use crate::exit::Exit;
+use crate::node_args::Settings;
+use crate::wallclock;
+
+/// 2025-01-01 in seconds since the epoch. A clock before that was never set.
+const EARLIEST_TIME: u64 = 1_735_689_600;
+
+#[derive(Debug, Serialize)]
+struct Check {
+    name: &'static str,
+    #[serde(flatten)]
+    outcome: Outcome,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(tag = "result", content = "message", rename_all = "lowercase")]
+enum Outcome {
+    Ok(String),
+    Warning(String),
+    Failed(String),
+}
+
+/// Runs all checks and prints the results. Warnings do not fail the command.
+pub(super) async fn check(settings: Settings, output: Output, out: &mut impl Write) -> Result<(), Failure> {
+    let (outcomes, exit) = match configuration(settings) {
+        Ok((config, addresses)) => {
+            let mut outcomes = vec![
+                ("configuration", Outcome::Ok("valid".to_owned())),
+                ("kernel", kernel()),
+                ("modules", modules()),
+                ("bpffs", bpffs(&config.datapath.bpffs)),
+                ("underlay", underlay(&addresses).await),
+                ("clock", clock()),
+            ];
+            outcomes.extend(ports::check(&config).await);
+            (outcomes, Exit::Refused)
+        }
+        Err(failure) => (
+            vec![("configuration", Outcome::Failed(failure.to_string()))],
+            failure.exit,
+        ),
+    };
+    let checks: Vec<Check> = outcomes
+        .into_iter()
+        .map(|(name, outcome)| Check { name, outcome })
+        .collect();
+    let shown = crate::ctl::show(out, output, &checks, |checks| checks.iter().map(Check::line).collect());
+    let failed = checks
+        .iter()
+        .filter(|check| matches!(check.outcome, Outcome::Failed(_)));
+    match failed.map(|check| check.name).collect::<Vec<_>>().as_slice() {
+        [] => shown.map_err(|problem| Failure::new(problem.exit(), problem.to_string())),
+        names => Err(Failure::new(exit, format!("failed checks: {}", names.join(", ")))),
+    }
+}
+
+impl Check {
+    fn line(&self) -> String {
+        let (result, message) = match &self.outcome {
+            Outcome::Ok(message) => ("ok", message),
+            Outcome::Warning(message) => ("warning", message),
+            Outcome::Failed(message) => ("failed", message),
+        };
+        format!("{result:8} {}: {message}\n", self.name)
+    }
+}
+
+/// Validates everything that `init`, `join` and `run` read from the configuration.
+fn configuration(settings: Settings) -> Result<(Config, Addresses), Failure> {
+    let (config, host) = (begin(settings)?.config, host::read());
+    let invalid = |message: String| Err(Failure::new(Exit::Usage, message));
+    config.discovery.etcd()?;
+    if membership::service::node_of(&config.node.data).is_err() {
+        config.node_name(&host)?;
+    }
+    if let Some(Err(error)) = config.api.group.as_deref().map(crate::api::serve::gid_of) {
+        return invalid(format!("{error}: create it with groupadd"));
+    }
+    if let Err(error) = std::os::unix::net::SocketAddr::from_pathname(&config.api.socket) {
+        return invalid(format!("api.socket: {error}"));
+    }
+    for (key, folder) in [
+        ("node.data", Some(&*config.node.data)),
+        ("api.socket", config.api.socket.parent()),
+    ] {
+        if let Some(file) = folder
+            .into_iter()
+            .flat_map(Path::ancestors)
+            .find(|path| path.exists() && !path.is_dir())
+        {
+            return invalid(format!("{} is not a directory: change {key}", file.display()));
+        }
+    }
+    let mesh = config.mesh.listen.0.port();
+    if [config.underlay.port, config.underlay.geneve_port].contains(&mesh) {
+        return invalid(format!("mesh.listen and a tunnel both use UDP port {mesh}: change one"));
+    }
+    let addresses = config.addresses(&host)?;
+    Ok((config, addresses))
+}
+
+fn kernel() -> Outcome {
+    match preflight::kernel() {
+        Ok(release) => Outcome::Ok(format!("Linux {release} with eBPF")),
+        Err(error) => Outcome::Failed(chain(&error)),
+    }
+}
+
+fn modules() -> Outcome {
+    match preflight::missing_modules().as_deref() {
+        Ok([]) => Outcome::Ok("veth, vxlan and geneve are available".to_owned()),
+        Ok(["geneve"]) => {
+            Outcome::Warning("geneve is missing: install it before using `encapsulation: geneve`".to_owned())
+        }
+        Ok(missing) => Outcome::Failed(format!(
+            "install the modules of the running kernel, then run `modprobe -a {}`",
+            missing.join(" ")
+        )),
+        Err(error) => Outcome::Failed(format!("cannot test in a network namespace ({error}): run as root")),
+    }
+}
+
+fn bpffs(path: &Path) -> Outcome {
+    match preflight::bpffs(path) {
+        Ok(true) => Outcome::Ok(format!("mounted at {}", path.display())),
+        Ok(false) => Outcome::Warning(format!(
+            "not mounted: run `mount -t bpf bpf {}`. The daemon tries to mount it, which systemd's sandbox forbids",
+            path.display()
+        )),
+        Err(error) => Outcome::Failed(chain(&error)),
+    }
+}
+
+async fn underlay(addresses: &Addresses) -> Outcome {
+    let (least, overhead) = (
+        u32::from(Mtu::MIN + Mtu::TUNNEL_OVERHEAD),
+        u32::from(Mtu::TUNNEL_OVERHEAD),
+    );
+    match preflight::underlay(addresses.ipv4, addresses.ipv6).await {
+        Ok(UnderlayMtu::Known(mtu) | UnderlayMtu::Guessed(mtu)) => match mtu < least {
+            true => Outcome::Failed(format!(
+                "MTU {mtu} is too small: raise the interface's MTU to {least} or more"
+            )),
+            false => Outcome::Ok(format!("MTU {mtu}, of which tunnel headers take {overhead}")),
+        },
+        Ok(UnderlayMtu::Nowhere) => Outcome::Warning(
+            "the MTU is unknown: the tunnel address is on the loopback interface and there is no default route"
+                .to_owned(),
+        ),
+        Err(error) => Outcome::Failed(chain(&error)),
+    }
+}
+
+fn clock() -> Outcome {
+    const REMEDY: &str = "enable NTP, for example with `timedatectl set-ntp true`";
+    if wallclock::since_epoch().as_secs() < EARLIEST_TIME {
+        Outcome::Failed(format!("not set, so certificates would be invalid: {REMEDY}"))
+    } else if preflight::clock_is_synchronized() {
+        Outcome::Ok("synchronized".to_owned())
+    } else {
+        Outcome::Warning(format!(
+            "not synchronized, and a node more than 5 s off refuses changes: {REMEDY}"
+        ))
+    }
+}

@@ -1,0 +1,95 @@
+//! Checks that the configured ports are free, or held by this node.
+
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::path::PathBuf;
+use std::{fs, io};
+
+use datapath::preflight;
+use membership::id::NodeId;
+
+use super::Outcome;
+use crate::config::Config;
+
+pub(super) async fn check(config: &Config) -> Vec<(&'static str, Outcome)> {
+    let node = membership::service::node_of(&config.node.data).ok();
+    let geneve = match tunnel(config.underlay.geneve_port, "underlay.geneve_port", node).await {
+        // Only domains with `encapsulation: geneve` need it.
+        Outcome::Failed(message) => Outcome::Warning(message),
+        other => other,
+    };
+    let mut outcomes = vec![
+        ("mesh port", socket("udp", config.mesh.listen.0, "mesh.listen", node)),
+        ("VXLAN port", tunnel(config.underlay.port, "underlay.port", node).await),
+        ("Geneve port", geneve),
+    ];
+    outcomes.extend(
+        config
+            .api
+            .https
+            .map(|address| ("API port", socket("tcp", address.0, "api.https", node))),
+    );
+    outcomes
+}
+
+async fn tunnel(port: u16, key: &str, node: Option<NodeId>) -> Outcome {
+    match preflight::tunnel_device(port).await {
+        Ok(None) => socket("udp", (Ipv4Addr::UNSPECIFIED, port).into(), key, None),
+        Ok(Some((_, Some(owner)))) if Some(owner) == node => Outcome::Ok(format!("{port}/udp is held by this node")),
+        Ok(Some((_, Some(owner)))) => Outcome::Failed(format!(
+            "{port}/udp is held by another node: if that node is gone, run `fabric-node purge --former {owner}`"
+        )),
+        Ok(Some((name, None))) => Outcome::Failed(format!(
+            "{port}/udp is used by the tunnel device {name:?}: delete it, or change {key} on all hosts"
+        )),
+        Err(error) => Outcome::Failed(super::chain(&error)),
+    }
+}
+
+fn socket(protocol: &str, address: SocketAddr, key: &str, node: Option<NodeId>) -> Outcome {
+    let bound = match protocol {
+        "tcp" => TcpListener::bind(address).map(drop),
+        _ => UdpSocket::bind(address).map(drop),
+    };
+    let port = format!("{}/{protocol}", address.port());
+    match bound {
+        Ok(()) => Outcome::Ok(format!("{port} is free")),
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => match holder(protocol, address.port()) {
+            Some(name) if name == "fabric-node" && node.is_some() => {
+                Outcome::Ok(format!("{port} is held by this node"))
+            }
+            Some(name) => Outcome::Failed(format!(
+                "{port} is used by {name:?}: stop that process, or change {key}"
+            )),
+            None => Outcome::Failed(format!("{port} is in use: free it (see `ss -tulpn`), or change {key}")),
+        },
+        Err(error) => Outcome::Failed(format!("cannot listen on {address} ({error}): change {key}")),
+    }
+}
+
+/// The name of the process that has a socket on this port.
+fn holder(protocol: &str, port: u16) -> Option<String> {
+    let tables =
+        ["", "6"].map(|family| fs::read_to_string(format!("/proc/net/{protocol}{family}")).unwrap_or_default());
+    let socket = |line: &str| {
+        let mut columns = line.split_whitespace();
+        let (local, inode) = (columns.nth(1)?, columns.nth(7)?);
+        local
+            .ends_with(&format!(":{port:04X}"))
+            .then(|| PathBuf::from(format!("socket:[{inode}]")))
+    };
+    let sockets: Vec<PathBuf> = tables.concat().lines().filter_map(socket).collect();
+    let entries = |folder: PathBuf| {
+        fs::read_dir(folder)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+    };
+    let holds = |process: &PathBuf| {
+        entries(process.join("fd"))
+            .flat_map(fs::read_link)
+            .any(|link| sockets.contains(&link))
+    };
+    let name = fs::read_to_string(entries("/proc".into()).find(holds)?.join("comm")).ok()?;
+    Some(name.trim_end().to_owned())
+}

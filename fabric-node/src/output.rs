@@ -1,0 +1,14 @@
+//! The `--output` formats of both programs.
+
+use clap::ValueEnum;
+
+/// How answers are written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Output {
+    /// For people
+    Table,
+    /// As the API gives it
+    Json,
+    /// The same as YAML
+    Yaml,
+}
