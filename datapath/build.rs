@@ -4,15 +4,17 @@
 //! The toolchain is rustup's nightly if it has `rust-src`, else the one that `deploy/setup.sh` links as `debian-rustc`;
 //! without rustup, the cargo that runs this. One that is no nightly is let to use `-Z build-std` for this inner build.
 
-use std::env;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{env, fs};
 
 use anyhow::{Context as _, Result, bail};
-use aya_build::{Package, Toolchain, build_ebpf};
 
 const NIGHTLY: &str = "nightly";
 const DEBIAN: &str = "debian-rustc";
+/// The binaries of `ebpf/Cargo.toml`.
+const OBJECTS_IN_RUST: [&str; 6] = ["fabric", "minimal", "pass", "count", "drop", "garbage"];
 const FUNCTIONS_IN_C: [&str; 8] = [
     "pass",
     "count",
@@ -29,10 +31,11 @@ const SETUP: &str = "run deploy/setup.sh, which installs it";
 
 fn main() -> Result<()> {
     let manifest = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").context("cargo did not set CARGO_MANIFEST_DIR")?);
-    let programs = manifest.join("ebpf");
+    let output = PathBuf::from(env::var_os("OUT_DIR").context("cargo did not set OUT_DIR")?);
     for path in [
         "ebpf/Cargo.toml",
         "ebpf/Cargo.lock",
+        "ebpf/src",
         "common/Cargo.toml",
         "common/src",
         "sdk",
@@ -44,33 +47,74 @@ fn main() -> Result<()> {
     ] {
         println!("cargo:rerun-if-changed={}", manifest.join(path).display());
     }
-    println!("cargo:rerun-if-env-changed=PATH");
 
-    if !found(Command::new("bpf-linker").arg("--version")) {
+    in_rust(&manifest, &output)?;
+    let functions = FUNCTIONS_IN_C.map(|name| Path::new("functions").join(name));
+    in_c(
+        &manifest,
+        &output,
+        functions.into_iter().chain(TESTS_IN_C.map(PathBuf::from)),
+    )
+}
+
+/// Builds the eBPF workspace in `target/ebpf`, which clippy, test and release builds share. `aya-build` would compile it,
+/// with `core`, once per `OUT_DIR`.
+fn in_rust(manifest: &Path, output: &Path) -> Result<()> {
+    let path = search_path()?;
+    if !found(Command::new("bpf-linker").env("PATH", &path).arg("--version")) {
         bail!("bpf-linker is not in PATH: {SETUP}");
     }
-    let toolchain = toolchain()?;
-    if toolchain != NIGHTLY {
-        // SAFETY: this build script has one thread.
-        unsafe { env::set_var("RUSTC_BOOTSTRAP", "1") };
-    }
-    let sources = programs.join("src");
-    let sources = sources.to_str().context("the path of the sources is not UTF-8")?;
-    // The programs are a workspace of their own, which cargo finds from the directory it runs in.
-    env::set_current_dir(&programs).context("datapath/ebpf is not there")?;
-    let package = Package {
-        name: "datapath-ebpf",
-        root_dir: sources,
-        ..Package::default()
+    // OUT_DIR is below TARGET/PROFILE/build.
+    let mut above = output.ancestors().skip_while(|folder| !folder.ends_with("build"));
+    let shared = above.nth(2).unwrap_or(output).join("ebpf");
+    let target = match env::var("CARGO_CFG_TARGET_ENDIAN")?.as_str() {
+        "big" => "bpfeb-unknown-none",
+        _ => "bpfel-unknown-none",
     };
-    build_ebpf([package], Toolchain::Custom(toolchain)).context("the eBPF programs do not build")?;
-    let functions = FUNCTIONS_IN_C.map(|name| Path::new("functions").join(name));
-    in_c(&manifest, functions.into_iter().chain(TESTS_IN_C.map(PathBuf::from)))
+    let arch = format!("--cfg=bpf_target_arch=\"{}\"", env::var("CARGO_CFG_TARGET_ARCH")?);
+    let status = cargo()?
+        .current_dir(manifest.join("ebpf"))
+        .args([
+            "build",
+            "--bins",
+            "--release",
+            "--locked",
+            "-Zbuild-std=core",
+            "--target",
+            target,
+            "--target-dir",
+        ])
+        .arg(&shared)
+        .env("PATH", path)
+        .env("RUSTC_BOOTSTRAP", "1")
+        .env(
+            "CARGO_ENCODED_RUSTFLAGS",
+            [&arch, "-Cdebuginfo=2", "-Clink-arg=--btf"].join("\x1f"),
+        )
+        .env_remove("RUSTC")
+        .env_remove("RUSTC_WORKSPACE_WRAPPER")
+        .status()?;
+    if !status.success() {
+        bail!("the eBPF programs do not build");
+    }
+    for name in OBJECTS_IN_RUST {
+        fs::copy(shared.join(target).join("release").join(name), output.join(name)).context(name)?;
+    }
+    Ok(())
+}
+
+/// `PATH` plus the folder where `cargo install` puts bpf-linker, which Debian's cargo does not add to it.
+fn search_path() -> Result<OsString> {
+    let home = env::var_os("CARGO_HOME").map(PathBuf::from);
+    let home = home.or_else(|| Some(env::home_dir()?.join(".cargo")));
+    let path = env::var_os("PATH").unwrap_or_default();
+    Ok(env::join_paths(
+        env::split_paths(&path).chain(home.map(|home| home.join("bin"))),
+    )?)
 }
 
 /// Compiles what is written in C, by names without their ending.
-fn in_c(manifest: &Path, names: impl Iterator<Item = PathBuf>) -> Result<()> {
-    let output = PathBuf::from(env::var_os("OUT_DIR").context("cargo did not set OUT_DIR")?);
+fn in_c(manifest: &Path, output: &Path, names: impl Iterator<Item = PathBuf>) -> Result<()> {
     if !found(Command::new("clang").arg("--version")) {
         bail!("clang is not in PATH: {SETUP}");
     }
@@ -91,18 +135,20 @@ fn in_c(manifest: &Path, names: impl Iterator<Item = PathBuf>) -> Result<()> {
     Ok(())
 }
 
-/// The toolchain that can build `core` for the BPF target.
-fn toolchain() -> Result<&'static str> {
+/// The cargo of a toolchain that can build `core` for the BPF target.
+fn cargo() -> Result<Command> {
     if !found(Command::new("rustup").arg("--version")) {
         return match sysroot(&mut Command::new("rustc")) {
-            Some(sysroot) if has_source(&sysroot) => Ok(DEBIAN),
+            Some(sysroot) if has_source(&sysroot) => Ok(Command::new("cargo")),
             _ => bail!("rustc has no library source (rust-web-src): {SETUP}"),
         };
     }
     for name in [NIGHTLY, DEBIAN] {
         let sysroot = sysroot(Command::new("rustup").args(["run", name, "rustc"]));
         if sysroot.is_some_and(|sysroot| has_source(&sysroot)) {
-            return Ok(name);
+            let mut cargo = Command::new("rustup");
+            cargo.args(["run", name, "cargo"]);
+            return Ok(cargo);
         }
     }
     bail!("rustup has neither a nightly with rust-src nor the toolchain {DEBIAN}: {SETUP}")

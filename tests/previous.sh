@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Builds an older fabric-node and fabricctl for the scenario that upgrades a cluster (tests/scenarios/upkeep.rs), and prints
-# their folder.
+# Builds fabric-node and fabricctl of the previous release for the upgrade scenarios, and prints their folder.
 set -euo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -9,8 +8,7 @@ source "$repo/deploy/lab/say.sh"
 # shellcheck source=deploy/lab/toolchain.sh
 source "$repo/deploy/lab/toolchain.sh"
 
-# Its objects do not keep their age yet (overlay/src/object/age.rs).
-readonly PREVIOUS=849ababbad1673ae8cd7b9d0d715d86efa2f55a5
+readonly PREVIOUS=cfdc837273c1c62623b65148d904e754baa4729b
 
 main() {
     local target=${CARGO_TARGET_DIR:-$repo/target} folder

@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Runs every test there is: format, lints, dependencies, unit, golden and packet tests, scenarios in network
-# namespaces, other kernels. Needs root and Debian 12; about an hour on two cores from an empty target folder.
+# Runs the lints and tests; see tests/README.md. Needs root and Debian 12.
 # The last line is `N passed, N failed, N skipped`; the exit code is 0 only if nothing failed.
 set -euo pipefail
 
@@ -9,113 +8,91 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 source "$repo/deploy/lab/say.sh"
 # shellcheck source=deploy/lab/toolchain.sh
 source "$repo/deploy/lab/toolchain.sh"
+# shellcheck source=tests/run/cargo.sh
+source "$repo/tests/run/cargo.sh"
+# shellcheck source=tests/run/lint.sh
+source "$repo/tests/run/lint.sh"
+# shellcheck source=tests/run/report.sh
+source "$repo/tests/run/report.sh"
+
+readonly -a LINTS=(format shellcheck structure dependencies advisories ansible-lint clippy)
+target=${CARGO_TARGET_DIR:-$repo/target}
+# The cargo flag that builds each Rust test suite, by stage.
+declare -A suites=()
+declare -a filter=() kernel_flags=()
 
 usage() {
     cat <<'USAGE'
-usage: tests/run.sh [--long] [--kernels]
-  --long      more seeds and cases for the tests that make up their own input, and an upgrade from an older build
-  --kernels   only what runs on other kernels, and more of it: every packet test, most of what depends on a kernel
-Environment: FABRIC_REQUIRE_PRIVILEGED=1 makes a privileged test that is skipped a failure. Without it, one that finds that
-it cannot run counts as passed.
+usage: tests/run.sh [--long] [--list] [--only STAGE [FILTER]]
+  --long      random seeds and more of them, the release build, an upgrade from the previous release, full guest runs
+  --list      print the stages; with --only, print the tests of that stage
+  --only      run one stage, all stages of a crate, or `lint`; FILTER selects Rust tests by part of their name
+  --kernels   run only the guest kernels, with the tests of --long
+Environment: FABRIC_SEED=N repeats the random choices of a run. FABRIC_REQUIRE_PRIVILEGED=1 makes a skipped privileged test
+fail. FABRIC_BIN=DIR and FABRIC_PREVIOUS=DIR name prebuilt binaries of this build and of the previous release.
 USAGE
 }
 
-passed=0 failed=0 skipped=0
-declare -a broken=() took=()
-
-# stage NAME COMMAND…: counts the tests that the command reports, or the command itself as one.
-stage() {
-    local name=$1 log="$logs/${1// /-}.log" status=0 counts began=$SECONDS
-    shift
-    say "== $name"
-    "$@" 2>&1 | tee "$log" || status=$?
-    took+=("$((SECONDS - began)) s  $name")
-    counts=$(tr -d '\r' <"$log" | sed -n 's/.*test result: [A-Za-z]*\. \([0-9]*\) passed; \([0-9]*\) failed; \([0-9]*\) ignored.*/\1 \2 \3/p' |
-        awk '{ p += $1; f += $2; s += $3 } END { print p + 0, f + 0, s + 0 }')
-    add "$name" "$status" "$counts" "$(grep -c '^SKIPPED' "$log" || true)"
+is_lint() {
+    [[ " ${LINTS[*]} " == *" $1 "* ]]
 }
 
-# add NAME STATUS "PASSED FAILED IGNORED" SKIPPED-LINES
-add() {
-    local name=$1 status=$2 skips=$4 p f i
-    read -r p f i <<<"$3"
-    # A test that skips itself is reported as passed, and cargo shows its SKIPPED only where output is not captured.
-    ((skips <= p)) || skips=$p
-    ((p = p - skips, i = i + skips)) || true
-    if ((status == 0 && p + f + i == 0)); then
-        p=1
-    elif ((status != 0 && f == 0)); then
-        f=1
-    fi
-    ((passed += p, failed += f, skipped += i)) || true
-    if ((f)); then broken+=("$name"); fi
-    if ((skips)) && [[ -n ${FABRIC_REQUIRE_PRIVILEGED:-} ]]; then
-        ((failed += skips))
-        broken+=("$name: privileged tests were skipped")
-    fi
-}
-
-skip() {
-    say "== $1: skipped: $2"
-    skipped=$((skipped + 1))
-}
-
-formatted() {
-    cargo fmt --all --check && cargo fmt --manifest-path datapath/ebpf/Cargo.toml --check &&
-        cargo fmt --manifest-path datapath/sdk/Cargo.toml --check
-}
-
-shell_scripts() {
-    shellcheck -x deploy/*.sh deploy/lab/*.sh tests/*.sh tests/bench/*.sh tests/kernels/*.sh .ci/run
-}
-
-# The one line of dependencies: fabric-node → datapath → overlay → membership.
-dependency_order() {
-    local found
-    found=$(cargo metadata --no-deps --locked --format-version 1 | jq -r '
-        {"membership": [], "overlay": ["membership"], "datapath-common": [],
-         "datapath": ["datapath-common", "overlay", "membership"],
-         "fabric-node": ["datapath", "overlay", "membership"], "fabric-tests": []} as $may
-        | .packages[] | .name as $name
-        | .dependencies[] | select(.path) | .name | select(. as $on | ($may[$name] // []) | index($on) | not)
-        | "\($name) must not depend on \(.)"') || return 1
-    [[ -z $found ]] || { printf '%s\n' "$found" && return 1; }
-}
-
-unsafe_only_in_datapath() {
-    local manifest found=0
-    for manifest in membership overlay fabric-node tests; do
-        if ! grep -A1 '^\[lints\]' "$manifest/Cargo.toml" | grep -q '^workspace = true'; then
-            echo "$manifest/Cargo.toml does not take the workspace's lints, which forbid unsafe"
-            found=1
+# select_stages [STAGE]: fills `suites` and `selected`.
+select_stages() {
+    local name flag
+    local -a all=("${LINTS[@]}")
+    while read -r name flag; do
+        all+=("$name")
+        suites[$name]=$flag
+    done < <(list_suites)
+    ((${#suites[@]})) || die "cargo lists no test suite"
+    all+=(doc demo ansible kernels ${FABRIC_LONG:+guests})
+    selected=()
+    for name in "${all[@]}"; do
+        if [[ -z $1 || $1 == "$name" || $1 == "${name%/*}" ]] || { [[ $1 == lint ]] && is_lint "$name"; }; then
+            selected+=("$name")
+            [[ ${#filter[@]} == 0 || -n ${suites[$name]:-} ]] || usage_error "the stage $name takes no filter"
         fi
     done
-    ! grep -rnE --include='*.rs' '\bunsafe( +(fn|impl|extern|trait)\b| *\{)' membership overlay fabric-node tests || found=1
-    return "$found"
+    ((${#selected[@]})) || usage_error "there is no stage '$1'; see tests/run.sh --list and --long --list"
 }
 
-dependencies() {
-    cargo deny --locked check bans licenses sources
+# Builds what the selected stages need.
+run_build() {
+    local name daemon=
+    local -A flags=()
+    for name in "${selected[@]}"; do
+        [[ -z ${suites[$name]:-} ]] || flags[${suites[$name]}]=1
+        [[ ! $name =~ ^(scenarios|demo|ansible|guests)$ ]] || daemon=yes
+    done
+    # Cargo builds a crate's programs along with any of its integration tests.
+    [[ -z $daemon ]] || flags[--test=process]=1
+    ((${#flags[@]} == 0)) || build_tests "${!flags[@]}" >"$logs/executables" || return
+    [[ -z $daemon || $FABRIC_BIN != "$target/release" ]] || cargo build --release --locked -p fabric-node
 }
 
-advisories() {
-    if timeout 90 cargo deny fetch db >"$logs/advisory-db.log" 2>&1; then
-        stage "advisories" cargo deny --locked check advisories
-    else
-        skip "advisories" "the advisory database cannot be fetched from here"
-    fi
-}
+# run_suite STAGE [ARGUMENT…]
+run_suite() (
+    IFS=$'\t' read -r _ folder executable < <(awk -F '\t' -v stage="$1" '$1 == stage' "$logs/executables")
+    case $1 in
+        # These mostly wait for the kernel or for timers.
+        datapath/* | membership/mesh) export RUST_TEST_THREADS=${RUST_TEST_THREADS:-4} ;;
+        scenarios)
+            if [[ -n ${FABRIC_LONG:-} && -z ${FABRIC_PREVIOUS:-} && $# == 1 ]]; then
+                FABRIC_PREVIOUS=$(tests/previous.sh) || return
+                export FABRIC_PREVIOUS
+            fi
+            ;;
+    esac
+    cd "$folder" && "$executable" "${filter[@]}" "${@:2}"
+)
 
-# More at a time than there are processors: for the most part they wait for the kernel.
-packet_tests() {
-    RUST_TEST_THREADS=4 cargo test -p datapath --locked --no-fail-fast
-}
+run_doc() { cargo test --workspace --locked --doc; }
+run_demo() { privileged demo; }
+run_ansible() { privileged tests/ansible/namespaces.sh; }
+run_guests() { privileged tests/ansible/guests.sh; }
+run_kernels() { tests/kernels/run.sh "${kernel_flags[@]}"; }
 
-unit_tests() {
-    cargo test --workspace --exclude datapath --exclude fabric-tests --locked --no-fail-fast
-}
-
-# The demo is the first scenario, with the build it makes itself; the others use that build.
 demo() {
     local id="t$$-demo" status=0
     deploy/lab.sh --id "$id" up || return
@@ -126,15 +103,6 @@ demo() {
         status=1
     fi
     return "$status"
-}
-
-scenarios() {
-    if [[ -n ${FABRIC_LONG:-} ]]; then
-        FABRIC_PREVIOUS=$(tests/previous.sh) || return
-        export FABRIC_PREVIOUS
-    fi
-    FABRIC_BIN=${FABRIC_BIN:-${CARGO_TARGET_DIR:-$repo/target}/release} \
-        cargo test -p fabric-tests --locked --no-fail-fast
 }
 
 # Removes what killed tests left: labs and namespaces whose names have the id of a process that is gone, and this run's own.
@@ -158,16 +126,6 @@ after_all() {
     rm -rf "$logs"
 }
 
-# What the failed tests said, once more: the logs are long, and only their end is looked at.
-failures() {
-    local log
-    for log in "$logs"/*.log; do
-        grep -q '^failures:' "$log" || continue
-        say "== what failed in $(basename "$log" .log)"
-        tr -d '\r' <"$log" | awk '/^failures:/ { shown = !shown } shown' | tail -n 100
-    done
-}
-
 privileged() {
     if ((EUID != 0)); then
         echo "SKIPPED $1: it needs root"
@@ -177,47 +135,76 @@ privileged() {
     "$1"
 }
 
-all_stages() {
-    stage "format" formatted
-    stage "shell scripts" shell_scripts
-    stage "dependency order" dependency_order
-    stage "unsafe only in datapath" unsafe_only_in_datapath
-    stage "dependencies" dependencies
-    advisories
-    stage "lints" cargo clippy --workspace --all-targets --locked -- -D warnings
-    stage "packet and namespace tests" packet_tests
-    stage "unit and golden tests" unit_tests
-    stage "demo" privileged demo
-    stage "scenarios" privileged scenarios
+# A failed lint or build ends the run; a failed test does not.
+run_stages() {
+    local name built=
+    for name in "${selected[@]}"; do
+        if [[ -z $built ]] && ! is_lint "$name"; then
+            built=yes
+            stage build run_build
+            ((failed == 0)) || return 0
+            passed=$((passed - 1))
+        fi
+        if [[ -n ${suites[$name]:-} ]]; then
+            stage "$name" run_suite "$name"
+        else
+            stage "$name" "run_${name//-/_}"
+        fi
+        [[ -n $built ]] || ((failed == 0)) || return 0
+    done
+    ((${#filter[@]} == 0 || passed + failed + skipped > 0)) || usage_error "no test name contains '${filter[*]}'"
+}
+
+list_tests() {
+    local name
+    FABRIC_BIN='' run_build
+    for name in "${selected[@]}"; do
+        if [[ -n ${suites[$name]:-} ]]; then
+            run_suite "$name" --list | sed -n "s|\(.*\): test$|$name \1|p"
+        else
+            echo "$name"
+        fi
+    done
 }
 
 main() {
-    local only_kernels=
-    local -a all_packets=()
+    local only='' list=''
     while (($#)); do
         case $1 in
-            --long) all_packets=(--all) && export FABRIC_LONG=1 PROPTEST_CASES=${PROPTEST_CASES:-4096} ;;
-            --kernels) all_packets=(--all) && only_kernels=yes ;;
+            --long) export FABRIC_LONG=1 ;;
+            --list) list=yes ;;
+            --only)
+                need_value "$@" && only=$2 && shift
+                [[ ${2:--} == -* ]] || { filter=("$2") && shift; }
+                ;;
+            --kernels) only=kernels kernel_flags=(--all) ;;
             -h | --help) usage && return 0 ;;
             *) usage >&2 && usage_error "unknown argument $1" ;;
         esac
         shift
     done
+    if [[ -n ${FABRIC_LONG:-} ]]; then
+        kernel_flags=(--all)
+        export FABRIC_SEED=${FABRIC_SEED:-$SRANDOM} FABRIC_BIN=${FABRIC_BIN:-$target/release} PROPTEST_CASES=${PROPTEST_CASES:-4096}
+    fi
+    export FABRIC_SEED=${FABRIC_SEED:-0} FABRIC_BIN=${FABRIC_BIN:-$target/debug}
+    export PROPTEST_RNG_SEED=$FABRIC_SEED
+    [[ $FABRIC_SEED =~ ^[0-9]{1,18}$ ]] || usage_error "FABRIC_SEED must be a number"
     cd "$repo"
     "$repo/deploy/setup.sh" --for tests
     use_toolchain
+    select_stages "$only"
     logs=$(mktemp -d)
     trap after_all EXIT
-    [[ -n $only_kernels ]] || all_stages
-    stage "kernels 6.1 and 6.12" tests/kernels/run.sh "${all_packets[@]}"
-    say "done; it took"
-    printf '  %9s\n' "${took[@]}"
-    failures
-    ((${#broken[@]} == 0)) || printf 'FAILED: %s\n' "${broken[@]}"
-    [[ -n ${FABRIC_REQUIRE_PRIVILEGED:-} ]] ||
-        echo "The passed may include privileged tests that skipped themselves; FABRIC_REQUIRE_PRIVILEGED=1 makes them fail."
-    echo "$passed passed, $failed failed, $skipped skipped"
-    ((failed == 0))
+    if [[ -z $list ]]; then
+        say "FABRIC_SEED=$FABRIC_SEED"
+        run_stages
+        summary
+    elif [[ -n $only ]]; then
+        list_tests
+    else
+        printf '%s\n' "${selected[@]}"
+    fi
 }
 
 main "$@"

@@ -35,7 +35,8 @@ pub(crate) fn replay(name: &str, target: Target, made: Vec<Vec<u8>>) {
     inputs.extend(made);
     inputs.iter().for_each(|input| run(name, target, input));
     let long = std::env::var_os("FABRIC_LONG").map_or(1, |_| LONG);
-    let mut dice = Dice(0x9e37_79b9_7f4a_7c15);
+    let seed: u64 = std::env::var("FABRIC_SEED").map_or(0, |seed| seed.parse().unwrap());
+    let mut dice = Dice(0x9e37_79b9_7f4a_7c15 ^ seed);
     for _ in 0..MUTATIONS * long {
         let mut input = dice.of(&inputs).clone();
         for _ in 0..=dice.below(4) {

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Boots the kernels of Debian 12 in qemu (without KVM) and runs the packet and namespace tests of `datapath` in them.
 #
-#   tests/kernels/run.sh [--all] [6.1] [6.12]      default: both
+#   tests/kernels/run.sh [--all] [6.1] [6.12]
 #
-# With --all, more of them.
+# By default a few tests run on 6.1. With --all, many more run on both kernels.
 #
 # On each kernel: every program loads, within the verifier's limits with room to spare (`fabric-verify`); it does what packet
 # tables say; it attaches (clsact on 6.1, tcx on 6.12) and carries UDP and TCP between namespaces on two hosts;
@@ -16,17 +16,17 @@ readonly LIMIT_SECONDS=${FABRIC_KERNEL_SECONDS:-2400}
 # In this order: none may need one that follows.
 readonly MODULES=(llc stp bridge veth sch_ingress cls_bpf tun udp_tunnel ip6_udp_tunnel vxlan geneve
     libcrc32c sctp garp mrp 8021q)
-# What runs by default, by parts of the tests' names. Loading the programs takes most of the time of each here. Of `packets`:
-# functions that misbehave, errors, what the router says, decisions that are remembered, and random packets beside the model.
-# Of `wire`: what carries packets, and what only these kernels have: SCTP, VLAN tags, Geneve's device. Of `namespaces`: what
-# depends on how the kernel attaches.
-readonly PACKETS=(chain differential::the_programs errors router flows)
-readonly WIRE=(across_hosts_over_ipv4_where sctp_through tagged_frames comes_by_geneves_device)
-readonly NAMESPACES=(a_kill_and_a_start functions_do_not each_other_over_ipv4)
+# The default tests, by part of their names: random packets against the model, and real traffic. Loading the programs under
+# emulation takes most of each test's time.
+readonly PACKETS=(differential::the_programs)
+readonly WIRE=(comes_by_geneves_device)
+readonly NAMESPACES=(each_other_over_ipv4)
 # With --all, these too, and all of `packets`. All of the others would take too long.
-readonly MORE_WIRE=(by_geneves_device across_hosts_over_ipv6_where on_one_host frames_of_a_tap_in_pieces
+readonly MORE_WIRE=(across_hosts_over_ipv4_where sctp_through tagged_frames
+    by_geneves_device across_hosts_over_ipv6_where on_one_host frames_of_a_tap_in_pieces
     program_does_not_take on_the_underlay on_a_workloads_interface)
-readonly MORE_NAMESPACES=(purge_leaves another_shape stubs_ two_nodes host_side a_tap functions_are_swapped functions_that
+readonly MORE_NAMESPACES=(a_kill_and_a_start functions_do_not
+    purge_leaves another_shape stubs_ two_nodes host_side a_tap functions_are_swapped functions_that
     asks_geneves_device)
 readonly SUCCESS=FABRIC-KERNEL-OK
 
@@ -74,12 +74,10 @@ kernel() {
 
 # Builds what runs inside; name and path of each executable, a line each.
 executables() {
-    local cargo=(cargo --color never)
-    {
-        "${cargo[@]}" build --manifest-path "$root/Cargo.toml" -p datapath --message-format json --example fabric-verify
-        "${cargo[@]}" test --manifest-path "$root/Cargo.toml" -p datapath --message-format json --no-run \
-            --test packets --test wire --test namespaces
-    } | sed -n 's/.*"target":{[^}]*"name":"\(packets\|wire\|namespaces\|fabric-verify\)".*"executable":"\([^"]*\)".*/\1 \2/p'
+    # The same workspace-wide selection as tests/run.sh, so that nothing is compiled twice.
+    cargo build --manifest-path "$root/Cargo.toml" --workspace --locked --message-format json-render-diagnostics \
+        --example fabric-verify --test packets --test wire --test namespaces |
+        sed -n 's/.*"target":{[^}]*"name":"\(packets\|wire\|namespaces\|fabric-verify\)".*"executable":"\([^"]*\)".*/\1 \2/p'
 }
 
 # every_part_names_a_test PROGRAM PART…: a part that no test's name has would be left out in silence.
@@ -174,15 +172,15 @@ boot_all() {
     return "$failed"
 }
 
-packets=("${PACKETS[@]}") wire=("${WIRE[@]}") namespaces=("${NAMESPACES[@]}")
+packets=("${PACKETS[@]}") wire=("${WIRE[@]}") namespaces=("${NAMESPACES[@]}") default_series=(6.1)
 if [[ ${1:-} == --all ]]; then
-    packets=() wire+=("${MORE_WIRE[@]}") namespaces+=("${MORE_NAMESPACES[@]}")
+    packets=() wire+=("${MORE_WIRE[@]}") namespaces+=("${MORE_NAMESPACES[@]}") default_series+=(6.12)
     shift
 fi
 need
 mkdir -p "$cache"
 series=("$@")
-[[ ${#series[@]} -gt 0 ]] || series=(6.1 6.12)
+[[ ${#series[@]} -gt 0 ]] || series=("${default_series[@]}")
 say "building"
 programs=$(executables)
 [[ $(wc -l <<<"$programs") -eq 4 ]] || fail "cargo built something else than expected: $programs"

@@ -9,7 +9,7 @@ use fabric_tests::netns::{Netns, run};
 use fabric_tests::peer::Peer;
 use fabric_tests::scenario::{on_lab, say, step};
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     on_lab(
         "admission",
         2,

@@ -36,7 +36,7 @@ const LIMIT: Duration = Duration::from_secs(10);
 /// The share of packets that the slow path may decide.
 const SHARE_MAX: f64 = 0.05;
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     on(
         "changes",
         Stage::make,

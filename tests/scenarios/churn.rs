@@ -4,29 +4,25 @@
 //!
 //! `FABRIC_SEED` repeats a run's choices; a failed one says its own.
 
-use std::collections::hash_map::RandomState;
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher as _, Hasher as _};
 use std::net::IpAddr;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use fabric_tests::chatter::{Chatter, Heard, Talker, Way};
-use fabric_tests::deadline::{eventually, repeatedly};
+use fabric_tests::deadline::eventually;
 use fabric_tests::dice::Dice;
 use fabric_tests::lab::{Lab, Underlay};
 use fabric_tests::netns::Netns;
-use fabric_tests::scenario::{on_lab, say, step};
+use fabric_tests::scenario::{on_lab, say, seed, step, tiered};
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
 const TEAMS: [&str; 3] = ["x", "y", "z"];
-/// How long things change.
-const CHURN: Duration = Duration::from_secs(60);
-/// So few rounds in that time would show nothing.
-const ROUNDS_MIN: usize = 5;
+/// Rounds of changes. A count instead of a time window makes a seed repeat the same changes on any machine.
+const ROUNDS: usize = 20;
+const ROUNDS_LONG: usize = 200;
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     on_lab(
         "churn",
         3,
@@ -36,10 +32,7 @@ fn main() -> ExitCode {
 }
 
 fn churn(lab: &Lab) -> Result<()> {
-    let seed = match std::env::var("FABRIC_SEED") {
-        Ok(seed) => seed.parse().context("FABRIC_SEED")?,
-        Err(_) => RandomState::new().build_hasher().finish(),
-    };
+    let seed = seed()?;
     run(lab, seed).with_context(|| format!("FABRIC_SEED={seed}"))
 }
 
@@ -53,7 +46,8 @@ fn run(lab: &Lab, seed: u64) -> Result<()> {
     let addresses: BTreeSet<IpAddr> = domains.iter().flat_map(Domain::addresses).collect();
     let mut watch = Watch::new(Chatter::start(&talkers, &Vec::from_iter(addresses))?);
     let (mut denied, mut stood, mut passed) = (0, 0, 0);
-    let rounds = repeatedly(CHURN, || {
+    let rounds = tiered(ROUNDS, ROUNDS_LONG);
+    for _ in 0..rounds {
         for domain in &mut domains {
             domain.change(lab, &mut dice)?;
         }
@@ -63,13 +57,12 @@ fn run(lab: &Lab, seed: u64) -> Result<()> {
         stood += watch.throughout.len();
         // What is said during a change is said at a moment of its own.
         watch.chatter.next();
-        Ok(())
-    })?;
+    }
     watch.end()?;
     say(format!(
         "{rounds} rounds: {passed} ways open, {denied} closed by a policy, {stood} of them during a change"
     ));
-    ensure!(rounds >= ROUNDS_MIN && denied > 0, "too little happened");
+    ensure!(denied > 0, "too little happened");
     Ok(())
 }
 

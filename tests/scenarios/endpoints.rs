@@ -18,7 +18,7 @@ const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
 /// Within which an address of a deleted endpoint is free again: it rests for a while, and every host confirms.
 const FREED: Duration = Duration::from_secs(90);
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     on_lab(
         "endpoints",
         3,

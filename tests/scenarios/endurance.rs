@@ -13,24 +13,26 @@ use fabric_tests::fault::{Stopped, began, strip};
 use fabric_tests::flow::everything;
 use fabric_tests::lab::{Lab, Underlay};
 use fabric_tests::netns::run;
-use fabric_tests::scenario::{on_lab, say, step};
+use fabric_tests::scenario::{on_lab, say, step, tiered};
 
 const HOSTS: [&str; 4] = ["fab1", "fab2", "fab3", "fab4"];
 /// The anchors fab1 and fab2 stay: others can join and be removed.
 const ANEW: [&str; 2] = ["fab3", "fab4"];
 const SPLIT: Duration = Duration::from_secs(60);
 const STALL: Duration = Duration::from_secs(20);
+/// Replaces both in the default run. The fault still lasts until the peers are declared dead.
+const BRIEF: Duration = Duration::from_secs(5);
 const CLIENTS: u64 = 3;
 /// Within which all start after a power cut.
 const AT_ONCE: Duration = Duration::from_secs(10);
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     on_lab(
         "endurance",
         4,
         Underlay::Ipv4,
         vec![
-            step("both_sides_of_a_split_of_a_minute_end_with_the_same_objects", split),
+            step("both_sides_of_a_long_split_end_with_the_same_objects", split),
             step("a_daemon_that_stands_still_for_long_cuts_nobody_off", stall),
             step("after_a_power_cut_all_is_as_it_was_acknowledged", power_cut),
             step("hosts_set_up_anew_take_over_their_addresses", anew),
@@ -78,7 +80,7 @@ fn whole(lab: &Lab, clients: Clients) -> Result<()> {
 fn split(lab: &Lab) -> Result<()> {
     let clients = Clients::start(lab, "split", CLIENTS)?;
     lab.sh(&["cut", "fab1", "fab2"])?;
-    repeatedly(SPLIT, || flows(lab, &[(1, 2), (3, 4)]))?;
+    repeatedly(tiered(BRIEF, SPLIT), || flows(lab, &[(1, 2), (3, 4)]))?;
     lab.wait_peer(&["fab1", "fab2"], "fab3", "dead")?;
     lab.wait_peer(&["fab3", "fab4"], "fab1", "dead")?;
     lab.sh(&["heal"])?;
@@ -90,7 +92,7 @@ fn stall(lab: &Lab) -> Result<()> {
     let clients = Clients::start(lab, "stall", CLIENTS)?;
     let stopped = Stopped::daemon(lab, "fab3")?;
     lab.wait_peer(&["fab1", "fab2", "fab4"], "fab3", "dead")?;
-    repeatedly(STALL, || flows(lab, &[(2, 3), (3, 4)]))?;
+    repeatedly(tiered(BRIEF, STALL), || flows(lab, &[(2, 3), (3, 4)]))?;
     drop(stopped);
     whole(lab, clients)
 }

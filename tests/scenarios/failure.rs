@@ -19,7 +19,7 @@ const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
 const CLIENTS: u64 = 3;
 const WRITES: u64 = 30;
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     on_lab(
         "failure",
         3,

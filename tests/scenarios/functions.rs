@@ -23,7 +23,7 @@ const GATE: &str = "red/gate";
 /// How often two functions that let packets pass are swapped.
 const SWAPS: usize = 10;
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     on_lab(
         "functions",
         2,

@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_millis(500);
 /// Connections that others make meanwhile, each way.
 const CONNECTIONS: usize = 100;
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     on_lab(
         "groups",
         3,

@@ -24,7 +24,7 @@ const GOOD_PORT: u16 = 40667;
 /// A bit of VXLAN's first byte that means nothing (RFC 7348 section 5).
 const RESERVED: u8 = 0x80;
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     on_lab("hostile", 3, Underlay::Ipv4, steps())
 }
 

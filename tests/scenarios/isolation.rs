@@ -14,7 +14,7 @@ use fabric_tests::netns::{inside, run};
 use fabric_tests::scenario::{on_lab, say, step};
 use fabric_tests::stage::host_side;
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     on_lab(
         "isolation",
         3,

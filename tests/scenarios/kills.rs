@@ -1,8 +1,6 @@
 //! Daemons are killed again and again, one at a time or all at once, while clients write through all of them: each comes
 //! back, and no acknowledged write is lost. `FABRIC_LONG` kills a thousand times; `FABRIC_SEED` repeats a run's choices.
 
-use std::collections::hash_map::RandomState;
-use std::hash::{BuildHasher as _, Hasher as _};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
@@ -10,16 +8,16 @@ use fabric_tests::clients::{Clients, acknowledged, check};
 use fabric_tests::dice::Dice;
 use fabric_tests::flow::everything;
 use fabric_tests::lab::{Lab, Underlay};
-use fabric_tests::scenario::{on_lab, say, step};
+use fabric_tests::scenario::{on_lab, say, seed, step, tiered};
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
-const KILLS: usize = 30;
+const KILLS: usize = 8;
 const KILLS_LONG: usize = 1_000;
 /// Looked at after so many.
 const ROUND: usize = 100;
 const CLIENTS: u64 = 4;
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     on_lab(
         "kills",
         3,
@@ -29,13 +27,9 @@ fn main() -> ExitCode {
 }
 
 fn kills(lab: &Lab) -> Result<()> {
-    let seed = match std::env::var("FABRIC_SEED") {
-        Ok(seed) => seed.parse().context("FABRIC_SEED")?,
-        Err(_) => RandomState::new().build_hasher().finish(),
-    };
-    let long = std::env::var_os("FABRIC_LONG").is_some();
+    let seed = seed()?;
     let mut dice = Dice::new(seed);
-    let mut left = if long { KILLS_LONG } else { KILLS };
+    let mut left = tiered(KILLS, KILLS_LONG);
     let mut round = 0;
     while left > 0 {
         let here = left.min(ROUND);
@@ -51,7 +45,7 @@ fn run(lab: &Lab, kills: usize, round: usize, dice: &mut Dice) -> Result<()> {
     let clients = Clients::start(lab, &format!("round-{round}"), CLIENTS)?;
     let mut left = kills;
     while left > 0 {
-        let all = left >= HOSTS.len() && dice.roll(5) == 0;
+        let all = left >= HOSTS.len() && (left == kills || dice.roll(5) == 0);
         let victims = if all { HOSTS.to_vec() } else { vec![dice.pick(&HOSTS)] };
         clients.wait(5)?;
         for host in &victims {

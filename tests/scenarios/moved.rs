@@ -35,7 +35,7 @@ impl Drop for Site {
     }
 }
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     on(
         "moved",
         Site::make,

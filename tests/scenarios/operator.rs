@@ -13,7 +13,7 @@ use fabric_tests::stage::one;
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     on_lab(
         "operator",
         3,

@@ -33,7 +33,7 @@ const LIMIT: Duration = Duration::from_secs(20);
 /// Within which all is as it shall be; neighbours of hosts that are gone are forgotten meanwhile.
 const SETTLED: Duration = Duration::from_secs(60);
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     on_lab(
         "redeploy",
         HOSTS.len(),

@@ -9,7 +9,7 @@ use fabric_tests::lab::{Lab, Underlay};
 use fabric_tests::netns::{command, run};
 use fabric_tests::scenario::{on_lab, step};
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     on_lab(
         "routed",
         2,

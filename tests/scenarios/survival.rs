@@ -18,7 +18,7 @@ const HOSTS: [&str; 2] = ["fab1", "fab2"];
 const CLIENT: &str = "10.40.0.11";
 const SERVER: &str = "10.40.0.12";
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     on(
         "survival",
         Stage::make,

@@ -17,7 +17,7 @@ const MTU: usize = 1430;
 const V4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const V6: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     on_lab(
         "traffic",
         3,

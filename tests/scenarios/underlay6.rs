@@ -8,7 +8,7 @@ use fabric_tests::flow::{End, connects, everything};
 use fabric_tests::lab::{Lab, Underlay};
 use fabric_tests::scenario::{on_lab, step};
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     on_lab(
         "underlay6",
         2,

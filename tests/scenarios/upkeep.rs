@@ -10,14 +10,14 @@ use std::process::{ExitCode, Output};
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
 use fabric_tests::flow;
-use fabric_tests::lab::{BINARIES, Lab, Underlay};
+use fabric_tests::lab::{Lab, Underlay, previous};
 use fabric_tests::netns::Netns;
 use fabric_tests::scenario::{on, say, step};
 use serde_json::Value;
 
 const HOSTS: [&str; 4] = ["fab1", "fab2", "fab3", "fab4"];
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     let previous = previous();
     on(
         "upkeep",
@@ -35,27 +35,8 @@ fn main() -> ExitCode {
     )
 }
 
-/// Where the older build is.
-fn previous() -> Option<PathBuf> {
-    std::env::var_os("FABRIC_PREVIOUS").map(PathBuf::from)
-}
-
 fn config(lab: &Lab, host: &str) -> PathBuf {
     lab.host_folder(host).join("config.toml")
-}
-
-/// Starts a daemon again with the build that is tested.
-fn renew(lab: &Lab, host: &str) -> Result<()> {
-    let tested = match std::env::var_os(BINARIES) {
-        Some(folder) => folder.into(),
-        None => {
-            ensure!(previous().is_none(), "{BINARIES} has to name the build that is tested");
-            lab.binaries()?
-        }
-    };
-    let tested = tested.to_str().context("a path")?;
-    lab.sh(&["kill", host])?;
-    lab.sh(&["start", host, "--bin", tested])
 }
 
 /// Starts a daemon again that speaks wire versions up to this one.
@@ -117,7 +98,7 @@ fn decide(lab: &Lab, arguments: &[&str], is_so: impl Fn() -> Result<bool>) -> Re
 /// All but `fab2`.
 fn upgraded(lab: &Lab) -> Result<()> {
     for host in ["fab1", "fab3", "fab4"] {
-        renew(lab, host)?;
+        lab.upgrade(host)?;
         reach(lab)?;
         let others: Vec<&str> = HOSTS.into_iter().filter(|other| *other != host).collect();
         lab.wait_peer(&others, host, "live")?;
@@ -143,7 +124,7 @@ fn mixed(lab: &Lab) -> Result<()> {
 }
 
 fn agreed(lab: &Lab) -> Result<()> {
-    renew(lab, "fab2")?;
+    lab.upgrade("fab2")?;
     speaks(lab, "fab2", 2)?;
     decide(lab, &["cluster", "upgrade", "--finish"], || {
         Ok(upgrade(lab, "fab1")?["agreed"] == 2)

@@ -9,29 +9,34 @@ use anyhow::{Context as _, Result, ensure};
 
 /// Applies a manifest; an error, unless the daemon acknowledges it. Reading and writing wait so long at most.
 pub fn apply(socket: &Path, manifest: &str, limit: Duration) -> Result<()> {
-    call(socket, "POST /v1/apply", "application/yaml", manifest, limit)
+    call(socket, "POST /v1/apply", "application/yaml", manifest, limit).map(drop)
 }
 
 /// Attaches an endpoint, as `red/web-1`, to an interface of the daemon's host.
 pub fn attach(socket: &Path, endpoint: &str, interface: &str, limit: Duration) -> Result<()> {
     let request = format!("POST /v1/endpoints/{endpoint}/attach");
     let body = format!("{{\"interface\": \"{interface}\"}}");
-    call(socket, &request, "application/json", &body, limit)
+    call(socket, &request, "application/json", &body, limit).map(drop)
 }
 
 /// Detaches an endpoint, as `red/web-1`.
 pub fn detach(socket: &Path, endpoint: &str, limit: Duration) -> Result<()> {
     let request = format!("POST /v1/endpoints/{endpoint}/detach");
-    call(socket, &request, "application/json", "", limit)
+    call(socket, &request, "application/json", "", limit).map(drop)
 }
 
 /// Deletes an endpoint, as `web-1` of `red`.
 pub fn delete_endpoint(socket: &Path, domain: &str, name: &str, limit: Duration) -> Result<()> {
     let request = format!("DELETE /v1/domains/{domain}/endpoints/{name}");
-    call(socket, &request, "application/json", "", limit)
+    call(socket, &request, "application/json", "", limit).map(drop)
 }
 
-fn call(socket: &Path, request: &str, kind: &str, body: &str, limit: Duration) -> Result<()> {
+/// The response body of a GET request.
+pub fn get(socket: &Path, path: &str, limit: Duration) -> Result<String> {
+    call(socket, &format!("GET {path}"), "application/json", "", limit)
+}
+
+fn call(socket: &Path, request: &str, kind: &str, body: &str, limit: Duration) -> Result<String> {
     let mut stream = UnixStream::connect(socket).with_context(|| format!("calling {}", socket.display()))?;
     stream.set_read_timeout(Some(limit))?;
     stream.set_write_timeout(Some(limit))?;
@@ -47,5 +52,5 @@ fn call(socket: &Path, request: &str, kind: &str, body: &str, limit: Duration) -
         answer.starts_with("HTTP/1.1 20"),
         "the API answered {request}: {answer}"
     );
-    Ok(())
+    Ok(answer.split_once("\r\n\r\n").context("no response body")?.1.to_owned())
 }

@@ -100,9 +100,7 @@ impl Lab {
         };
         let mut up = lab.script();
         up.args(["up", "--hosts", &hosts.to_string(), "--underlay", underlay.as_str()]);
-        if let Some(folder) = binaries {
-            up.env(BINARIES, folder);
-        }
+        up.env(BINARIES, binaries.map_or_else(tested, |folder| Ok(folder.to_owned()))?);
         let status = up.status()?;
         ensure!(status.success(), "lab.sh up: {status}");
         let list = run(lab.script().args(["list", "-o", "json"]))?;
@@ -149,6 +147,12 @@ impl Lab {
     /// Runs `lab.sh` with these arguments.
     pub fn sh(&self, arguments: &[&str]) -> Result<()> {
         run(self.script().args(arguments)).map(drop)
+    }
+
+    /// Kills a host's daemon and starts the build under test in its place.
+    pub fn upgrade(&self, host: &str) -> Result<()> {
+        self.sh(&["kill", host])?;
+        run(self.script().args(["start", host, "--bin"]).arg(tested()?)).map(drop)
     }
 
     /// The network namespace of a host, a workload or the underlay.
@@ -335,6 +339,24 @@ impl Drop for Lab {
             eprintln!("    lab {} stays: {error:#}", self.id);
         }
     }
+}
+
+/// The folder of the binaries under test: `FABRIC_BIN`, or the cargo profile folder that holds this test.
+pub fn tested() -> Result<PathBuf> {
+    match std::env::var_os(BINARIES) {
+        Some(folder) => Ok(folder.into()),
+        None => Ok(std::env::current_exe()?
+            .ancestors()
+            .nth(2)
+            .context("no target folder")?
+            .to_owned()),
+    }
+}
+
+/// The folder of the previous release's binaries, which `tests/run.sh --long` builds.
+#[must_use]
+pub fn previous() -> Option<PathBuf> {
+    std::env::var_os("FABRIC_PREVIOUS").map(PathBuf::from)
 }
 
 /// The root of the repository.

@@ -1,9 +1,10 @@
-//! What the scenario tests share. A scenario is a program under `scenarios/` that makes one fleet with
+//! What the scenario tests share. A scenario is a module under `scenarios/` that makes one fleet with
 //! `deploy/lab.sh` under a name of its own, runs its steps on it in order and removes it, also when steps fail.
 //!
 //! | module | what |
 //! |---|---|
 //! | [`scenario`] | **start here**: the steps of a scenario and how they are run and counted |
+//! | [`runner`] | running scenarios side by side |
 //! | [`lab`] | a fleet: its hosts and workloads, `fabricctl` on its hosts |
 //! | [`netns`] | doing something inside a network namespace |
 //! | [`deadline`] | waiting for a condition, with an end |
@@ -40,6 +41,7 @@ pub mod netns;
 pub mod numbered;
 pub mod peer;
 pub mod places;
+pub mod runner;
 pub mod scenario;
 pub mod stage;
 pub mod tshark;

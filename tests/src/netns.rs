@@ -23,6 +23,20 @@ impl Netns {
         run(Command::new("ip").args(["-n", &made.name, "link", "set", "lo", "up"]))?;
         Ok(made)
     }
+
+    /// Makes an isolated host whose interface `eth0` has the address 192.0.2.1.
+    pub fn host(name: &str) -> Result<Self> {
+        let host = Self::make(format!("host{}-{name}", std::process::id()))?;
+        host.ip("link add eth0 up type veth peer name wire")?;
+        host.ip("link set wire up")?;
+        host.ip("address add 192.0.2.1/24 dev eth0")?;
+        Ok(host)
+    }
+
+    /// Runs `ip` in it, with space-separated arguments.
+    pub fn ip(&self, arguments: &str) -> Result<()> {
+        run(Command::new("ip").args(["-n", &self.name]).args(arguments.split(' '))).map(drop)
+    }
 }
 
 impl Drop for Netns {

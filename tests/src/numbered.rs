@@ -8,6 +8,8 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::RcvBufForce;
 
 use crate::lab::Workload;
 use crate::netns::inside;
@@ -34,6 +36,8 @@ impl Numbered {
         let bound = |w: &Workload| inside(&w.netns, || Ok(UdpSocket::bind((w.ipv4, 0))?));
         let (mouth, ear) = (bound(from)?, bound(to)?);
         mouth.connect(ear.local_addr()?)?;
+        // A receiver that is not scheduled for a while must not look like packet loss.
+        setsockopt(&ear, RcvBufForce, &(16 << 20))?;
         ear.set_read_timeout(Some(SILENCE))?;
         let stop: Arc<AtomicBool> = Arc::default();
         let stopped = stop.clone();

@@ -43,6 +43,23 @@ impl Peer {
         Ok(peer)
     }
 
+    /// The folder with its `config.toml`, `data` and `api.sock`.
+    #[must_use]
+    pub fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// The JSON answer of `fabricctl`; a refusal is an error.
+    pub fn json(&self, arguments: &[&str]) -> Result<serde_json::Value> {
+        let output = self.ctl(&[arguments, &["-o", "json"]].concat())?;
+        ensure!(
+            output.status.success(),
+            "{arguments:?}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        Ok(serde_json::from_slice(&output.stdout)?)
+    }
+
     /// Runs `fabric-node` with these arguments to its end.
     pub fn node(&self, arguments: &[&str]) -> Result<Output> {
         Ok(self.command(arguments).output()?)

@@ -6,7 +6,7 @@
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use libtest_mimic::{Arguments, Failed, Trial};
 
 use crate::lab::{Lab, Underlay};
@@ -17,14 +17,31 @@ type Action<S> = fn(&S) -> Result<()>;
 /// A step: its name and what it does. A failed one does not stop those after it.
 #[derive(Debug)]
 pub struct Step<S> {
-    name: &'static str,
+    name: String,
     run: Action<S>,
 }
 
 /// Makes a step; its name says what holds after it.
 #[must_use]
 pub fn step<S>(name: &'static str, run: Action<S>) -> Step<S> {
-    Step { name, run }
+    Step {
+        name: name.to_owned(),
+        run,
+    }
+}
+
+/// Picks the value for this tier: `long` under `tests/run.sh --long`.
+pub fn tiered<T>(default: T, long: T) -> T {
+    if std::env::var_os("FABRIC_LONG").is_some() {
+        long
+    } else {
+        default
+    }
+}
+
+/// The seed for random choices: `FABRIC_SEED`, or 0.
+pub fn seed() -> Result<u64> {
+    std::env::var("FABRIC_SEED").map_or(Ok(0), |seed| seed.parse().context("FABRIC_SEED"))
 }
 
 /// Says what a step is doing.
@@ -43,10 +60,19 @@ pub fn on_lab(name: &'static str, hosts: usize, underlay: Underlay, steps: Vec<S
 pub fn on<S: Send + Sync + 'static>(
     name: &'static str,
     make: impl FnOnce() -> Result<S>,
-    steps: Vec<Step<S>>,
+    mut steps: Vec<Step<S>>,
 ) -> ExitCode {
     let mut arguments = Arguments::from_args();
     arguments.test_threads = Some(1);
+    steps.retain_mut(|step| {
+        step.name = format!("{name}::{}", step.name);
+        !arguments.is_filtered_out(&Trial::test(&step.name, || Ok(())))
+    });
+    if steps.is_empty() {
+        return ExitCode::SUCCESS;
+    }
+    // The filter must not hide a failed setup.
+    (arguments.filter, arguments.skip) = (None, Vec::new());
     let root = nix::unistd::geteuid().is_root();
     if arguments.list || !root {
         return without_root(&arguments, root, steps);
@@ -56,7 +82,7 @@ pub fn on<S: Send + Sync + 'static>(
         Ok(subject) => Arc::new(subject),
         Err(error) => {
             let failed = move || Err(Failed::from(format!("{error:#}")));
-            return libtest_mimic::run(&arguments, vec![Trial::test("setup", failed)]).exit_code();
+            return libtest_mimic::run(&arguments, vec![Trial::test(format!("{name}::setup"), failed)]).exit_code();
         }
     };
     let trials = steps.into_iter().map(|step| {

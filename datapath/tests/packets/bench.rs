@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::sync::Mutex;
+use std::sync::{LazyLock, Mutex};
 use std::thread;
 
 use aya::maps::lpm_trie::LpmTrie;
@@ -78,13 +78,15 @@ pub(crate) const CONTEXT: usize = 192;
 pub(crate) const CONTEXT_MARK: usize = 8;
 const CONTEXT_SEGMENT: usize = 176;
 
+static CAN_LOAD: LazyLock<bool> = LazyLock::new(|| can_load().is_ok());
+
 /// Whether packet tests can run; says so, and insists where they must.
 pub(crate) fn privileged() -> bool {
     let root = nix::unistd::geteuid().is_root();
     let must = ["CI", "FABRIC_REQUIRE_PRIVILEGED"]
         .iter()
         .any(|name| std::env::var_os(name).is_some());
-    let able = root && can_load().is_ok();
+    let able = root && *CAN_LOAD;
     assert!(able || !must, "packet tests need root and BPF");
     if !able {
         eprintln!("SKIPPED: packet tests need root and BPF");

@@ -72,7 +72,9 @@ fn packets() -> usize {
 }
 
 fn seed() -> AtomicU64 {
-    number("FABRIC_DIFFERENTIAL_SEED").unwrap_or(SEED).into()
+    number("FABRIC_DIFFERENTIAL_SEED")
+        .unwrap_or(SEED + number("FABRIC_SEED").unwrap_or(0))
+        .into()
 }
 
 /// Fewer than usual do not have to have everything in them.

@@ -5,7 +5,7 @@
 use rand::Rng;
 use rand::seq::SliceRandom;
 
-use super::seeds::{times, weather};
+use super::seeds::{seeds, weather};
 use super::*;
 use crate::facts::sum;
 use crate::fixture::{domain, write};
@@ -133,7 +133,7 @@ impl World {
 #[test]
 fn a_relay_that_lies_changes_nothing_that_a_host_said() {
     let mut lies = 0;
-    for seed in 0..24 * times() {
+    for seed in seeds(0, 24, 960) {
         let weather = Weather {
             nodes: 4 + u8::try_from(seed % 3).unwrap(),
             cuts: false,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::agreement::knows;
-use super::seeds::{times, weather};
+use super::seeds::{seeds, weather};
 use super::*;
 use crate::decree::Removal;
 use crate::fixture::domain;
@@ -194,7 +194,7 @@ impl Node {
 #[test]
 fn a_removed_node_that_writes_on_in_a_minority_is_void_everywhere() {
     let mut voided = 0;
-    for seed in 0..8 * times() {
+    for seed in seeds(0, 8, 320) {
         let weather = Weather {
             nodes: 5,
             rough: Duration::from_secs(60),
@@ -223,7 +223,7 @@ fn a_removed_node_that_writes_on_in_a_minority_is_void_everywhere() {
 #[test]
 fn nothing_that_a_disowned_node_wrote_counts_anywhere() {
     let mut voided = 0;
-    for seed in 0..8 * times() {
+    for seed in seeds(0, 8, 320) {
         let weather = Weather {
             nodes: 5,
             rough: Duration::from_secs(60),

@@ -1,5 +1,4 @@
-//! Two hundred seeds of long lives and two thousand of short ones, each with a weather of its own. `FABRIC_SEED` runs one;
-//! `FABRIC_LONG` runs forty times as many.
+//! Random simulations, each seed with its own fault profile. `FABRIC_SEED` shifts all seeds; `FABRIC_ONE_SEED` runs only one.
 
 use std::collections::BTreeSet;
 
@@ -36,13 +35,10 @@ fn long_weather(seed: u64) -> Weather {
     }
 }
 
-/// `--long` runs more.
-pub(super) fn times() -> u64 {
-    if std::env::var_os("FABRIC_LONG").is_some() {
-        40
-    } else {
-        1
-    }
+/// The seeds of one test, starting at `first`: `default` of them, or `long` with `FABRIC_LONG`.
+pub(super) fn seeds(first: u64, default: u64, long: u64) -> std::ops::Range<u64> {
+    let first = first + std::env::var("FABRIC_SEED").map_or(0, |seed| seed.parse::<u64>().unwrap());
+    first..first + std::env::var_os("FABRIC_LONG").map_or(default, |_| long)
 }
 
 fn run(seeds: std::ops::Range<u64>, weather: impl Fn(u64) -> Weather) {
@@ -50,7 +46,7 @@ fn run(seeds: std::ops::Range<u64>, weather: impl Fn(u64) -> Weather) {
     // What was to go wrong somewhere, and what did.
     let (mut feared, mut happened) = (BTreeSet::new(), BTreeSet::new());
     // One alone, to look at it.
-    let one = std::env::var("FABRIC_SEED").ok().and_then(|seed| seed.parse().ok());
+    let one = std::env::var("FABRIC_ONE_SEED").ok().and_then(|seed| seed.parse().ok());
     for seed in one.map_or(seeds, |seed| seed..seed + 1) {
         let weather = Weather {
             hasty: seed % 13 < 3,
@@ -98,22 +94,22 @@ fn run(seeds: std::ops::Range<u64>, weather: impl Fn(u64) -> Weather) {
 
 #[test]
 fn all_agree_on_all_that_was_acknowledged_1() {
-    run(0..50 * times(), weather);
+    run(seeds(0, 6, 2_000), weather);
 }
 
 #[test]
 fn all_agree_on_all_that_was_acknowledged_2() {
-    run(10_000..10_000 + 50 * times(), weather);
+    run(seeds(10_000, 6, 2_000), weather);
 }
 
 #[test]
 fn nothing_deleted_reappears_1() {
-    run(20_000..20_000 + 12 * times(), long_weather);
+    run(seeds(20_000, 2, 480), long_weather);
 }
 
 #[test]
 fn nothing_deleted_reappears_2() {
-    run(30_000..30_000 + 12 * times(), long_weather);
+    run(seeds(30_000, 2, 480), long_weather);
 }
 
 /// Short, with all that a storm has. Disks are old in one of three.
@@ -129,7 +125,7 @@ fn storm(seed: u64) -> Weather {
 
 #[test]
 fn storms_change_nothing_of_it() {
-    run(40_000..40_000 + 60 * times(), storm);
+    run(seeds(40_000, 8, 2_400), storm);
 }
 
 /// A few seconds in which more happens than else in a quarter of a minute: everything that can.
@@ -145,27 +141,24 @@ fn brief(seed: u64) -> Weather {
     }
 }
 
-/// So many worlds for each of the tests that run side by side.
-const BRIEF: u64 = 500;
-
 #[test]
-fn thousands_of_brief_lives_end_equal_1() {
-    run(50_000..50_000 + BRIEF * times(), brief);
+fn brief_lives_end_equal_1() {
+    run(seeds(50_000, 15, 20_000), brief);
 }
 
 #[test]
-fn thousands_of_brief_lives_end_equal_2() {
-    run(100_000..100_000 + BRIEF * times(), brief);
+fn brief_lives_end_equal_2() {
+    run(seeds(100_000, 15, 20_000), brief);
 }
 
 #[test]
-fn thousands_of_brief_lives_end_equal_3() {
-    run(150_000..150_000 + BRIEF * times(), brief);
+fn brief_lives_end_equal_3() {
+    run(seeds(150_000, 15, 20_000), brief);
 }
 
 #[test]
-fn thousands_of_brief_lives_end_equal_4() {
-    run(200_000..200_000 + BRIEF * times(), brief);
+fn brief_lives_end_equal_4() {
+    run(seeds(200_000, 15, 20_000), brief);
 }
 
 /// 20050 and 20069 once ended apart: two nodes had collected a tombstone, the others waited for one with an old disk, which

@@ -1,7 +1,7 @@
 //! Two copies of one disk that run at the same time, each heard by some of the others: it is reported, all others go on, and
 //! once one of the two is gone all agree on all that others wrote. Batches of objects of the two may be seen in part.
 
-use super::seeds::{times, weather};
+use super::seeds::{seeds, weather};
 use super::*;
 
 impl World {
@@ -53,7 +53,7 @@ impl World {
 
 #[test]
 fn two_copies_of_a_disk_at_once_are_reported_and_harm_nobody_else() {
-    for seed in 0..12 * times() {
+    for seed in seeds(0, 12, 480) {
         let weather = Weather {
             nodes: 5,
             rough: Duration::from_secs(3_600),

@@ -1,0 +1,62 @@
+#!/usr/bin/env bash
+# usage: record.sh COMMIT BINARIES
+# Records the fixtures of a release in tests/releases/COMMIT, using that release's binaries. Needs root and faketime.
+# The keys in the recorded data directory belong to a throwaway cluster.
+set -euo pipefail
+
+[[ -n ${FABRIC_ISOLATED:-} ]] || FABRIC_ISOLATED=1 exec unshare --net --mount --pid --fork --mount-proc "$0" "$@"
+here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+commit=$1 binaries=$(realpath "$2") out=$here/$1
+PATH=$binaries:$PATH
+
+get() { curl -fsS --unix-socket /run/fabric/api.sock "http://localhost$1"; }
+released() { git -C "$here" show "$commit:$1"; }
+apply() { fabricctl apply --wait -f -; }
+
+mkdir -p "$out"
+mount -t tmpfs tmpfs /run
+cd /run
+ip link set lo up
+ip link add eth0 up type veth peer name wire
+ip link add port0 type veth peer name guest0
+ip link set wire up
+ip link set guest0 up
+ip address add 192.0.2.1/24 dev eth0
+printf '[node]\nname = "host-1"\ndata = "/run/data"\n[datapath]\nbpffs = "/run/bpf"\n' >config.toml
+
+# Backdated so that the node's certificate has already expired: the test behaves the same on every later date.
+node=(env "LD_PRELOAD=$(dpkg -L libfaketime | grep libfaketimeMT)" FAKETIME=-2y DONT_FAKE_MONOTONIC=1 fabric-node)
+"${node[@]}" init --config config.toml --listen 192.0.2.1
+"${node[@]}" run --config config.toml &
+daemon=$!
+timeout 60 sh -c 'until fabricctl status; do sleep 0.2; done' &>/dev/null
+
+# Every kind in every stored encoding, with edits, a deletion, an attachment and an allocated address.
+for example in demo routed fields; do released "deploy/examples/$example.yaml" | apply; done
+get /v1/cluster/upgrade | jq -e ".next == null" || fabricctl cluster upgrade --finish
+released deploy/examples/fields.yaml |
+    sed -E 's/#(mtu|labels|allowedHosts|allowedAddresses|icmpCode):/\1:/; s/#priority: 1000/priority: 7/; s,prefix: 10.0.0.0/8,prefix: 10.0.0.0/9,
+        s/#encapsulation: vxlan/encapsulation: geneve/; s/#unknownUnicast: drop/unknownUnicast: flood/' | apply
+apply <<<'{kind: Endpoint, domain: red, name: vm, spec: {network: lan}}'
+apply <<<'{kind: Endpoint, domain: red, name: vm, spec: {network: lan, labels: {edited: once}}}'
+fabricctl endpoint attach red/vm --interface port0
+fabricctl delete endpoint db-1 -d blue
+
+{
+    get /v1/kinds | jq -r '"/v1/objects/" + .[].plural'
+    get /v1/domains | jq -r '"/v1/domains/" + .[].name + "/history"'
+} | while read -r path; do
+    get "$path" | jq --arg path "$path" '{($path): .}'
+done | jq -cs add >"$out/responses.json"
+# Text for people may be reworded, and a free-form object may gain a schema.
+get /v1/openapi.json | jq -c '{paths, components} | del(.. | objects |
+    (.description, .summary, .operationId | strings), .tags, .propertyNames, (.additionalProperties | select(. == {})))' >"$out/openapi.json"
+"$here/names.sh" "$binaries" /run/fabric/api.sock >"$out/names.txt"
+get /v1/backup >"$out/backup"
+kill "$daemon"
+wait "$daemon"
+tar -cJf "$out/data.tar.xz" data
+
+released datapath/sdk/include/fabric_function.h >fabric_function.h
+cp "$here/small.c" .
+clang -O2 -g -fdebug-compilation-dir=. -target bpf -c small.c -o "$out/small.o"

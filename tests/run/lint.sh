@@ -1,0 +1,61 @@
+# shellcheck shell=bash
+# The format and lint stages.
+
+run_format() {
+    cargo fmt --all --check && cargo fmt --manifest-path datapath/ebpf/Cargo.toml --check &&
+        cargo fmt --manifest-path datapath/sdk/Cargo.toml --check
+}
+
+run_shellcheck() {
+    find deploy tests -name target -prune -o -name '*.sh' -exec shellcheck -x .ci/run {} +
+}
+
+# The one line of dependencies: fabric-node → datapath → overlay → membership.
+dependency_order() {
+    local found
+    found=$(cargo metadata --no-deps --locked --format-version 1 | jq -r '
+        {"membership": [], "overlay": ["membership"], "datapath-common": [],
+         "datapath": ["datapath-common", "overlay", "membership"],
+         "fabric-node": ["datapath", "overlay", "membership"], "fabric-tests": []} as $may
+        | .packages[] | .name as $name
+        | .dependencies[] | select(.path) | .name | select(. as $on | ($may[$name] // []) | index($on) | not)
+        | "\($name) must not depend on \(.)"') || return 1
+    [[ -z $found ]] || { printf '%s\n' "$found" && return 1; }
+}
+
+unsafe_only_in_datapath() {
+    local manifest found=0
+    for manifest in membership overlay fabric-node tests; do
+        if ! grep -A1 '^\[lints\]' "$manifest/Cargo.toml" | grep -q '^workspace = true'; then
+            echo "$manifest/Cargo.toml does not take the workspace's lints, which forbid unsafe"
+            found=1
+        fi
+    done
+    ! grep -rnE --include='*.rs' '\bunsafe( +(fn|impl|extern|trait)\b| *\{)' membership overlay fabric-node tests || found=1
+    return "$found"
+}
+
+run_structure() {
+    dependency_order && unsafe_only_in_datapath
+}
+
+run_dependencies() {
+    cargo deny --locked check bans licenses sources
+}
+
+run_advisories() {
+    if timeout 30 cargo deny fetch db &>/dev/null; then
+        cargo deny --locked check advisories
+    else
+        echo "skipped: the advisory database is unreachable"
+        echo "test result: ok. 0 passed; 0 failed; 1 ignored"
+    fi
+}
+
+run_ansible_lint() {
+    tests/ansible/lint.sh
+}
+
+run_clippy() {
+    cargo clippy --workspace --all-targets --locked -- -D warnings
+}

@@ -1,0 +1,59 @@
+# shellcheck shell=bash
+# Counts test results and prints the summary.
+# shellcheck disable=SC2154 # logs is set by run.sh
+
+passed=0 failed=0 skipped=0
+declare -a broken=() took=()
+
+# stage NAME COMMAND…: counts the tests that the command reports, or the command itself as one.
+stage() {
+    local name=$1 log="$logs/${1//\//-}.log" status=0 counts began=$SECONDS
+    shift
+    say "== $name"
+    "$@" 2>&1 | tee "$log" || status=$?
+    took+=("$((SECONDS - began)) s  $name")
+    counts=$(tr -d '\r' <"$log" | sed -n 's/.*test result: [A-Za-z]*\. \([0-9]*\) passed; \([0-9]*\) failed; \([0-9]*\) ignored.*/\1 \2 \3/p' |
+        awk '{ p += $1; f += $2; s += $3 } END { print p + 0, f + 0, s + 0 }')
+    add "$name" "$status" "$counts" "$(grep -c '^SKIPPED' "$log" || true)"
+}
+
+# add NAME STATUS "PASSED FAILED IGNORED" SKIPPED-LINES
+add() {
+    local name=$1 status=$2 skips=$4 p f i
+    read -r p f i <<<"$3"
+    # A test that skips itself is reported as passed, and cargo shows its SKIPPED only where output is not captured.
+    ((skips <= p)) || skips=$p
+    ((p = p - skips, i = i + skips)) || true
+    if ((status == 0 && p + f + i == 0)) && [[ -z ${suites[$name]:-} ]]; then
+        p=1
+    elif ((status != 0 && f == 0)); then
+        f=1
+    fi
+    ((passed += p, failed += f, skipped += i)) || true
+    if ((f)); then broken+=("$name"); fi
+    if ((skips)) && [[ -n ${FABRIC_REQUIRE_PRIVILEGED:-} ]]; then
+        ((failed += skips))
+        broken+=("$name: privileged tests were skipped")
+    fi
+}
+
+# What the failed tests said, once more: the logs are long, and only their end is looked at.
+failures() {
+    local log
+    for log in "$logs"/*.log; do
+        grep -q '^failures:' "$log" || continue
+        say "== what failed in $(basename "$log" .log)"
+        tr -d '\r' <"$log" | awk '/^failures:/ { shown = !shown } shown' | tail -n 100
+    done
+}
+
+summary() {
+    say "done with FABRIC_SEED=$FABRIC_SEED; stage times:"
+    printf '  %9s\n' "${took[@]}"
+    failures
+    ((${#broken[@]} == 0)) || printf 'FAILED: %s\n' "${broken[@]}"
+    [[ -n ${FABRIC_REQUIRE_PRIVILEGED:-} ]] ||
+        echo "The passed may include privileged tests that skipped themselves; FABRIC_REQUIRE_PRIVILEGED=1 makes them fail."
+    echo "$passed passed, $failed failed, $skipped skipped"
+    ((failed == 0))
+}

@@ -1,0 +1,176 @@
+//! What each release stored and offered still works. `tests/releases/record.sh` records the fixtures.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+
+use anyhow::{Context as _, Result, ensure};
+use fabric_tests::api;
+use fabric_tests::deadline::{DEADLINE, eventually};
+use fabric_tests::lab::{repository, tested};
+use fabric_tests::netns::{Netns, command, run};
+use fabric_tests::peer::Peer;
+use fabric_tests::scenario::{on, step};
+use serde_json::Value;
+
+const RELEASES: [&str; 1] = ["cfdc837"];
+
+pub(crate) fn main() -> ExitCode {
+    on(
+        "compatibility",
+        || RELEASES.into_iter().map(Release::open).collect::<Result<Vec<_>>>(),
+        vec![
+            step("data_directory_opens_with_objects_and_history", |all: &Vec<Release>| {
+                all.iter().try_for_each(data_directory)
+            }),
+            step("backup_restores_every_object", |all| all.iter().try_for_each(backup)),
+            step("routes_and_json_fields_remain", |all| all.iter().try_for_each(routes)),
+            step("flags_configuration_keys_and_metrics_remain", |all| {
+                all.iter().try_for_each(names)
+            }),
+            step("compiled_function_still_filters_packets", |all| {
+                all.iter().try_for_each(function)
+            }),
+        ],
+    )
+}
+
+/// This build's daemon, running on a release's data directory.
+struct Release {
+    node: Peer,
+    host: Netns,
+    fixtures: PathBuf,
+}
+
+impl Release {
+    fn open(name: &str) -> Result<Self> {
+        let fixtures = repository().join("tests/releases").join(name);
+        let host = Netns::host(name)?;
+        host.ip("link add port0 type veth peer name guest0")?;
+        host.ip("link set guest0 up")?;
+        let mut node = Peer::new(&host.name, &tested()?, "host-1", "192.0.2.1")?;
+        run(Command::new("tar")
+            .arg("-xf")
+            .arg(fixtures.join("data.tar.xz"))
+            .current_dir(node.folder()))?;
+        node.start()?;
+        Ok(Self { node, host, fixtures })
+    }
+
+    fn recorded(&self, file: &str) -> Result<serde_json::Map<String, Value>> {
+        let recorded: serde_json::Map<_, _> = serde_json::from_slice(&fs::read(self.fixtures.join(file))?)?;
+        ensure!(!recorded.is_empty(), "{file} is empty");
+        Ok(recorded)
+    }
+}
+
+fn get(node: &Peer, path: &str) -> Result<Value> {
+    Ok(serde_json::from_str(&api::get(
+        &node.folder().join("api.sock"),
+        path,
+        DEADLINE,
+    )?)?)
+}
+
+fn text(path: &Path) -> Result<&str> {
+    path.to_str().context("the path is not UTF-8")
+}
+
+/// Fails unless `current` has every field and list item of `recorded`. Additions are compatible.
+fn includes(current: &Value, recorded: &Value) -> Result<()> {
+    match (current, recorded) {
+        (Value::Object(current), Value::Object(recorded)) => {
+            for (key, value) in recorded {
+                let found = current.get(key).with_context(|| format!("{key} is missing"))?;
+                includes(found, value).with_context(|| key.clone())?;
+            }
+        }
+        (Value::Array(items), Value::Array(recorded)) => {
+            for value in recorded {
+                ensure!(
+                    items.iter().any(|item| includes(item, value).is_ok()),
+                    "{value} is not in {current}"
+                );
+            }
+        }
+        _ => ensure!(current == recorded, "{current} instead of {recorded}"),
+    }
+    Ok(())
+}
+
+fn data_directory(release: &Release) -> Result<()> {
+    for (path, recorded) in release.recorded("responses.json")? {
+        eventually(&path, || {
+            let current = get(&release.node, &path)?;
+            let count = |value: &Value| value.as_array().map(Vec::len);
+            ensure!(
+                count(&current) == count(&recorded),
+                "the number of items differs: {current}"
+            );
+            includes(&current, &recorded)
+        })?;
+    }
+    Ok(())
+}
+
+fn backup(release: &Release) -> Result<()> {
+    let host = Netns::host("restored")?;
+    let mut node = Peer::new(&host.name, &tested()?, "host-1", "192.0.2.1")?;
+    let restored = node.node(&["init", "--restore", text(&release.fixtures.join("backup"))?])?;
+    ensure!(restored.status.success(), "{restored:?}");
+    node.start()?;
+    let responses = release.recorded("responses.json")?;
+    for (path, mut objects) in responses
+        .into_iter()
+        .filter(|(path, _)| path.starts_with("/v1/objects/"))
+    {
+        // A restored cluster has new version ids and no attachments.
+        for object in objects.as_array_mut().context("not a list")? {
+            object
+                .as_object_mut()
+                .context("not an object")?
+                .retain(|key, _| key != "version" && key != "status");
+        }
+        includes(&get(&node, &path)?, &objects).context(path)?;
+    }
+    Ok(())
+}
+
+fn routes(release: &Release) -> Result<()> {
+    includes(
+        &get(&release.node, "/v1/openapi.json")?,
+        &release.recorded("openapi.json")?.into(),
+    )
+}
+
+fn names(release: &Release) -> Result<()> {
+    let mut list = Command::new(repository().join("tests/releases/names.sh"));
+    let current = run(list.arg(tested()?).arg(release.node.folder().join("api.sock")))?;
+    let current = String::from_utf8(current.stdout)?;
+    let recorded = fs::read_to_string(release.fixtures.join("names.txt"))?;
+    let missing: Vec<_> = recorded
+        .lines()
+        .filter(|name| !current.lines().any(|it| it == *name))
+        .collect();
+    ensure!(missing.is_empty(), "missing: {missing:?}");
+    Ok(())
+}
+
+fn function(release: &Release) -> Result<()> {
+    let attach = |name: &str| -> Result<Netns> {
+        let netns = Netns::make(format!("{}-{name}", release.host.name))?;
+        release
+            .node
+            .json(&["endpoint", "attach", &format!("red/{name}"), "--netns", &netns.name])?;
+        Ok(netns)
+    };
+    let (client, _server) = (attach("web-1")?, attach("web-2")?);
+    let ping = |size| run(command(&client.name, "ping").args(["-nc1", "-W2", "-s", size, "10.0.0.12"]));
+    ping("1200")?;
+    let object = release.fixtures.join("small.o");
+    release
+        .node
+        .json(&["function", "load", "red/small", "--hook", "packet", text(&object)?])?;
+    ensure!(ping("1200").is_err(), "the function did not drop a large packet");
+    ping("100").map(drop)
+}

@@ -1,0 +1,66 @@
+//! The end-to-end scenarios. `tests/README.md` explains how to run one and how to add one.
+
+mod admission;
+mod changes;
+mod churn;
+mod compatibility;
+mod endpoints;
+mod endurance;
+mod failure;
+mod functions;
+mod groups;
+mod history;
+mod hostile;
+mod isolation;
+mod kills;
+mod moved;
+mod operator;
+mod paths;
+mod preflight;
+mod redeploy;
+mod routed;
+mod survival;
+mod traffic;
+mod underlay6;
+mod upgrade;
+mod upkeep;
+
+use std::process::ExitCode;
+
+use fabric_tests::runner::{self, Scenario};
+
+/// Scenarios that mostly wait and so run side by side, longest first.
+const PARALLEL: &[Scenario] = &[
+    ("failure", failure::main),
+    ("endurance", endurance::main),
+    ("upkeep", upkeep::main),
+    ("endpoints", endpoints::main),
+    ("history", history::main),
+    ("kills", kills::main),
+    ("churn", churn::main),
+    ("admission", admission::main),
+    ("compatibility", compatibility::main),
+    ("functions", functions::main),
+    ("hostile", hostile::main),
+    ("isolation", isolation::main),
+    ("moved", moved::main),
+    ("operator", operator::main),
+    ("paths", paths::main),
+    ("preflight", preflight::main),
+    ("routed", routed::main),
+    ("traffic", traffic::main),
+    ("underlay6", underlay6::main),
+    ("upgrade", upgrade::main),
+];
+
+/// Scenarios that saturate the CPUs or count retransmissions, and so run alone.
+const EXCLUSIVE: &[Scenario] = &[
+    ("survival", survival::main),
+    ("changes", changes::main),
+    ("redeploy", redeploy::main),
+    ("groups", groups::main),
+];
+
+fn main() -> ExitCode {
+    runner::run(PARALLEL, EXCLUSIVE)
+}
