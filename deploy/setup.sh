@@ -11,14 +11,17 @@ source "$here/lab/toolchain.sh"
 
 readonly BPF_LINKER=0.13.0
 readonly CARGO_DENY=0.20.2
+readonly CARGO_DEB=3.8.0
 
 usage() {
     cat <<'USAGE'
-usage: setup.sh [--for lab|tests|bench]…
-  lab    (default) what builds the fabric and runs deploy/lab.sh
-  tests  that, and what tests/run.sh needs: qemu, captures, Wireshark, Open vSwitch, etcd, lints,
-         cargo-deny
-  bench  that of lab, and what tests/bench.sh needs: iperf3, sockperf, bpftool
+usage: setup.sh [--for GROUP]…
+  lab      always installed: the compilers, and the tools of deploy/lab.sh
+  package  for deploy/package.sh: cargo-deb
+  ansible  for tests/ansible: ansible-core and linters from PyPI, in ~/.cache/fabric/python
+  tests    for tests/run.sh: the group ansible, QEMU, Wireshark, Open vSwitch, etcd, linters, cargo-deny
+  long     for the long tests of tests/ansible: the groups package and ansible, Debian's ansible-core, lintian, QEMU, mmdebstrap
+  bench    for tests/bench.sh: iperf3, sockperf, bpftool
 USAGE
 }
 
@@ -29,6 +32,9 @@ readonly -a LAB=(iproute2 nftables iputils-ping jq procps)
 readonly -a TESTS=(tcpdump tshark ethtool openvswitch-switch etcd-server bpftool qemu-system-x86 busybox-static cpio xz-utils
     shellcheck)
 readonly -a BENCH=(iperf3 sockperf ethtool bpftool)
+readonly -a PACKAGE=(dpkg-dev)
+readonly -a ANSIBLE=(python3-venv shellcheck)
+readonly -a LONG=(ansible-core lintian qemu-system-x86 mmdebstrap e2fsprogs openssh-client)
 
 # Tests start an etcd of their own; Debian's package would start one that serves anybody on the host.
 mask_etcd() {
@@ -115,6 +121,21 @@ install_cargo_deny() {
     quietly "$log" retry 3 cargo install cargo-deny --version "$CARGO_DENY" --locked --debug || die "cargo-deny cannot be built"
 }
 
+install_cargo_deb() {
+    [[ $(cargo deb --version 2>/dev/null) != *"$CARGO_DEB" ]] || return 0
+    say "building cargo-deb $CARGO_DEB (one to two minutes)"
+    quietly "$log" retry 3 cargo install cargo-deb --version "$CARGO_DEB" --locked --debug || die "cargo-deb cannot be built"
+}
+
+install_python_tools() {
+    local venv=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/python requirements=$here/../tests/ansible/requirements.txt
+    ! cmp -s "$requirements" "$venv/requirements.txt" || return 0
+    say "installing ansible-core and the Python linters in $venv"
+    /usr/bin/python3 -m venv --clear "$venv"
+    quietly "$log" retry 3 "$venv/bin/pip" install -r "$requirements" || die "the Python packages cannot be installed"
+    cp "$requirements" "$venv/"
+}
+
 main() {
     local -A groups=()
     while (($#)); do
@@ -122,8 +143,10 @@ main() {
             --for)
                 need_value "$@"
                 case $2 in
-                    lab | tests | bench) groups[$2]=1 ;;
-                    *) usage_error "--for takes lab, tests or bench" ;;
+                    lab | package | ansible | bench) groups[$2]=1 ;;
+                    tests) groups+=([tests]=1 [ansible]=1) ;;
+                    long) groups+=([long]=1 [ansible]=1 [package]=1) ;;
+                    *) usage_error "--for takes lab, package, ansible, tests, long or bench" ;;
                 esac
                 shift 2
                 ;;
@@ -145,10 +168,15 @@ main() {
         mask_etcd
     fi
     [[ -z ${groups[bench]:-} ]] || packages+=("${BENCH[@]}")
+    [[ -z ${groups[package]:-} ]] || packages+=("${PACKAGE[@]}")
+    [[ -z ${groups[ansible]:-} ]] || packages+=("${ANSIBLE[@]}")
+    [[ -z ${groups[long]:-} ]] || packages+=("${LONG[@]}")
     install_packages "${packages[@]}"
     use_toolchain
     install_bpf_linker
     link_debian_rustc
+    [[ -z ${groups[package]:-} ]] || install_cargo_deb
+    [[ -z ${groups[ansible]:-} ]] || install_python_tools
     if [[ -n ${groups[tests]:-} ]]; then
         fetch_package_lists
         install_lints

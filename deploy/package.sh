@@ -1,0 +1,107 @@
+#!/usr/bin/env bash
+# Builds the Debian package and the tarball for other distributions.
+set -euo pipefail
+umask 022
+
+repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+# shellcheck source=deploy/lab/say.sh
+source "$repo/deploy/lab/say.sh"
+# shellcheck source=deploy/lab/toolchain.sh
+source "$repo/deploy/lab/toolchain.sh"
+
+usage() {
+    cat <<'USAGE'
+usage: package.sh [--out DIR] [--no-deb] [--fast]
+  --out DIR  output directory (default: target/dist); fabric-node.deb and fabric-node.tar.gz link to the latest build
+  --no-deb   build only the tarball, which does not need cargo-deb
+  --fast     compress less
+Environment: FABRIC_BIN=DIR packages these binaries instead of making a release build. SOURCE_DATE_EPOCH sets the file times
+and the package revision (default: the time of the last commit).
+USAGE
+}
+
+# Lays out the contents of /usr in $tree.
+stage() {
+    local share=$tree/share program section
+    install -D -t "$tree/bin" "$bin/fabric-node" "$bin/fabricctl"
+    install -D -m 644 -t "$tree/lib/systemd/system" "$repo/deploy/systemd/fabric-node.service"
+    install -D -m 644 -t "$doc/guide" "$repo"/deploy/guide/*.md
+    install -D -m 644 -t "$doc/examples" "$repo"/deploy/examples/*.yaml
+    "$bin/fabric-node" config >"$doc/examples/fabric-node.toml"
+    gzip -9n <"$repo/CHANGELOG.md" >"$doc/changelog.gz"
+    "$bin/fabricctl" man "$work/man"
+    gzip -9n "$work"/man/*
+    for section in 1 8; do
+        install -D -m 644 -t "$share/man/man$section" "$work"/man/*."$section".gz
+    done
+    mkdir -p "$share"/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
+    for program in fabric-node fabricctl; do
+        "$bin/$program" completions bash >"$share/bash-completion/completions/$program"
+        "$bin/$program" completions zsh >"$share/zsh/vendor-completions/_$program"
+        "$bin/$program" completions fish >"$share/fish/vendor_completions.d/$program.fish"
+    done
+}
+
+build_deb() {
+    local name
+    name=fabric-node_${version}_$(dpkg --print-architecture).deb
+    gzip -9n >"$doc/changelog.Debian.gz" <<CHANGELOG
+fabric-node ($version) stable; urgency=medium
+
+  * See changelog.gz.
+
+ -- $(sed -n 's/^maintainer = "\(.*\)"/\1/p' "$repo/fabric-node/Cargo.toml")  $(date -uRd "@$SOURCE_DATE_EPOCH")
+CHANGELOG
+    use_toolchain
+    # cargo-deb is built without optimization, so the system's compressor is much faster than its own.
+    CARGO_TARGET_DIR=$work cargo deb --manifest-path "$repo/fabric-node/Cargo.toml" --locked --no-build --no-strip --quiet \
+        --compress-system --compress-type gz ${fast:+--fast} --deb-version "$version" --output "$out/$name" >/dev/null
+    rm "$doc/changelog.Debian.gz"
+    ln -sf "$name" "$out/fabric-node.deb"
+    echo "$out/$name"
+}
+
+# The archive has no directory entries, so unpacking it does not change the modes of directories in /usr.
+build_tarball() {
+    local name
+    name=fabric-node-$version-$(uname -m)
+    install -m 644 "$repo/LICENSE" "$doc"
+    mv "$tree"/share/zsh/{vendor-completions,site-functions}
+    find "$tree" -type f -printf '%P\n' | LC_ALL=C sort |
+        tar -c -C "$tree" --owner 0 --group 0 --mtime "@$SOURCE_DATE_EPOCH" --transform "s,^,$name/," -T - |
+        gzip -n ${fast:+--fast} >"$out/$name.tar.gz"
+    ln -sf "$name.tar.gz" "$out/fabric-node.tar.gz"
+    echo "$out/$name.tar.gz"
+}
+
+target=${CARGO_TARGET_DIR:-$repo/target}
+bin=${FABRIC_BIN:-$target/release} out=$target/dist deb=yes fast=
+while (($#)); do
+    case $1 in
+        --out) need_value "$@" && out=$(realpath -m "$2") && shift ;;
+        --no-deb) deb= ;;
+        --fast) fast=yes ;;
+        -h | --help) usage && exit ;;
+        *) usage >&2 && usage_error "unknown argument $1" ;;
+    esac
+    shift
+done
+
+[[ -z $deb ]] || "$repo/deploy/setup.sh" --for package
+if [[ -z ${FABRIC_BIN:-} ]]; then
+    "$repo/deploy/setup.sh"
+    (use_toolchain && cargo build --manifest-path "$repo/Cargo.toml" --release --locked -p fabric-node)
+fi
+[[ -x $bin/fabric-node && -x $bin/fabricctl ]] || die "'$bin' does not contain fabric-node and fabricctl"
+
+: "${SOURCE_DATE_EPOCH:=$(git -C "$repo" log -1 --format=%ct 2>/dev/null || date +%s)}"
+export SOURCE_DATE_EPOCH
+version=$("$bin/fabric-node" --version | cut -d ' ' -f 2)-$(date -ud "@$SOURCE_DATE_EPOCH" +%Y%m%d%H%M%S)
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+tree=$work/release
+doc=$tree/share/doc/fabric-node
+mkdir -p "$out"
+stage
+[[ -z $deb ]] || build_deb
+build_tarball
