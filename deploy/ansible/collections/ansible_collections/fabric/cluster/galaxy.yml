@@ -1,0 +1,9 @@
+---
+namespace: fabric
+name: cluster
+version: 0.1.0
+description: Installs, upgrades and configures a Fabric cluster
+readme: README.md
+authors: [The Fabric authors]
+license: [Apache-2.0]
+tags: [linux, networking]

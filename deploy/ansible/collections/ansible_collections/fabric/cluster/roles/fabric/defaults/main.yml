@@ -1,0 +1,9 @@
+---
+# deploy/guide/install.md describes these variables.
+fabric_package: ""
+fabric_advertise: []
+fabric_config: {}
+fabric_cluster_name: fabric
+fabric_create_cluster: true
+fabric_finish_upgrade: true
+fabric_health_timeout: 60s

@@ -1,0 +1,40 @@
+---
+# No mode: an operator may have restricted /etc/fabric, which can hold credentials.
+- name: Create the directories
+  ansible.builtin.file: # noqa: risky-file-permissions
+    path: "{{ item }}"
+    state: directory
+  loop: [/etc/fabric, /var/cache/fabric]
+
+- name: Copy the package
+  ansible.builtin.copy:
+    src: "{{ fabric_package }}"
+    dest: "{{ fabric_cached_package }}"
+    mode: "0644"
+  diff: false
+  register: fabric_copied
+
+# Unlike version numbers, checksums work for tarballs and tell builds of the same version apart.
+- name: Compare the package with the installed programs
+  ansible.builtin.command: sha256sum --check --status {{ fabric_checksums }}
+  register: fabric_installed
+  check_mode: false
+  changed_when: fabric_installed.rc != 0 or fabric_copied is changed
+  failed_when: false
+
+# The apt module would need python3-apt on the host, and skips a package whose version is installed.
+- name: Install the package # noqa: no-handler
+  ansible.builtin.shell: |
+    set -e
+    umask 022
+    rm -f {{ fabric_checksums }}
+    {% if fabric_is_deb %}
+    DEBIAN_FRONTEND=noninteractive apt-get install --yes --reinstall --allow-downgrades \
+      -o DPkg::Lock::Timeout=300 -o DPkg::Options::=--force-confold {{ fabric_cached_package }}
+    {% else %}
+    tar -xzf {{ fabric_cached_package }} -C /usr --strip-components=1
+    systemctl daemon-reload
+    {% endif %}
+    sha256sum {{ fabric_cached_package }} /usr/bin/fabric-node /usr/bin/fabricctl >{{ fabric_checksums }}
+  when: fabric_installed is changed
+  changed_when: true

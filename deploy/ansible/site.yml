@@ -1,0 +1,3 @@
+---
+- name: Install Fabric and form a cluster
+  ansible.builtin.import_playbook: fabric.cluster.site
