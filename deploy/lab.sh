@@ -12,7 +12,7 @@ done
 usage() {
     cat <<'USAGE'
 usage: lab.sh [--id LAB] COMMAND
-  up [--hosts 3] [--underlay ipv4|ipv6|routed|cable]
+  up [--hosts 3] [--underlay ipv4|ipv6|routed|cable] [--cluster-version N]
                                           install what is missing, build, make hosts fab1…, show the demo
   exec HOST -- CMD…                       run CMD in the host's namespace, FABRIC_API set, our binaries on the path
   workload NAME -- CMD…                   run CMD in a workload's namespace (red-web-1, …)
@@ -75,12 +75,13 @@ show_logs() {
 }
 
 lab_up() {
-    local count=3 underlay=ipv4 number
+    local count=3 underlay=ipv4 version='' number
     while (($#)); do
         case $1 in
             --hosts) need_value "$@" && count=$2 && shift 2 ;;
             --underlay) need_value "$@" && underlay=$2 && shift 2 ;;
-            *) usage_error "up takes --hosts N and --underlay ipv4|ipv6|routed|cable, not $1" ;;
+            --cluster-version) need_value "$@" && version=$2 && shift 2 ;;
+            *) usage_error "up takes --hosts N, --cluster-version N and --underlay ipv4|ipv6|routed|cable, not $1" ;;
         esac
     done
     if ! [[ $count =~ ^[1-9][0-9]?$ ]] || ((count < 2 || count > 50)); then
@@ -88,6 +89,7 @@ lab_up() {
     fi
     [[ $underlay =~ ^(ipv4|ipv6|routed|cable)$ ]] ||
         usage_error "--underlay takes ipv4, ipv6, routed (ipv4, a subnet for each host) or cable (ipv4, two hosts)"
+    [[ $version =~ ^[0-9]*$ ]] || usage_error "--cluster-version takes a number"
     [[ $underlay != cable ]] || ((count == 2)) || usage_error "a cable joins two hosts: --hosts 2 --underlay cable"
     [[ ! -e $(state) ]] || die "lab '$lab_id' is there already; remove it with: $(script) down"
 
@@ -102,7 +104,7 @@ lab_up() {
         write_config "fab$number"
         make_host "fab$number"
     done
-    make_cluster "$count"
+    make_cluster "$count" "$version"
     apply_demo
     attach_demo
     write_list

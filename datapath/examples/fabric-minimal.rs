@@ -1,4 +1,4 @@
-//! Attaches the yardstick of `tests/bench.sh datapath`, the minimal tunnel of `ebpf/src/minimal.rs`, in the namespace it
+//! Attaches the yardstick of `tests/bench.sh datapath`, the minimal tunnel of `ebpf/src/bin/minimal.rs`, in the namespace it
 //! runs in, prints the numbers of its programs (what a workload sends, what arrives) and stays until standard input ends.
 
 use std::env;

@@ -24,6 +24,9 @@ kind: Network
 domain: example
 name: front
 spec:
+  # Up to 256 characters. Needs cluster version 3.
+  #description: Web servers
+
   # One to eight, which overlap neither each other nor others of the domain. Other domains may have the same ones.
   subnets: [10.0.0.0/24, "fd00::/64"]
 
@@ -41,6 +44,9 @@ kind: Endpoint
 domain: example
 name: web-1
 spec:
+  # Up to 256 characters. Needs cluster version 3.
+  #description: The shop
+
   network: front
 
   # Up to 16. For each subnet in which none is given, one is given out: IPv6 when the endpoint is written, IPv4 when it
@@ -70,6 +76,9 @@ kind: Router
 domain: example
 name: core
 spec:
+  # Up to 256 characters. Needs cluster version 3.
+  #description: Joins both tiers
+
   # 1 to 64; a network has at most one router.
   networks: [front, back]
 

@@ -79,10 +79,13 @@ sees_live() {
     ((live >= $2))
 }
 
+# make_cluster HOSTS VERSION|''
 make_cluster() {
     local host token others=$(($1 - 1))
     say "making the cluster on fab1"
+    [[ -z $2 ]] || printf '[wire]\nmax = %s\n' "$2" >>"$(state)/fab1/config.toml"
     (node fab1 init) >>"$(state)/fab1/log" 2>&1 || { tail -n 5 "$(state)/fab1/log" >&2 && die "init failed on fab1"; }
+    write_config fab1
     start_daemon fab1
     token=$(fabricctl fab1 token create --uses "$others" -o json | jq -er 'if type == "object" then .token else . end') ||
         die "fab1 gave no token"

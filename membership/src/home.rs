@@ -116,7 +116,7 @@ pub(crate) struct Bootstrap {
     pub(crate) cluster: Cluster,
     /// Nodes that were known.
     pub(crate) nodes: Vec<(NodeId, NodeRecord)>,
-    /// The cluster record as a chain of decrees; none if it was never changed.
+    /// The cluster record as a chain of decrees; none on the first node of a cluster that an older release created.
     pub(crate) decrees: Option<Kept>,
 }
 

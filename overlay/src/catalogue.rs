@@ -8,37 +8,19 @@ use membership::hlc::Stamp;
 use membership::id::{Label, Scope};
 use membership::record::{Fact, Intent, Key};
 use membership::replica::Replica;
-use rpds::RedBlackTreeMapSync;
 
+pub use crate::admission::contents::Contents;
 use crate::claims;
 use crate::fact::ADDRESS_CLAIM_KIND;
-use crate::name::{DomainName, EndpointName, NetworkName, PolicyName, RouterName};
+use crate::name::{DomainName, EndpointName, NetworkName};
 use crate::object::age::since;
-use crate::object::{DomainSpec, EndpointSpec, Kind, NetworkSpec, Object, RouterSpec, SecurityPolicySpec, Spec};
+use crate::object::{Kind, Object, Spec};
 use crate::vni::{Owner, Owners};
 
 /// The objects of all domains.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Catalogue {
     domains: BTreeMap<DomainName, Contents>,
-}
-
-/// The objects of one domain. Networks and endpoints can be there without the domain's own object, if it was deleted on
-/// one node while they were written on another.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Contents {
-    /// The Domain.
-    pub spec: Option<DomainSpec>,
-    /// Its networks, with since when they have what they have.
-    pub networks: BTreeMap<NetworkName, (NetworkSpec, Stamp)>,
-    /// Its endpoints: a map of which a copy shares what stays the same.
-    pub endpoints: RedBlackTreeMapSync<EndpointName, EndpointSpec>,
-    /// Its routers.
-    pub routers: BTreeMap<RouterName, RouterSpec>,
-    /// Its policies.
-    pub policies: BTreeMap<PolicyName, SecurityPolicySpec>,
-    /// Claimed addresses, alike.
-    pub claimed: RedBlackTreeMapSync<(NetworkName, IpAddr), EndpointName>,
 }
 
 impl Catalogue {
@@ -63,21 +45,7 @@ impl Catalogue {
     /// Adds an object.
     pub fn insert(&mut self, object: Object, stamp: Stamp) {
         let contents = self.domains.entry(object.domain).or_default();
-        match object.spec {
-            Spec::Domain(spec) => contents.spec = Some(spec),
-            Spec::Network(spec) => {
-                contents.networks.insert(object.name, (spec, stamp));
-            }
-            Spec::Endpoint(spec) => {
-                contents.endpoints.insert_mut(object.name, spec);
-            }
-            Spec::Router(spec) => {
-                contents.routers.insert(object.name, spec);
-            }
-            Spec::SecurityPolicy(spec) => {
-                contents.policies.insert(object.name, spec);
-            }
-        }
+        contents.insert(object.name, object.spec, stamp);
     }
 
     /// Takes an object out; claimed addresses stay.
@@ -167,49 +135,5 @@ impl Catalogue {
             })
         });
         Owners::of(networks)
-    }
-}
-
-impl Contents {
-    fn forget(&mut self, kind: Kind, name: &Label) {
-        match kind {
-            Kind::Domain => self.spec = None,
-            Kind::Network => drop(self.networks.remove(name)),
-            Kind::Endpoint => {
-                self.endpoints.remove_mut(name);
-            }
-            Kind::Router => drop(self.routers.remove(name)),
-            Kind::SecurityPolicy => drop(self.policies.remove(name)),
-        }
-    }
-
-    /// One object's content.
-    #[must_use]
-    pub fn get(&self, kind: Kind, name: &Label) -> Option<Spec> {
-        match kind {
-            Kind::Domain => self.spec.clone().map(Spec::Domain),
-            Kind::Network => self.networks.get(name).map(|(spec, _)| Spec::Network(spec.clone())),
-            Kind::Endpoint => self.endpoints.get(name).cloned().map(Spec::Endpoint),
-            Kind::Router => self.routers.get(name).cloned().map(Spec::Router),
-            Kind::SecurityPolicy => self.policies.get(name).cloned().map(Spec::SecurityPolicy),
-        }
-    }
-
-    /// The endpoints of a network.
-    pub fn endpoints_of<'a>(
-        &'a self,
-        network: &'a NetworkName,
-    ) -> impl Iterator<Item = (&'a EndpointName, &'a EndpointSpec)> + 'a {
-        self.endpoints.iter().filter(move |(_, spec)| spec.network == *network)
-    }
-
-    /// The routers that join a network; one, unless others were written at the same time.
-    pub fn routers_of<'a>(
-        &'a self,
-        network: &'a NetworkName,
-    ) -> impl Iterator<Item = (&'a RouterName, &'a RouterSpec)> + 'a {
-        self.routers
-            .iter()
-            .filter(move |(_, spec)| spec.networks.contains(network))
     }
 }

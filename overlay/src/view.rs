@@ -185,7 +185,7 @@ impl View {
                 }
                 Some(spec)
             }
-            Spec::Network(_) | Spec::Endpoint(_) | Spec::Router(_) | Spec::SecurityPolicy(_) => None,
+            _ => None,
         }
     }
 

@@ -4,21 +4,34 @@
 use std::process::ExitCode;
 
 use anyhow::{Result, ensure};
-use fabric_tests::lab::{Lab, Underlay, previous};
+use fabric_tests::deadline::eventually;
+use fabric_tests::flow::everything;
+use fabric_tests::lab::Lab;
 use fabric_tests::numbered::Numbered;
 use fabric_tests::scenario::{on, step};
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
+const DESCRIBED: &str = "
+{kind: Network, domain: red, name: lan, spec: {subnets: [10.0.0.0/24, 'fd00::/64'], description: Büro}}
+---
+{kind: Endpoint, domain: red, name: spare, spec: {network: lan, description: Büro}}
+---
+{kind: Router, domain: red, name: core, spec: {networks: [lan], description: Büro}}";
 
 pub(crate) fn main() -> ExitCode {
     on(
         "upgrade",
-        || Lab::up_with(previous().as_deref(), "upgrade", HOSTS.len(), Underlay::Ipv4),
-        vec![step("rolling_upgrade_loses_no_packet_and_no_object", rolling)],
+        || Lab::before_upgrade("upgrade", HOSTS.len()),
+        vec![
+            step("rolling_upgrade_loses_no_packet_and_no_object", rolling),
+            step("new_fields_work_once_the_upgrade_is_finished", finished),
+        ],
     )
 }
 
 fn rolling(lab: &Lab) -> Result<()> {
+    // An older release cannot speak version 3 anyway.
+    lab.limit_version("fab3", 2)?;
     let before = lab.agreed(&HOSTS)?;
     let web = |number: u8| lab.workload(&format!("red-web-{number}"));
     let streams = [(1, 2), (2, 3), (3, 1)].map(|(from, to)| Numbered::start(web(from)?, web(to)?));
@@ -26,6 +39,39 @@ fn rolling(lab: &Lab) -> Result<()> {
         lab.upgrade(host)?;
         lab.ctl(host, &["status", "--wait"])?;
         ensure!(lab.objects(host)? == before, "objects changed on {host}");
+        if host == "fab2" {
+            refuses_descriptions(lab, "upgrade fab3, then run")?;
+        }
     }
     streams.into_iter().try_for_each(|stream| stream?.all_arrived())
+}
+
+fn refuses_descriptions(lab: &Lab, remedy: &str) -> Result<()> {
+    eventually(remedy, || {
+        let output = lab.apply("fab1", DESCRIBED)?;
+        let error = String::from_utf8_lossy(&output.stderr);
+        let refused = error
+            .lines()
+            .filter(|line| line.contains("spec.description") && line.contains(remedy));
+        ensure!(output.status.code() == Some(65) && refused.count() == 3, "{output:?}");
+        Ok(())
+    })
+}
+
+fn finished(lab: &Lab) -> Result<()> {
+    lab.limit_version("fab3", 3)?;
+    refuses_descriptions(lab, "is at 1: run")?;
+    // Refused until every anchor sees the restarted node.
+    let state = eventually("the upgrade finishes", || {
+        lab.json("fab1", &["cluster", "upgrade", "--finish"])
+    })?;
+    ensure!(state["agreed"] == 3, "{state}");
+    lab.must_apply("fab1", DESCRIBED)?;
+    lab.converged(&HOSTS)?;
+    lab.upgrade("fab2")?;
+    for (kind, name) in [("network", "lan"), ("endpoint", "spare"), ("router", "core")] {
+        let object = lab.json("fab2", &["get", kind, name, "-d", "red"])?;
+        ensure!(object["spec"]["description"] == "Büro", "{object}");
+    }
+    everything(lab.workload("red-web-1")?, lab.workload("red-web-2")?)
 }

@@ -10,7 +10,7 @@ use std::process::{ExitCode, Output};
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
 use fabric_tests::flow;
-use fabric_tests::lab::{Lab, Underlay, previous};
+use fabric_tests::lab::Lab;
 use fabric_tests::netns::Netns;
 use fabric_tests::scenario::{on, say, step};
 use serde_json::Value;
@@ -18,10 +18,9 @@ use serde_json::Value;
 const HOSTS: [&str; 4] = ["fab1", "fab2", "fab3", "fab4"];
 
 pub(crate) fn main() -> ExitCode {
-    let previous = previous();
     on(
         "upkeep",
-        move || Lab::up_with(previous.as_deref(), "upkeep", 4, Underlay::Ipv4),
+        || Lab::before_upgrade("upkeep", 4),
         vec![
             step("hosts_are_upgraded_one_by_one", upgraded),
             step("hosts_of_two_wire_versions_are_one_cluster", mixed),
@@ -37,16 +36,6 @@ pub(crate) fn main() -> ExitCode {
 
 fn config(lab: &Lab, host: &str) -> PathBuf {
     lab.host_folder(host).join("config.toml")
-}
-
-/// Starts a daemon again that speaks wire versions up to this one.
-fn speaks(lab: &Lab, host: &str, newest: u16) -> Result<()> {
-    let path = config(lab, host);
-    let text = std::fs::read_to_string(&path)?;
-    let (rest, _) = text.split_once("\n[wire]\n").unwrap_or((&text, ""));
-    std::fs::write(&path, format!("{}\n[wire]\nmax = {newest}\n", rest.trim_end()))?;
-    lab.sh(&["kill", host])?;
-    lab.sh(&["start", host])
 }
 
 fn refused(output: &Output, said: &[&str]) -> Result<()> {
@@ -108,7 +97,7 @@ fn upgraded(lab: &Lab) -> Result<()> {
 }
 
 fn mixed(lab: &Lab) -> Result<()> {
-    speaks(lab, "fab2", 1)?;
+    lab.limit_version("fab2", 1)?;
     let state = eventually("fab2 speaks only version 1", || {
         let state = upgrade(lab, "fab1")?;
         ensure!(obstacle(&state, "fab2")?.as_deref() == Some("speaks 1"), "{state}");
@@ -125,7 +114,7 @@ fn mixed(lab: &Lab) -> Result<()> {
 
 fn agreed(lab: &Lab) -> Result<()> {
     lab.upgrade("fab2")?;
-    speaks(lab, "fab2", 2)?;
+    lab.limit_version("fab2", 2)?;
     decide(lab, &["cluster", "upgrade", "--finish"], || {
         Ok(upgrade(lab, "fab1")?["agreed"] == 2)
     })?;
@@ -140,7 +129,7 @@ fn agreed(lab: &Lab) -> Result<()> {
 }
 
 fn back(lab: &Lab) -> Result<()> {
-    speaks(lab, "fab2", 1)?;
+    lab.limit_version("fab2", 1)?;
     eventually("fab2 says why it is alone", || {
         let status = lab.json("fab2", &["status"])?.to_string();
         ensure!(status.contains("wire-version-too-old"), "{status}");
@@ -149,7 +138,7 @@ fn back(lab: &Lab) -> Result<()> {
     lab.wait_peer(&["fab1", "fab3"], "fab2", "dead")?;
     say("its workloads are forwarded");
     reach(lab)?;
-    speaks(lab, "fab2", 2)?;
+    lab.limit_version("fab2", 2)?;
     lab.wait_peer(&["fab1", "fab3"], "fab2", "live")?;
     works(lab, "fab2", "back")
 }

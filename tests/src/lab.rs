@@ -92,6 +92,15 @@ impl Lab {
 
     /// The same with the binaries in a folder instead of those that the environment names.
     pub fn up_with(binaries: Option<&Path>, name: &str, hosts: usize, underlay: Underlay) -> Result<Self> {
+        Self::start(binaries, name, hosts, &["--underlay", underlay.as_str()])
+    }
+
+    /// A cluster at version 1, on the previous release if its binaries are available.
+    pub fn before_upgrade(name: &str, hosts: usize) -> Result<Self> {
+        Self::start(previous().as_deref(), name, hosts, &["--cluster-version", "1"])
+    }
+
+    fn start(binaries: Option<&Path>, name: &str, hosts: usize, flags: &[&str]) -> Result<Self> {
         let id = format!("t{}-{name}", std::process::id());
         let mut lab = Self {
             id,
@@ -99,7 +108,7 @@ impl Lab {
             workloads: Vec::new(),
         };
         let mut up = lab.script();
-        up.args(["up", "--hosts", &hosts.to_string(), "--underlay", underlay.as_str()]);
+        up.args(["up", "--hosts", &hosts.to_string()]).args(flags);
         up.env(BINARIES, binaries.map_or_else(tested, |folder| Ok(folder.to_owned()))?);
         let status = up.status()?;
         ensure!(status.success(), "lab.sh up: {status}");
@@ -153,6 +162,16 @@ impl Lab {
     pub fn upgrade(&self, host: &str) -> Result<()> {
         self.sh(&["kill", host])?;
         run(self.script().args(["start", host, "--bin"]).arg(tested()?)).map(drop)
+    }
+
+    /// Restarts a daemon so that it speaks wire versions up to `newest`.
+    pub fn limit_version(&self, host: &str, newest: u16) -> Result<()> {
+        let path = self.host_folder(host).join("config.toml");
+        let text = std::fs::read_to_string(&path)?;
+        let (rest, _) = text.split_once("\n[wire]\n").unwrap_or((&text, ""));
+        std::fs::write(&path, format!("{}\n[wire]\nmax = {newest}\n", rest.trim_end()))?;
+        self.sh(&["kill", host])?;
+        self.sh(&["start", host])
     }
 
     /// The network namespace of a host, a workload or the underlay.
@@ -354,8 +373,7 @@ pub fn tested() -> Result<PathBuf> {
 }
 
 /// The folder of the previous release's binaries, which `tests/run.sh --long` builds.
-#[must_use]
-pub fn previous() -> Option<PathBuf> {
+fn previous() -> Option<PathBuf> {
     std::env::var_os("FABRIC_PREVIOUS").map(PathBuf::from)
 }
 

@@ -2,7 +2,7 @@
 
 use utoipa::OpenApi;
 
-use super::{anchors, backup, ca, conflicts, functions, history, nodes, quarantine, routes, upgrade};
+use super::{anchors, backup, ca, conflicts, functions, history, kinds, nodes, quarantine, routes, upgrade};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -54,5 +54,11 @@ struct Document;
 /// The document.
 #[must_use]
 pub fn document() -> utoipa::openapi::OpenApi {
-    Document::openapi()
+    let mut document = Document::openapi();
+    document
+        .components
+        .get_or_insert_default()
+        .schemas
+        .extend(kinds::schemas());
+    document
 }

@@ -48,8 +48,8 @@ pub(super) async fn show(State(daemon): Daemon) -> Answer<Upgrade> {
     daemon.upgrade().await.map(Json)
 }
 
-/// Has the cluster agree on the next wire version. Every node must speak it and be there, and a majority of the anchors must
-/// agree. There is no way back.
+/// Raises the cluster version to the newest one that every node speaks. Needs all nodes online and a quorum of anchors.
+/// Cannot be undone.
 #[utoipa::path(post, path = "/v1/cluster/upgrade/finish",
     responses((status = 200, body = Upgrade), (status = 403, body = ApiError),
         (status = 409, body = ApiError, description = "a node does not speak it or is not there, or there is nothing newer"),

@@ -106,7 +106,7 @@ A manifest is YAML or JSON with any number of documents:
 
     /// Lists objects of a kind
     #[command(
-        after_help = "Examples:\n  fabricctl get domains\n  fabricctl get endpoints -d red\n  fabricctl get network front -d red -o yaml\n  fabricctl get policies -d red\n\nKinds: Domain, Network, Endpoint, Router, SecurityPolicy; also in the plural, and as dom, net, ep, rt, policy."
+        after_help = "Examples:\n  fabricctl get domains\n  fabricctl get endpoints -d red\n  fabricctl get network front -d red -o yaml\n  fabricctl get policies -d red"
     )]
     Get(GetArgs),
 
@@ -256,8 +256,8 @@ pub struct ApplyArgs {
 /// Arguments of `get`.
 #[derive(Debug, Args)]
 pub struct GetArgs {
-    /// Domain, Network, Endpoint, Router or SecurityPolicy
-    #[arg(value_parser = kinds::parse)]
+    /// The kind
+    #[arg(value_parser = kinds::parse, help = kinds::help())]
     pub kind: Kind,
 
     /// Only this one
@@ -271,8 +271,8 @@ pub struct GetArgs {
 /// Names one object.
 #[derive(Debug, Args)]
 pub struct NamedArgs {
-    /// Domain, Network, Endpoint, Router or SecurityPolicy
-    #[arg(value_parser = kinds::parse)]
+    /// The kind
+    #[arg(value_parser = kinds::parse, help = kinds::help())]
     pub kind: Kind,
 
     /// Its name

@@ -359,7 +359,7 @@ fn object_path(object: &NamedArgs) -> Result<String, Problem> {
         (Some(domain), Kind::Domain) if *domain != object.name => return Err(Problem::OtherDomain),
         (Some(domain), _) => domain,
         (None, Kind::Domain) => &object.name,
-        (None, Kind::Network | Kind::Endpoint | Kind::Router | Kind::SecurityPolicy) => return Err(Problem::NoDomain),
+        (None, _) => return Err(Problem::NoDomain),
     };
     Ok(format!("/v1/domains/{domain}/{}/{}", object.kind, object.name))
 }

@@ -18,20 +18,6 @@ pub(super) fn described(kind: &str, spec: &Value) -> Option<String> {
     }
 }
 
-/// What a list of Routers says of one: its networks, its routes.
-pub(super) fn router_cells(spec: &Value) -> Option<[String; 2]> {
-    let spec = RouterSpec::deserialize(spec).ok()?;
-    Some([networks(&spec), spec.routes.len().to_string()])
-}
-
-/// What a list of SecurityPolicies says of one: its priority, whom it applies to, how many rules it has each way.
-pub(super) fn policy_cells(spec: &Value) -> Option<[String; 4]> {
-    let spec = SecurityPolicySpec::deserialize(spec).ok()?;
-    let rules = [spec.rules.ingress(), spec.rules.egress()].map(|rules| rules.len().to_string());
-    let [ingress, egress] = rules;
-    Some([spec.priority.to_string(), selector(&spec.applies_to), ingress, egress])
-}
-
 fn router(spec: &RouterSpec) -> String {
     let rows = spec.routes.iter().map(|(prefix, target)| {
         let to = match target {
@@ -41,7 +27,11 @@ fn router(spec: &RouterSpec) -> String {
         vec![prefix.to_string(), to]
     });
     let routes = grid(&["PREFIX", "TO"], rows);
-    fields(&[("Networks", networks(spec))]) + &section("Routes", &routes)
+    let mut head = vec![("Networks", networks(spec))];
+    if !spec.description.as_str().is_empty() {
+        head.push(("Description", spec.description.as_str().to_owned()));
+    }
+    fields(&head) + &section("Routes", &routes)
 }
 
 fn networks(spec: &RouterSpec) -> String {
@@ -108,7 +98,7 @@ fn traffic(traffic: &Traffic) -> String {
 }
 
 /// In the short form that `kubectl` uses.
-fn selector(selector: &Selector) -> String {
+pub(super) fn selector(selector: &Selector) -> String {
     if selector.is_empty() {
         return "all endpoints".to_owned();
     }

@@ -1,13 +1,15 @@
 //! Answers as people read them. Pure functions from the API's values to text.
 
 use comfy_table::{Table, presets};
+use overlay::object::Kind;
+use overlay::object::definition::Cell;
 
 pub(super) use self::status::status;
 use super::left::left;
 use super::specs;
 use crate::api::types::{
     Applied, Attached, Condition, Deleted, Detached, Drop, FailMode, Function, FunctionHook, FunctionRemoved, Loss,
-    LostPeer, Object, ObjectStatus, Path, Peer, PeerState, Programmed,
+    LostPeer, Object, Path, Peer, PeerState, Programmed,
 };
 
 mod status;
@@ -215,93 +217,41 @@ pub(super) fn detached(detached: &Detached) -> String {
 
 /// A list of objects of one kind.
 pub(super) fn objects(objects: &[Object]) -> String {
-    match objects.first().map(|object| object.kind.as_str()) {
-        Some("Domain") => grid(
-            &["NAME", "POLICY", "DESCRIPTION", "CONDITIONS"],
-            objects.iter().map(domain_row),
-        ),
-        Some("Network") => grid(
-            &["DOMAIN", "NAME", "SUBNETS", "VNI", "MTU", "CONDITIONS"],
-            objects.iter().map(network_row),
-        ),
-        Some("Endpoint") => {
-            let header = ["DOMAIN", "NAME", "NETWORK", "MAC", "ADDRESSES", "HOST", "CONDITIONS"];
-            grid(&header, objects.iter().map(endpoint_row))
-        }
-        Some("Router") => grid(
-            &["DOMAIN", "NAME", "NETWORKS", "ROUTES", "CONDITIONS"],
-            objects
-                .iter()
-                .map(|router| row(router, specs::router_cells(&router.spec))),
-        ),
-        Some("SecurityPolicy") => {
-            let header = [
-                "DOMAIN",
-                "NAME",
-                "PRIORITY",
-                "APPLIES TO",
-                "INGRESS",
-                "EGRESS",
-                "CONDITIONS",
-            ];
-            let rows = objects.iter();
-            grid(
-                &header,
-                rows.map(|policy| row(policy, specs::policy_cells(&policy.spec))),
-            )
-        }
-        Some(_) | None => {
-            let row = |object: &Object| vec![object.kind.clone(), object.domain.clone(), object.name.clone()];
-            grid(&["KIND", "DOMAIN", "NAME"], objects.iter().map(row))
-        }
-    }
+    let Some(kind) = objects.first().and_then(|object| object.kind.parse::<Kind>().ok()) else {
+        let row = |object: &Object| vec![object.kind.clone(), object.domain.clone(), object.name.clone()];
+        return grid(&["KIND", "DOMAIN", "NAME"], objects.iter().map(row));
+    };
+    // A Domain has no DOMAIN column.
+    let (columns, skipped) = (kind.info().columns, usize::from(kind == Kind::Domain));
+    let mut header = vec!["DOMAIN", "NAME"];
+    header.extend(columns.iter().map(|(header, _)| *header).chain(["CONDITIONS"]));
+    let row = |object: &Object| {
+        let mut row = vec![object.domain.clone(), object.name.clone()];
+        row.extend(columns.iter().map(|(_, content)| cell(object, *content)));
+        row.push(reasons(&object.status.conditions));
+        row.split_off(skipped)
+    };
+    grid(&header[skipped..], objects.iter().map(row))
 }
 
-/// Names, what the spec says (nothing is known of one that cannot be read), conditions.
-fn row<const N: usize>(object: &Object, cells: Option<[String; N]>) -> Vec<String> {
-    let mut row = vec![object.domain.clone(), object.name.clone()];
-    row.extend(cells.unwrap_or_else(|| std::array::from_fn(|_| NONE.to_owned())));
-    row.push(reasons(&object.status.conditions));
-    row
-}
-
-fn domain_row(object: &Object) -> Vec<String> {
-    let (policy, description) = (value(object, "defaultPolicy"), value(object, "description"));
-    vec![
-        object.name.clone(),
-        policy,
-        description,
-        reasons(&object.status.conditions),
-    ]
-}
-
-fn network_row(object: &Object) -> Vec<String> {
-    let mut row = vec![object.domain.clone(), object.name.clone()];
-    let status = &object.status;
-    row.extend([value(object, "subnets"), number(status.vni), number(status.mtu)]);
-    row.push(reasons(&object.status.conditions));
-    row
-}
-
-fn endpoint_row(object: &Object) -> Vec<String> {
-    let ObjectStatus {
-        addresses,
-        attachment,
-        conditions,
-        ..
-    } = &object.status;
-    let host = attachment.as_ref().map(|at| match at.state {
-        PeerState::Live => at.name.clone(),
-        other => format!("{} ({})", at.name, state(other)),
-    });
-    let mut row = vec![
-        object.domain.clone(),
-        object.name.clone(),
-        value(object, "network"),
-        value(object, "mac"),
-    ];
-    row.extend([joined(addresses), or_none(host.as_deref()), reasons(conditions)]);
-    row
+fn cell(object: &Object, content: Cell) -> String {
+    let text = match content {
+        Cell::Spec(key) => Some(value(&object.spec, key)),
+        Cell::Status(key) => Some(value(&serde_json::json!(object.status), key)),
+        Cell::Count(key) => object
+            .spec
+            .is_object()
+            .then(|| object.spec[key].as_array().map_or(0, Vec::len).to_string()),
+        Cell::Selector(key) => serde_json::from_value(object.spec[key].clone())
+            .ok()
+            .as_ref()
+            .map(specs::selector),
+        Cell::Host => object.status.attachment.as_ref().map(|at| match at.state {
+            PeerState::Live => at.name.clone(),
+            other => format!("{} ({})", at.name, state(other)),
+        }),
+    };
+    or_none(text.as_deref())
 }
 
 /// A number that is in force; what the spec asks for is not shown for it.
@@ -309,9 +259,9 @@ fn number(number: Option<impl ToString>) -> String {
     number.map_or_else(|| NONE.to_owned(), |number| number.to_string())
 }
 
-/// A field of the spec in one line.
-fn value(object: &Object, key: &str) -> String {
-    match object.spec.get(key) {
+/// A field in one line.
+fn value(fields: &serde_json::Value, key: &str) -> String {
+    match fields.get(key) {
         None | Some(serde_json::Value::Null) => NONE.to_owned(),
         Some(serde_json::Value::String(text)) => or_none(Some(text)),
         Some(serde_json::Value::Array(items)) => joined(

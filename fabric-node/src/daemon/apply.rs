@@ -37,6 +37,7 @@ pub(super) async fn apply(
     node.membership.check_member()?;
     let documents = read(&request)?;
     let asked = asked(&documents, only_if)?;
+    check_cluster_version(node, &documents)?;
     replicas::check(node, replicas)?;
     if request.dry_run {
         return preview(node, &documents, &asked);
@@ -65,6 +66,39 @@ pub(super) async fn apply(
         applied.programmed = Some(programmed);
     }
     Ok(applied)
+}
+
+/// Refuses kinds and fields that are newer than the agreed cluster version, because some node may be unable to read them.
+fn check_cluster_version(node: &Node, documents: &[Document]) -> Result<(), ApiError> {
+    let cluster = node.membership.upgrade();
+    let too_new = |document: &Document| {
+        let (required, field) = document.object.spec.required_version();
+        (required > cluster.agreed).then(|| {
+            let old = cluster.nodes.iter().filter(|member| member.wire.1 < required);
+            let mut old: Vec<&str> = old.map(|member| member.name.as_str()).collect();
+            old.sort_unstable();
+            let first = if old.is_empty() {
+                String::new()
+            } else {
+                format!("upgrade {}, then ", old.join(", "))
+            };
+            Detail {
+                field: Some(field.map_or_else(|| "kind".to_owned(), |field| format!("spec.{field}"))),
+                message: format!(
+                    "needs cluster version {required}, but the cluster is at {}: {first}run \
+                     `fabricctl cluster upgrade --finish` on an anchor",
+                    cluster.agreed
+                ),
+                ..place(document)
+            }
+        })
+    };
+    let refused: Vec<Detail> = documents.iter().filter_map(too_new).collect();
+    if refused.is_empty() {
+        Ok(())
+    } else {
+        Err(invalid(refused))
+    }
 }
 
 /// All documents of a request.

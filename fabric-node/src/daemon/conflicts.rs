@@ -93,7 +93,7 @@ fn in_force(kind: Kind) -> &'static str {
     match kind {
         Kind::SecurityPolicy => "denies what any version denies, and allows only what all allow",
         Kind::Domain => "the shown version, with default policy deny if any version has it",
-        Kind::Network | Kind::Endpoint | Kind::Router => "the shown version",
+        _ => "the shown version",
     }
 }
 

@@ -48,6 +48,8 @@ pub(super) struct Look {
     pub(super) moment: u64,
     /// What this host says of endpoints that it has no more.
     pub(super) outdated: Vec<Outdated>,
+    /// An object that this build cannot decode, and why.
+    pub(super) undecodable: Option<String>,
     pub(super) what: What,
 }
 
@@ -70,6 +72,8 @@ pub(super) struct Wanted {
     pub(super) root: Digest,
     /// What this host says of endpoints that it has no more.
     pub(super) outdated: Vec<Outdated>,
+    /// An object that this build cannot decode, and why.
+    pub(super) undecodable: Option<String>,
     pub(super) order: Order,
 }
 
@@ -98,6 +102,7 @@ impl Following {
                     cluster: look.ground.cluster,
                     root: look.root,
                     outdated: look.outdated,
+                    undecodable: look.undecodable,
                     order: Order::Change(change),
                 };
             }
@@ -109,6 +114,7 @@ impl Following {
             root,
             moment,
             outdated,
+            undecodable,
             what,
         } = look;
         let cluster = ground.cluster.clone();
@@ -130,6 +136,7 @@ impl Following {
             cluster,
             root,
             outdated,
+            undecodable,
             order,
         }
     }

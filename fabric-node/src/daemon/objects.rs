@@ -88,7 +88,7 @@ pub(super) fn attachments(node: &Node, domain: &Label, endpoints: &[&Label]) -> 
 pub(super) fn title(kind: Kind, domain: &Label, name: &Label) -> String {
     match kind {
         Kind::Domain => format!("Domain {name}"),
-        Kind::Network | Kind::Endpoint | Kind::Router | Kind::SecurityPolicy => format!("{kind} {domain}/{name}"),
+        _ => format!("{kind} {domain}/{name}"),
     }
 }
 
@@ -96,7 +96,7 @@ pub(super) fn title(kind: Kind, domain: &Label, name: &Label) -> String {
 pub(super) fn missing(kind: Kind, domain: &Label, name: &Label) -> ApiError {
     match kind {
         Kind::Domain => no_domain(name),
-        Kind::Network | Kind::Endpoint | Kind::Router | Kind::SecurityPolicy => ApiError::not_found(format!(
+        _ => ApiError::not_found(format!(
             "there is no {kind} {name} in domain {domain}; create it with `fabricctl apply`"
         )),
     }
@@ -157,7 +157,7 @@ impl<'a> Reader<'a> {
         let scope = Scope::Domain(domain.clone());
         let segments = match kind {
             Kind::Network => networks(view),
-            Kind::Domain | Kind::Endpoint | Kind::Router | Kind::SecurityPolicy => BTreeMap::new(),
+            _ => BTreeMap::new(),
         };
         self.node.membership.read(|replica| {
             let object = |(key, versions): (&Key, &Siblings)| {

@@ -30,6 +30,8 @@ use super::vtep;
 use crate::config::resolve::Addresses;
 
 mod handle;
+#[cfg(test)]
+mod tests;
 
 /// Longest time that the datapath may take for one domain.
 const APPLY_MAX: Duration = Duration::from_secs(30);
@@ -49,6 +51,9 @@ enum Stopped {
     /// It did not end.
     #[error("the datapath took longer than {} s", APPLY_MAX.as_secs())]
     Late,
+    /// Applying the domain would treat this object as deleted.
+    #[error("cannot decode {0}: the installed state is kept until the node is upgraded or the object is applied again")]
+    Undecodable(String),
     /// It failed.
     #[error(transparent)]
     Datapath(datapath::Error),
@@ -315,9 +320,20 @@ impl Reconciler {
             self.cluster = wanted.cluster.clone();
             self.mark_everything();
         }
+        // With nothing installed, as after a reboot, the readable objects are applied once.
+        if let Some(object) = wanted.undecodable.clone()
+            && self.datapath.domains().contains(domain)
+        {
+            return Ok((wanted, Err(Stopped::Undecodable(object))));
+        }
         let done = tokio::time::timeout(APPLY_MAX, self.obey(domain, &wanted.order)).await;
         let done = match done {
-            Ok(done) => done.map_err(Stopped::from),
+            Ok(Err(error)) => Err(error.into()),
+            Ok(Ok(ports)) => wanted
+                .undecodable
+                .clone()
+                .map(Stopped::Undecodable)
+                .map_or(Ok(ports), Err),
             Err(_) => Err(Stopped::Late),
         };
         Ok((wanted, done))

@@ -14,7 +14,7 @@ use overlay::catalogue::Catalogue;
 use overlay::cluster::Cluster;
 use overlay::follow::Holdings;
 use overlay::name::DomainName;
-use overlay::object::Kind;
+use overlay::object::{Kind, Spec};
 use overlay::view::View;
 
 use super::following::{Entry, Ground, Look, What};
@@ -190,6 +190,7 @@ impl Sight {
                 root: replica.root(&scope),
                 moment: replica.moment(&scope),
                 outdated: self.outdated(replica, &scope, &what),
+                undecodable: undecodable(replica, domain, &what),
                 ground,
                 what,
             }
@@ -333,4 +334,20 @@ impl Sight {
         }
         proof
     }
+}
+
+/// The first object that this build cannot decode, with the reason.
+fn undecodable(replica: &Replica, domain: &DomainName, what: &What) -> Option<String> {
+    let view = match what {
+        What::Part(part) => part.view(),
+        What::Whole(whole) => &whole.0,
+        // An undecodable Domain has no view, like a deleted one.
+        What::Nothing => {
+            let record = replica.intent(&Scope::Domain(domain.clone()), &Kind::Domain.key(domain))?;
+            let error = Spec::decode(Kind::Domain, record.shown().body.as_ref()?).err()?;
+            return Some(format!("Domain {domain} ({error})"));
+        }
+    };
+    let ((kind, name), error) = view.unreadable.first_key_value()?;
+    Some(format!("{kind} {name} ({error})"))
 }

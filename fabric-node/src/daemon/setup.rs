@@ -7,6 +7,7 @@ use std::path::Path;
 use membership::id::{IdError, Label, NodeId, Scope};
 use membership::service::{self, Hold, Outcome, Restored, SetupError, StartError};
 use membership::token::{Token, TokenTextError};
+use overlay::object::{Kind, Spec};
 
 use super::{Failure, Told, host, quarantine};
 use crate::backup::{self, Backup, Head, Saved};
@@ -28,6 +29,14 @@ pub(super) async fn init(
     let name = told.config.node_name(&host)?;
     let config = membership_config(&told.config, &host)?;
     let backup = restore.map(read).transpose()?;
+    if let Some(required) = backup
+        .as_ref()
+        .and_then(required_version)
+        .filter(|it| *it > config.wire.max())
+    {
+        let message = format!("the backup needs cluster version {required}: raise or remove `max` under [wire]");
+        return Err(Failure::new(Exit::Usage, message));
+    }
     let named = backup.as_ref().map_or(CLUSTER_NAME, |backup| &backup.head.cluster_name);
     let named = named
         .parse()
@@ -64,6 +73,17 @@ fn read(file: &Path) -> Result<Backup, Failure> {
         _ => Failure::io(&error, wrong(&error)),
     })?;
     backup::read(BufReader::new(opened)).map_err(|error| Failure::new(Exit::Refused, wrong(&error)))
+}
+
+/// The lowest cluster version that can hold the objects of a backup.
+fn required_version(backup: &Backup) -> Option<u16> {
+    let spec = |saved: &Saved| Spec::decode(Kind::of_key(&saved.key)?.0, saved.body.as_ref()?).ok();
+    backup
+        .versions
+        .iter()
+        .filter_map(spec)
+        .map(|spec| spec.required_version().0)
+        .max()
 }
 
 fn restored(backup: &Backup) -> Vec<Restored> {

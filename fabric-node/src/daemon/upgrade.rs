@@ -26,9 +26,17 @@ pub(super) fn show(node: &Node) -> Upgrade {
     Upgrade { agreed, next, nodes }
 }
 
-/// Has the cluster agree on the next version.
+/// Raises the cluster version as far as all members allow.
 pub(super) async fn finish(node: &Node) -> Result<Upgrade, ApiError> {
-    let finished = node.membership.finish_upgrade().await;
-    finished.map_err(|error| refusal(node, &error))?;
-    Ok(show(node))
+    loop {
+        let raised = node.membership.finish_upgrade().await;
+        raised.map_err(|error| refusal(node, &error))?;
+        let state = show(node);
+        if state
+            .next
+            .is_none_or(|next| state.nodes.iter().any(|member| member.newest < next))
+        {
+            return Ok(state);
+        }
+    }
 }

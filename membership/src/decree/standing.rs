@@ -178,7 +178,7 @@ impl Standing {
     }
 
     /// The same with the wire version that was kept beside it.
-    pub(super) fn with_wire(self, wire: u16) -> Self {
+    pub(crate) fn with_wire(self, wire: u16) -> Self {
         Self { wire, ..self }
     }
 

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use super::Config;
 use super::restore::{self, Restored};
+use crate::decree::{Chain, Standing};
 use crate::home::{AuthorityFiles, Bootstrap, Home, HomeError, Manifest, NodeFiles};
 use crate::id::{ClusterId, Label, NodeId};
 use crate::identity::{self, NodeKey};
@@ -129,6 +130,8 @@ pub(crate) fn init(
         roots: vec![authority.certificate().clone()],
         anchors: Anchors::of(1, vec![key.id()]),
     };
+    let founding = Standing::founding(&cluster, &[(key.id(), key.public())].into());
+    let decrees = founding.map(|standing| Chain::new(standing.with_wire(config.wire.max())).keep());
     let mut manifest = Manifest::new(key.id(), node_name, &cluster, identity::machine());
     manifest.has_store = restored;
     let files = NodeFiles {
@@ -137,7 +140,7 @@ pub(crate) fn init(
         bootstrap: Bootstrap {
             cluster,
             nodes: Vec::new(),
-            decrees: None,
+            decrees,
         },
         authorities: vec![AuthorityFiles {
             certificate: authority.certificate().clone(),

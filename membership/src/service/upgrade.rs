@@ -183,7 +183,7 @@ mod tests {
             intent: true,
             wire: Versions::up_to(newest).unwrap(),
         };
-        setup::init(&config(0, 2), "one".parse().unwrap(), "lab".parse().unwrap(), None).unwrap();
+        setup::init(&config(0, 1), "one".parse().unwrap(), "lab".parse().unwrap(), None).unwrap();
         let a = started(&config(0, 2)).await;
         let b = joined(&config(1, 1), "two", &a).await;
         let met = || a.0.mesh.has(b.id()) && a.members().len() == 2 && b.members().len() == 2;

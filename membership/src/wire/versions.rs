@@ -6,7 +6,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The first version, which every cluster starts with.
+/// The first version.
 pub const FIRST: u16 = 1;
 /// Frames have one byte for it.
 const LAST: u16 = 255;
@@ -37,8 +37,8 @@ pub struct NoCommon {
 }
 
 impl Versions {
-    /// What this software speaks: its own version, and the one before for as long as a cluster is being upgraded.
-    pub const OWN: Self = Self { min: FIRST, max: 2 };
+    /// What this software speaks: every version, because released clusters start at the first.
+    pub const OWN: Self = Self { min: FIRST, max: 3 };
 
     /// From one version to another; `None` where there is none in between.
     #[must_use]
@@ -172,9 +172,9 @@ mod tests {
     #[test]
     fn a_limit_is_a_version_of_this_software() {
         assert_eq!(Versions::up_to(1).map(Versions::pair), Ok((1, 1)));
-        assert_eq!(Versions::up_to(2), Ok(Versions::OWN));
+        assert_eq!(Versions::up_to(3), Ok(Versions::OWN));
         let error = Versions::up_to(9).unwrap_err().to_string();
-        assert_eq!(error, "this software speaks wire versions 1 to 2, not 9");
+        assert_eq!(error, "this software speaks wire versions 1 to 3, not 9");
         assert!(Versions::up_to(0).is_err());
     }
 

@@ -19,7 +19,12 @@ fn sorted(peers: &[&Membership]) -> Vec<NodeId> {
 
 /// Three nodes that became anchors by themselves, each with the cluster's key.
 pub(crate) async fn three() -> ([Host; 3], [Membership; 3]) {
-    let (one, a) = Host::found("one").await;
+    three_at(membership::wire::Versions::OWN.max()).await
+}
+
+/// The same in a cluster that starts at this wire version.
+pub(crate) async fn three_at(version: u16) -> ([Host; 3], [Membership; 3]) {
+    let (one, a) = Host::found_at("one", version).await;
     let (two, b) = Host::join("two", &a).await;
     let (three, c) = Host::join("three", &a).await;
     for (peer, others) in [(&a, [&b, &c]), (&b, [&a, &c]), (&c, [&a, &b])] {

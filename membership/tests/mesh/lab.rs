@@ -64,8 +64,18 @@ impl Host {
 
     /// The first node of a cluster.
     pub(crate) async fn found(name: &str) -> (Self, Membership) {
+        Self::found_at(name, membership::wire::Versions::OWN.max()).await
+    }
+
+    /// The first node of a cluster that starts at this wire version.
+    pub(crate) async fn found_at(name: &str, version: u16) -> (Self, Membership) {
         let host = Self::new();
-        let outcome = init(&host.config, label(name), label("lab")).await.unwrap();
+        let wire = membership::wire::Versions::up_to(version).unwrap();
+        let founding = Config {
+            wire,
+            ..host.config.clone()
+        };
+        let outcome = init(&founding, label(name), label("lab")).await.unwrap();
         assert!(matches!(outcome, Outcome::Made { .. }));
         let peer = host.start().await;
         (host, peer)

@@ -9,7 +9,7 @@ use membership::wire::Versions;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn others_say_when_a_write_is_on_their_disks() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::found_at("one", 1).await;
     let (two, b) = Host::join("two", &a).await;
     let mut old = Host::new();
     old.config.wire = Versions::up_to(1).unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::anchors::three;
+use crate::anchors::three_at;
 use crate::lab::{DEADLINE, Host, label, red, say, sees, shown, until, write};
 use membership::service::{DecreeError, Liveness, Membership, SetupError, join};
 use membership::wire::Versions;
@@ -48,7 +48,7 @@ async fn decided<T>(mut decide: impl AsyncFnMut() -> Result<T, DecreeError>) -> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn versions_mix_until_all_speak_the_newer_one_and_then_the_older_is_refused() {
-    let (_hosts, [a, b, c]) = three().await;
+    let (_hosts, [a, b, c]) = three_at(1).await;
     let mut old = Host::new();
     old.config.wire = Versions::up_to(1).unwrap();
     let token = a.create_token(1, DEADLINE).await.unwrap();
@@ -110,7 +110,10 @@ async fn versions_mix_until_all_speak_the_newer_one_and_then_the_older_is_refuse
     .await;
     assert_eq!(decided(|| a.finish_upgrade()).await, 2);
     until("all know", || [&a, &b, &c, &d].iter().all(|peer| agreed(peer) == 2)).await;
-    assert!(matches!(a.finish_upgrade().await, Err(DecreeError::Newest(2))));
+    assert!(matches!(
+        a.finish_upgrade().await,
+        Err(DecreeError::Unspoken { version: 3, .. })
+    ));
     let after = write(&d, "net", "agreed").await;
     until("they hear each other", || {
         [&a, &b, &c].iter().all(|peer| peer.holds(&after))
@@ -154,7 +157,7 @@ async fn versions_mix_until_all_speak_the_newer_one_and_then_the_older_is_refuse
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_is_gone_for_good_is_removed_and_holds_nothing_up() {
-    let (_hosts, [a, b, c]) = three().await;
+    let (_hosts, [a, b, c]) = three_at(1).await;
     until("all are there", || {
         a.upgrade().nodes.iter().all(|node| node.obstacle.is_none())
     })
@@ -171,4 +174,13 @@ async fn who_is_gone_for_good_is_removed_and_holds_nothing_up() {
     until("it is no member", || a.upgrade().nodes.len() == 2).await;
     assert_eq!(decided(|| a.finish_upgrade()).await, 2);
     until("the other knows", || agreed(&b) == 2).await;
+    assert_eq!(decided(|| a.finish_upgrade()).await, 3);
+    assert!(matches!(a.finish_upgrade().await, Err(DecreeError::Newest(3))));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_cluster_starts_at_the_newest_version() {
+    let (_one, a) = Host::found("one").await;
+    let (_two, b) = Host::join("two", &a).await;
+    assert_eq!([agreed(&a), agreed(&b)], [Versions::OWN.max(); 2]);
 }

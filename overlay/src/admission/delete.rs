@@ -1,11 +1,13 @@
 //! What a deletion takes with it.
 
+use std::collections::BTreeSet;
+
 use membership::id::Label;
 
 use super::refusal::listed;
 use crate::catalogue::{Catalogue, Contents};
 use crate::name::DomainName;
-use crate::object::Kind;
+use crate::object::{Kind, Spec};
 
 /// Why an object is not deleted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -63,25 +65,20 @@ pub fn delete(
     Ok(order)
 }
 
+/// The objects that need this one, directly or not, in deletion order.
 fn dependants(contents: &Contents, kind: Kind, name: &Label) -> Vec<(Kind, Label)> {
-    let of_kind = |kind: Kind| move |name: &Label| (kind, name.clone());
-    match kind {
-        Kind::Domain => {
-            let endpoints = contents.endpoints.keys().map(of_kind(Kind::Endpoint));
-            let routers = contents.routers.keys().map(of_kind(Kind::Router));
-            let networks = contents.networks.keys().map(of_kind(Kind::Network));
-            // Last, so that no workload is left without its rules.
-            let policies = contents.policies.keys().map(of_kind(Kind::SecurityPolicy));
-            endpoints.chain(routers).chain(networks).chain(policies).collect()
+    let mut gone = BTreeSet::from([(kind, name)]);
+    // References lead to earlier kinds, so one pass finds all.
+    for later in Kind::ALL.into_iter().filter(|later| *later > kind) {
+        for other in contents.names(later) {
+            let needs = |spec: Spec| spec.references().iter().any(|needed| gone.contains(needed));
+            if kind == Kind::Domain || contents.get(later, other).is_some_and(needs) {
+                gone.insert((later, other));
+            }
         }
-        Kind::Network => {
-            let endpoints = contents.endpoints_of(name).map(|(name, _)| name);
-            let routers = contents.routers_of(name).map(|(name, _)| name);
-            endpoints
-                .map(of_kind(Kind::Endpoint))
-                .chain(routers.map(of_kind(Kind::Router)))
-                .collect()
-        }
-        Kind::Endpoint | Kind::Router | Kind::SecurityPolicy => Vec::new(),
     }
+    gone.remove(&(kind, name));
+    let mut order: Vec<_> = gone.into_iter().map(|(kind, name)| (kind, name.clone())).collect();
+    order.sort_by_key(|(kind, _)| kind.info().deletion_order);
+    order
 }

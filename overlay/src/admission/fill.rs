@@ -19,25 +19,12 @@ use crate::vni::Owners;
 pub(super) fn fill(domain: &DomainName, before: &Contents, part: &[(usize, &Object)], vnis: &Owners) -> Contents {
     let mut after = before.clone();
     for (_, object) in part {
-        match &object.spec {
-            Spec::Domain(spec) => after.spec = Some(spec.clone()),
-            Spec::Network(spec) => {
-                let stamp = before
-                    .networks
-                    .get(&object.name)
-                    .map_or(Stamp::default(), |(_, stamp)| *stamp);
-                after.networks.insert(object.name.clone(), (spec.clone(), stamp));
-            }
-            Spec::Endpoint(spec) => {
-                after.endpoints.insert_mut(object.name.clone(), spec.clone());
-            }
-            Spec::Router(spec) => {
-                after.routers.insert(object.name.clone(), spec.clone());
-            }
-            Spec::SecurityPolicy(spec) => {
-                after.policies.insert(object.name.clone(), spec.clone());
-            }
-        }
+        // Only networks keep a stamp.
+        let stamp = before
+            .networks
+            .get(&object.name)
+            .map_or(Stamp::default(), |(_, stamp)| *stamp);
+        after.insert(object.name.clone(), object.spec.clone(), stamp);
     }
     fill_vnis(domain, before, part, vnis, &mut after);
     for (_, object) in part {

@@ -6,6 +6,7 @@
 //!
 //! `fill` chooses values, `rules` and `routing` check, [`delete()`] says what goes with an object and what stands in its way.
 
+pub(crate) mod contents;
 pub mod delete;
 mod fill;
 pub mod refusal;

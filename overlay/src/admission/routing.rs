@@ -94,7 +94,7 @@ impl Check<'_> {
         }
         let changed = self.part.iter().rev().find(|(_, object)| match &object.spec {
             Spec::SecurityPolicy(spec) => self.before.policies.get(&object.name) != Some(spec),
-            Spec::Domain(_) | Spec::Network(_) | Spec::Endpoint(_) | Spec::Router(_) => false,
+            _ => false,
         });
         if let Some(&(index, _)) = changed {
             let Size { groups, rules } = after;

@@ -17,8 +17,6 @@ use crate::view::View;
 
 /// Most endpoints of a part: beyond, all is compiled.
 const PART_MAX: usize = 1024;
-/// The kinds of objects that are not endpoints.
-const GROUND: [Kind; 4] = [Kind::Domain, Kind::Network, Kind::Router, Kind::SecurityPolicy];
 
 /// The endpoints that a change reaches, and the domain as if it had no others.
 #[derive(Debug)]
@@ -64,7 +62,8 @@ impl Followed {
         for key in touched {
             reach.touch(key)?;
         }
-        let ground: Vec<&Intent> = GROUND.iter().flat_map(|kind| records.objects(kind.as_str())).collect();
+        let others = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Endpoint);
+        let ground: Vec<&Intent> = others.flat_map(|kind| records.objects(kind.as_str())).collect();
         reach.routes(&ground);
         reach.close()?;
         let about = reach.facts();
@@ -111,7 +110,7 @@ impl Reach<'_> {
             }
             _ => match Kind::of_key(key) {
                 Some((Kind::Endpoint, name)) => self.waiting.push(name),
-                Some((Kind::Domain | Kind::Network | Kind::Router | Kind::SecurityPolicy, _)) => return None,
+                Some(_) => return None,
                 // What nobody can read changes nothing.
                 None => {}
             },

@@ -10,7 +10,7 @@ use membership::id::Label;
 use super::Cause;
 use super::locate::{self, Step};
 use crate::near;
-use crate::object::{DomainSpec, EndpointSpec, Kind, NetworkSpec, Object, RouterSpec, SecurityPolicySpec, Spec};
+use crate::object::{DomainSpec, Kind, Object, Spec, kind_table};
 
 /// Why a document is no object, and the way to the field. `line` is the parser's, which may be that of a list or map
 /// around the field.
@@ -92,16 +92,15 @@ pub(super) fn object<'de, D: Deserializer<'de>>(
     deserializer: D,
     line: impl Fn(&D::Error) -> Option<usize>,
 ) -> Result<Said, Failure> {
-    match kind {
-        Kind::Domain => domain(typed(deserializer, line)?),
-        Kind::Network => inside(typed::<Raw<NetworkSpec>, D>(deserializer, line)?, Spec::Network),
-        Kind::Endpoint => inside(typed::<Raw<EndpointSpec>, D>(deserializer, line)?, Spec::Endpoint),
-        Kind::Router => inside(typed::<Raw<RouterSpec>, D>(deserializer, line)?, Spec::Router),
-        Kind::SecurityPolicy => inside(
-            typed::<Raw<SecurityPolicySpec>, D>(deserializer, line)?,
-            Spec::SecurityPolicy,
-        ),
+    macro_rules! parse {
+        ($($kind:ident($spec:ident) in $field:ident: $collection:ident $row:tt)+) => {
+            match kind {
+                _ if kind == Kind::Domain => domain(typed(deserializer, line)?),
+                $(Kind::$kind => inside(typed(deserializer, line)?, Spec::$kind),)+
+            }
+        };
     }
+    kind_table!(parse)
 }
 
 fn domain(raw: Raw<DomainSpec>) -> Result<Said, Failure> {

@@ -37,9 +37,7 @@ fn gains_nothing(before: &Spec, after: &Spec) -> bool {
         (Spec::Network(before), Spec::Network(after)) => network(before, after),
         (Spec::Endpoint(before), Spec::Endpoint(after)) => endpoint(before, after),
         // Of other kinds an edit is what it says.
-        (Spec::Domain(_) | Spec::Network(_) | Spec::Endpoint(_) | Spec::Router(_) | Spec::SecurityPolicy(_), _) => {
-            false
-        }
+        _ => false,
     }
 }
 
@@ -114,6 +112,7 @@ mod tests {
     #[test]
     fn nobody_is_older_than_he_can_be() {
         let spec = Spec::Network(NetworkSpec {
+            description: Default::default(),
             subnets: vec!["10.0.0.0/24".parse().unwrap()].try_into().unwrap(),
             vni: None,
             mtu: None,

@@ -3,11 +3,13 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::SpecError;
+use super::definition::{Cell, Column, Definition, Field};
 
 /// What happens to a packet inside a domain that no policy speaks of.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum DefaultPolicy {
     /// It is dropped.
@@ -18,7 +20,7 @@ pub enum DefaultPolicy {
 }
 
 /// How a domain's packets travel between hosts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Encapsulation {
     /// RFC 7348.
@@ -29,15 +31,28 @@ pub enum Encapsulation {
 }
 
 /// The content of a Domain.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub struct DomainSpec {
     /// For people.
+    #[schema(value_type = String)]
     pub description: Description,
     /// Deny unless it says otherwise.
     pub default_policy: DefaultPolicy,
     /// VXLAN unless it says otherwise.
     pub encapsulation: Encapsulation,
+}
+
+impl Definition for DomainSpec {
+    const FIELDS: &[Field] = &[
+        Field::new(1, "description"),
+        Field::new(2, "defaultPolicy"),
+        Field::new(3, "encapsulation"),
+    ];
+    const COLUMNS: &[Column] = &[
+        ("POLICY", Cell::Spec("defaultPolicy")),
+        ("DESCRIPTION", Cell::Spec("description")),
+    ];
 }
 
 /// A text for people: up to 256 characters, none of them a control character.

@@ -6,35 +6,70 @@ use std::ops::Deref;
 
 use membership::id::Label;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
-use super::SpecError;
 pub use super::allowed::{AllowedAddresses, Source};
+use super::definition::{Cell, Column, Definition, Field};
+use super::domain::Description;
 pub use super::labels::{LabelKey, LabelValue, Labels};
+use super::{Kind, SpecError};
 use crate::name::Mac;
 use crate::subnet::unusable_address;
 
 /// The content of an Endpoint.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct EndpointSpec {
     /// The network it is in.
+    #[schema(value_type = String)]
     pub network: Label,
     /// Computed from (domain, name) when absent from the manifest; always there in a stored object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
     pub mac: Option<Mac>,
     /// Fixed addresses. For each subnet of the network in which none is given, one is allocated: IPv6 is computed
     /// when the object is stored, IPv4 is claimed by the host that attaches it.
     #[serde(default, skip_serializing_if = "Addresses::is_empty")]
+    #[schema(value_type = Vec<String>)]
     pub addresses: Addresses,
     /// For selectors.
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
+    #[schema(value_type = std::collections::BTreeMap<String, String>)]
     pub labels: Labels,
     /// More that it may send from, as a router or an appliance does, and that nobody is told it answers for.
     #[serde(default, skip_serializing_if = "AllowedAddresses::is_empty")]
+    #[schema(value_type = Vec<String>)]
     pub allowed_addresses: AllowedAddresses,
     /// Nodes it may be attached on.
     #[serde(default, skip_serializing_if = "AllowedHosts::is_empty")]
+    #[schema(value_type = Vec<String>)]
     pub allowed_hosts: AllowedHosts,
+    /// Free text for people.
+    #[serde(default, skip_serializing_if = "Description::is_empty")]
+    #[schema(value_type = String)]
+    pub description: Description,
+}
+
+impl Definition for EndpointSpec {
+    const FIELDS: &[Field] = &[
+        Field::new(1, "network"),
+        Field::new(2, "mac"),
+        Field::new(3, "addresses"),
+        Field::new(4, "labels"),
+        Field::new(5, "allowedAddresses"),
+        Field::new(6, "allowedHosts"),
+        Field::new(7, "description").since(3),
+    ];
+    const COLUMNS: &[Column] = &[
+        ("NETWORK", Cell::Spec("network")),
+        ("MAC", Cell::Spec("mac")),
+        ("ADDRESSES", Cell::Status("addresses")),
+        ("HOST", Cell::Host),
+    ];
+
+    fn references(&self) -> Vec<(Kind, &Label)> {
+        vec![(Kind::Network, &self.network)]
+    }
 }
 
 /// Up to 16 addresses, each of which a workload may have in some subnet; ascending, IPv4 first.

@@ -5,24 +5,9 @@ use std::str::FromStr;
 
 use membership::id::Label;
 use membership::record::Key;
-use serde::{Deserialize, Serialize};
 
+pub use super::table::Kind;
 use crate::near;
-
-/// The kinds of object.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Kind {
-    /// A tenant's isolation unit.
-    Domain,
-    /// An L2 segment.
-    Network,
-    /// A workload's port.
-    Endpoint,
-    /// What joins networks.
-    Router,
-    /// Rules for connections.
-    SecurityPolicy,
-}
 
 /// The text names no kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -35,37 +20,16 @@ pub struct UnknownKind {
 }
 
 impl Kind {
-    /// Every kind; an object only refers to objects of kinds before its own.
-    pub const ALL: [Self; 5] = [
-        Self::Domain,
-        Self::Network,
-        Self::Endpoint,
-        Self::Router,
-        Self::SecurityPolicy,
-    ];
-
     /// Its name in manifests and as key kind of records.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Domain => "Domain",
-            Self::Network => "Network",
-            Self::Endpoint => "Endpoint",
-            Self::Router => "Router",
-            Self::SecurityPolicy => "SecurityPolicy",
-        }
+        self.info().name
     }
 
     /// The name of many, in lower case.
     #[must_use]
     pub fn plural(self) -> &'static str {
-        match self {
-            Self::Domain => "domains",
-            Self::Network => "networks",
-            Self::Endpoint => "endpoints",
-            Self::Router => "routers",
-            Self::SecurityPolicy => "securitypolicies",
-        }
+        self.info().plural
     }
 
     /// The key of an object of this kind in its domain's scope.

@@ -4,6 +4,7 @@
 pub mod age;
 mod allowed;
 pub mod body;
+pub mod definition;
 pub mod domain;
 pub mod endpoint;
 pub mod error;
@@ -13,6 +14,7 @@ pub mod network;
 pub mod policy;
 mod present;
 pub mod router;
+mod table;
 
 use membership::id::{Label, Scope};
 use membership::record::Key;
@@ -22,25 +24,11 @@ use serde::{Serialize, Serializer};
 pub use domain::DomainSpec;
 pub use endpoint::EndpointSpec;
 pub use error::SpecError;
-pub use kind::Kind;
 pub use network::NetworkSpec;
 pub use policy::SecurityPolicySpec;
 pub use router::RouterSpec;
-
-/// What an object of a kind says.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Spec {
-    /// See [`DomainSpec`].
-    Domain(DomainSpec),
-    /// See [`NetworkSpec`].
-    Network(NetworkSpec),
-    /// See [`EndpointSpec`].
-    Endpoint(EndpointSpec),
-    /// See [`RouterSpec`].
-    Router(RouterSpec),
-    /// See [`SecurityPolicySpec`].
-    SecurityPolicy(SecurityPolicySpec),
-}
+pub(crate) use table::kind_table;
+pub use table::{Info, Kind, Spec};
 
 /// One object. A `Domain`'s name is its domain.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,20 +39,6 @@ pub struct Object {
     pub name: Label,
     /// What it says; its variant is the object's kind.
     pub spec: Spec,
-}
-
-impl Spec {
-    /// The kind of object that says this.
-    #[must_use]
-    pub fn kind(&self) -> Kind {
-        match self {
-            Self::Domain(_) => Kind::Domain,
-            Self::Network(_) => Kind::Network,
-            Self::Endpoint(_) => Kind::Endpoint,
-            Self::Router(_) => Kind::Router,
-            Self::SecurityPolicy(_) => Kind::SecurityPolicy,
-        }
-    }
 }
 
 impl Object {
@@ -84,18 +58,6 @@ impl Object {
     #[must_use]
     pub fn key(&self) -> Key {
         self.kind().key(&self.name)
-    }
-}
-
-impl Serialize for Spec {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::Domain(spec) => spec.serialize(serializer),
-            Self::Network(spec) => spec.serialize(serializer),
-            Self::Endpoint(spec) => spec.serialize(serializer),
-            Self::Router(spec) => spec.serialize(serializer),
-            Self::SecurityPolicy(spec) => spec.serialize(serializer),
-        }
     }
 }
 

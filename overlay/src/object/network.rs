@@ -4,14 +4,17 @@ use std::net::IpAddr;
 use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::SpecError;
+use super::definition::{Cell, Column, Definition, Field};
+use super::domain::Description;
 use crate::name::{Mtu, Vni};
 use crate::prefix::Prefix;
 use crate::subnet::Subnet;
 
 /// What happens to a frame to a MAC address, or to a question for an IP address, that nobody in a network has.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum UnknownUnicast {
     /// It is dropped.
@@ -22,20 +25,42 @@ pub enum UnknownUnicast {
 }
 
 /// The content of a Network. Subnets of one domain do not overlap.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct NetworkSpec {
     /// Where its workloads' addresses are from.
+    #[schema(value_type = Vec<String>)]
     pub subnets: Subnets,
     /// Chosen by the fabric when absent from the manifest; always there in a stored object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u32>)]
     pub vni: Option<Vni>,
     /// When absent, the smallest underlay MTU of all hosts less 70.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u16>)]
     pub mtu: Option<Mtu>,
     /// Dropped unless it says otherwise.
     #[serde(default)]
     pub unknown_unicast: UnknownUnicast,
+    /// Free text for people.
+    #[serde(default, skip_serializing_if = "Description::is_empty")]
+    #[schema(value_type = String)]
+    pub description: Description,
+}
+
+impl Definition for NetworkSpec {
+    const FIELDS: &[Field] = &[
+        Field::new(1, "subnets"),
+        Field::new(2, "vni"),
+        Field::new(3, "mtu"),
+        Field::new(4, "unknownUnicast"),
+        Field::new(5, "description").since(3),
+    ];
+    const COLUMNS: &[Column] = &[
+        ("SUBNETS", Cell::Spec("subnets")),
+        ("VNI", Cell::Status("vni")),
+        ("MTU", Cell::Status("mtu")),
+    ];
 }
 
 impl NetworkSpec {

@@ -7,21 +7,43 @@ use std::ops::Deref;
 
 use membership::id::Label;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
-use super::SpecError;
+use super::definition::{Cell, Column, Definition, Field};
+use super::domain::Description;
 use super::present::optional;
+use super::{Kind, SpecError};
 use crate::prefix::Prefix;
 use crate::subnet::unusable_address;
 
 /// The content of a Router.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct RouterSpec {
     /// The networks it joins; a network has at most one router.
+    #[schema(value_type = Vec<String>)]
     pub networks: Joined,
     /// Beside those to the subnets of its networks.
     #[serde(default, skip_serializing_if = "Routes::is_empty")]
+    #[schema(value_type = Vec<Raw>)]
     pub routes: Routes,
+    /// Free text for people.
+    #[serde(default, skip_serializing_if = "Description::is_empty")]
+    #[schema(value_type = String)]
+    pub description: Description,
+}
+
+impl Definition for RouterSpec {
+    const FIELDS: &[Field] = &[
+        Field::new(1, "networks"),
+        Field::new(2, "routes"),
+        Field::new(3, "description").since(3),
+    ];
+    const COLUMNS: &[Column] = &[("NETWORKS", Cell::Spec("networks")), ("ROUTES", Cell::Count("routes"))];
+
+    fn references(&self) -> Vec<(Kind, &Label)> {
+        self.networks.iter().map(|network| (Kind::Network, network)).collect()
+    }
 }
 
 /// Why a part of a Router does not exist with this content.
@@ -216,13 +238,17 @@ impl From<Hops> for Vec<IpAddr> {
 }
 
 /// A route as it is written.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[schema(as = StaticRoute)]
 #[serde(deny_unknown_fields)]
 struct Raw {
+    #[schema(value_type = String)]
     prefix: Prefix,
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Vec<String>)]
     via: Option<Hops>,
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = bool)]
     blackhole: Option<bool>,
 }
 

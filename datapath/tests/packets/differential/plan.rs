@@ -129,6 +129,7 @@ impl Plan {
         let joined: Vec<NetworkName> = self.joined().map(name).collect();
         let router = (!joined.is_empty()).then(|| SeenRouter {
             spec: RouterSpec {
+                description: Default::default(),
                 networks: joined.try_into().unwrap(),
                 routes: self.routes.clone().try_into().unwrap(),
             },
@@ -176,6 +177,7 @@ impl Net {
         let subnets: Vec<Subnet> = subnets(number).map(|net| net.try_into().unwrap()).into();
         SeenNetwork {
             spec: NetworkSpec {
+                description: Default::default(),
                 subnets: subnets.try_into().unwrap(),
                 vni: Some(Vni::try_from(u64::from(self.vni)).unwrap()),
                 mtu: Some(Mtu::try_from(u64::from(self.mtu)).unwrap()),
@@ -224,6 +226,7 @@ impl Endpoint {
         };
         SeenEndpoint {
             spec: EndpointSpec {
+                description: Default::default(),
                 network: name(self.network),
                 mac: Some(self.mac()),
                 addresses: addresses.try_into().unwrap(),

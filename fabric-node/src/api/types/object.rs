@@ -9,7 +9,7 @@ use crate::api::version::Version;
 /// An object with what is known of it. Without `status` it is a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Object {
-    /// `Domain`, `Network`, `Endpoint`, `Router` or `SecurityPolicy`.
+    /// One of the kinds that `GET /v1/kinds` lists.
     pub kind: String,
     /// The domain it belongs to.
     pub domain: String,
@@ -94,7 +94,7 @@ pub struct Apply {
     /// YAML or JSON texts with any number of documents each.
     pub manifests: Vec<Manifest>,
     /// Objects: `{kind, domain, name, spec}`, and `version` if it must be that.
-    #[schema(value_type = Vec<BTreeMap<String, serde_json::Value>>)]
+    #[schema(schema_with = crate::api::kinds::manifests_schema)]
     pub objects: Vec<serde_json::Value>,
     /// Return when all reachable hosts have programmed it, after 30 s at most.
     pub wait: bool,

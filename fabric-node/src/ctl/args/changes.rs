@@ -84,8 +84,8 @@ The version is written again, in knowledge of all that disagree. To mix them, ap
 /// Arguments of `conflicts resolve`.
 #[derive(Debug, Args)]
 pub struct ResolveArgs {
-    /// Domain, Network, Endpoint, Router or SecurityPolicy
-    #[arg(value_parser = kinds::parse)]
+    /// The kind
+    #[arg(value_parser = kinds::parse, help = kinds::help())]
     pub kind: Kind,
 
     /// Its name

@@ -5,17 +5,16 @@ use clap::Subcommand;
 /// `cluster …`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Shows which wire versions the nodes speak, and has the cluster agree on the next one
+    /// Shows which wire versions the nodes speak, and raises the cluster version
     #[command(after_help = "Examples:
   fabricctl cluster upgrade
   fabricctl cluster upgrade --finish
 
-A release speaks its own wire version and the one before, so nodes are upgraded one after the other, in any order, and may
-go back until it is finished. What only the next version has is used from then on, and who speaks only older ones is
-refused. Finishing works on the host of an anchor, over its unix socket; every node must speak the next version and be
-there (remove who is gone for good), and a majority of the anchors must agree. There is no way back.")]
+Upgrade the nodes one by one, in any order; each can be downgraded until the upgrade is finished. --finish raises the cluster
+version to the newest one that all nodes speak, which enables its kinds and fields and locks out older releases. Run it on an
+anchor, over the unix socket. It needs all nodes online (remove those that are gone) and cannot be undone.")]
     Upgrade {
-        /// Agree on the next version
+        /// Raise the cluster version
         #[arg(long)]
         finish: bool,
     },

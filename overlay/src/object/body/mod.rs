@@ -1,7 +1,8 @@
-//! The form of objects as bodies of records: postcard, versioned, apart from the manifest form so that neither ties
-//! the other. What is read from a record is checked as what is read from a manifest. Of several versions that can say a
-//! thing the lowest is written, so that nodes of the release before read all that they know of.
+//! Objects as record bodies. Versions 1 to 3 are frozen postcard structures; an object that they can express is still
+//! written in the lowest of them, so that older nodes read it. All others use the `numbered` encoding. Decoding validates
+//! an object as parsing a manifest does.
 
+mod numbered;
 mod policy;
 mod router;
 
@@ -15,7 +16,7 @@ use membership::record::Body;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::domain::{DefaultPolicy, Encapsulation};
+use super::domain::{DefaultPolicy, Description, Encapsulation};
 use super::endpoint::{AllowedAddresses, Source};
 use super::network::UnknownUnicast;
 use super::{DomainSpec, EndpointSpec, Kind, NetworkSpec, Spec, SpecError};
@@ -34,6 +35,12 @@ pub enum BodyError {
     /// Written by a later release.
     #[error("format version {0} is not known to this release; upgrade this node")]
     Version(u16),
+    /// A field of a later release.
+    #[error("field number {0} is not known to this release; upgrade this node")]
+    Field(u16),
+    /// A numbered body that is not a valid spec.
+    #[error("invalid: {0}")]
+    Invalid(String),
     /// Not what the version says.
     #[error("damaged: {0}")]
     Damaged(postcard::Error),
@@ -109,19 +116,21 @@ impl Spec {
     /// The body of a record that says this.
     #[must_use]
     pub fn encode(&self) -> Body {
+        let frozen = self.required_version().0 < numbered::SINCE;
         match self.clone() {
-            Self::Domain(spec) => match spec.encapsulation {
+            Self::Domain(spec) if frozen => match spec.encapsulation {
                 Encapsulation::Vxlan => body(1, &DomainV1::from(spec)),
                 Encapsulation::Geneve => body(2, &DomainV2::from(spec)),
             },
-            Self::Network(spec) => match spec.unknown_unicast {
+            Self::Network(spec) if frozen => match spec.unknown_unicast {
                 UnknownUnicast::Drop => body(1, &NetworkV1::from(spec)),
                 UnknownUnicast::Flood => body(2, &NetworkV2::from(spec)),
             },
-            Self::Endpoint(spec) if spec.allowed_addresses.is_empty() => body(1, &EndpointV1::from(spec)),
-            Self::Endpoint(spec) => body(2, &EndpointV2::from(spec)),
-            Self::Router(spec) => body(1, &RouterV1::from(spec)),
-            Self::SecurityPolicy(spec) => body(1, &PolicyV1::from(spec)),
+            Self::Endpoint(spec) if frozen && spec.allowed_addresses.is_empty() => body(1, &EndpointV1::from(spec)),
+            Self::Endpoint(spec) if frozen => body(2, &EndpointV2::from(spec)),
+            Self::Router(spec) if frozen => body(1, &RouterV1::from(spec)),
+            Self::SecurityPolicy(spec) if frozen => body(1, &PolicyV1::from(spec)),
+            _ => numbered::encode(self),
         }
     }
 
@@ -137,9 +146,10 @@ impl Spec {
             (Kind::Router, 1) => Ok(Self::Router(read::<RouterV1>(body)?.try_into()?)),
             (Kind::SecurityPolicy, 1) => Ok(Self::SecurityPolicy(read::<PolicyV1>(body)?.try_into()?)),
             (Kind::Network | Kind::Endpoint, KEPT) => match read::<KeptV3>(body)? {
-                KeptV3 { version: KEPT.., .. } => Err(BodyError::Nested),
+                KeptV3 { version: KEPT, .. } => Err(BodyError::Nested),
                 kept => Self::decode(kind, &kept.inner()),
             },
+            (_, numbered::VERSION) => numbered::decode(kind, &body.bytes),
             (_, version) => Err(BodyError::Version(version)),
         }
     }
@@ -271,6 +281,7 @@ impl TryFrom<NetworkV1> for NetworkSpec {
             vni: wire.vni,
             mtu: wire.mtu,
             unknown_unicast: UnknownUnicast::Drop,
+            description: Description::default(),
         })
     }
 }
@@ -321,6 +332,7 @@ impl TryFrom<EndpointV1> for EndpointSpec {
             labels: wire.labels.try_into()?,
             allowed_addresses: AllowedAddresses::default(),
             allowed_hosts: wire.allowed_hosts.try_into()?,
+            description: Description::default(),
         })
     }
 }

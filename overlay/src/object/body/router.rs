@@ -49,6 +49,7 @@ impl TryFrom<RouterV1> for RouterSpec {
         let routes = wire.routes.into_iter().map(route);
         Ok(Self {
             networks: wire.networks.try_into()?,
+            description: Default::default(),
             routes: routes.collect::<Result<Vec<StaticRoute>, BodyError>>()?.try_into()?,
         })
     }

@@ -6,8 +6,11 @@ mod rule;
 mod selector;
 
 use serde::{Deserialize, Serialize};
+use utoipa::openapi::{RefOr, Schema};
+use utoipa::{PartialSchema, ToSchema};
 
 use super::SpecError;
+use super::definition::{Cell, Column, Definition, Field};
 use super::present::{optional, present};
 use rule::{Egress, Ingress};
 
@@ -26,6 +29,21 @@ pub struct SecurityPolicySpec {
     pub applies_to: Selector,
     /// What it says of them.
     pub rules: Rules,
+}
+
+impl Definition for SecurityPolicySpec {
+    const FIELDS: &[Field] = &[
+        Field::new(1, "priority"),
+        Field::new(2, "appliesTo"),
+        Field::new(3, "ingress"),
+        Field::new(4, "egress"),
+    ];
+    const COLUMNS: &[Column] = &[
+        ("PRIORITY", Cell::Spec("priority")),
+        ("APPLIES TO", Cell::Selector("appliesTo")),
+        ("INGRESS", Cell::Count("ingress")),
+        ("EGRESS", Cell::Count("egress")),
+    ];
 }
 
 impl SecurityPolicySpec {
@@ -66,16 +84,19 @@ impl Rules {
 }
 
 /// A SecurityPolicy as it is written.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct Raw {
     #[serde(default, deserialize_with = "optional")]
+    #[schema(value_type = u16)]
     priority: Option<u64>,
     #[serde(deserialize_with = "present")]
     applies_to: Selector,
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<rule::Raw>)]
     ingress: Vec<Ingress>,
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<rule::Raw>)]
     egress: Vec<Egress>,
 }
 
@@ -102,5 +123,17 @@ impl From<SecurityPolicySpec> for Raw {
             ingress: spec.rules.ingress.into_iter().map(Ingress).collect(),
             egress: spec.rules.egress.into_iter().map(Egress).collect(),
         }
+    }
+}
+
+impl PartialSchema for SecurityPolicySpec {
+    fn schema() -> RefOr<Schema> {
+        Raw::schema()
+    }
+}
+
+impl ToSchema for SecurityPolicySpec {
+    fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
+        Raw::schemas(schemas);
     }
 }

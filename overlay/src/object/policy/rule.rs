@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::PolicyError;
 use super::ports::{PortRange, Ports, Scalar};
@@ -14,7 +15,8 @@ use crate::object::present::optional;
 use crate::prefix::Prefix;
 
 /// What a rule does with a connection that it matches.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[schema(as = PolicyAction)]
 #[serde(rename_all = "lowercase")]
 pub enum Action {
     /// Lets it be.
@@ -105,12 +107,15 @@ pub enum Traffic {
 }
 
 /// A peer as it is written.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[schema(as = PolicyPeer)]
 #[serde(deny_unknown_fields)]
 struct RawPeer {
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Selector)]
     selector: Option<Selector>,
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Vec<String>)]
     cidrs: Option<Cidrs>,
 }
 
@@ -137,23 +142,31 @@ impl From<Peer> for RawPeer {
 }
 
 /// A rule as it is written, of either direction.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[schema(as = PolicyRule)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct Raw {
+pub(super) struct Raw {
     action: Action,
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = RawPeer)]
     from: Option<Peer>,
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = RawPeer)]
     to: Option<Peer>,
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Value)]
     protocol: Option<Scalar>,
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Vec<Value>)]
     ports: Option<Vec<PortRange>>,
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = u8)]
     icmp_type: Option<u64>,
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = u8)]
     icmp_code: Option<u64>,
     #[serde(default, skip_serializing_if = "Description::is_empty")]
+    #[schema(value_type = String)]
     description: Description,
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::PolicyError;
 use crate::object::SpecError;
@@ -12,11 +13,12 @@ use crate::object::endpoint::{LabelKey, LabelValue, Labels};
 use crate::object::present::{optional, present};
 
 /// All of these must hold.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Selector {
     /// Labels that the endpoint has.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Labels::is_empty")]
+    #[schema(value_type = std::collections::BTreeMap<String, String>)]
     pub match_labels: Labels,
     /// What else holds of its labels.
     #[serde(
@@ -24,6 +26,7 @@ pub struct Selector {
         deserialize_with = "present",
         skip_serializing_if = "Requirements::is_empty"
     )]
+    #[schema(value_type = Vec<Raw>)]
     pub match_expressions: Requirements,
 }
 
@@ -149,16 +152,19 @@ impl Deref for Values {
 }
 
 /// A requirement as it is written.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[schema(as = Requirement)]
 #[serde(deny_unknown_fields)]
 struct Raw {
+    #[schema(value_type = String)]
     key: LabelKey,
     operator: Operator,
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Vec<String>)]
     values: Option<Vec<LabelValue>>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 enum Operator {
     In,
     NotIn,

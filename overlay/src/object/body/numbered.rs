@@ -1,0 +1,149 @@
+//! The extensible encoding: a CBOR map from field numbers to the fields' manifest values.
+
+use std::collections::BTreeMap;
+
+use membership::record::Body;
+use minicbor::data::Type;
+use minicbor::decode::{Decoder, Error};
+use serde_json::{Map, Value};
+
+use super::BodyError;
+use crate::object::definition::Field;
+use crate::object::{Kind, Spec};
+
+/// The body version of this encoding, for every kind.
+pub(super) const VERSION: u16 = 4;
+/// The cluster version that introduced it.
+pub(super) const SINCE: u16 = 3;
+/// Bounds the decoder's recursion.
+const DEPTH_MAX: usize = 32;
+
+impl Spec {
+    /// The lowest cluster version in which all nodes can read this object, and the field that requires it, unless the kind
+    /// does.
+    #[must_use]
+    pub fn required_version(&self) -> (u16, Option<&'static str>) {
+        let since = self.kind().info().since;
+        let newer = fields(self).map(|(field, _)| field).filter(|field| field.since > since);
+        newer
+            .max_by_key(|field| field.since)
+            .map_or((since, None), |field| (field.since, Some(field.name)))
+    }
+}
+
+/// The fields that are set, with their values.
+fn fields(spec: &Spec) -> impl Iterator<Item = (&'static Field, Value)> {
+    let mut values = serde_json::to_value(spec).expect("specs have only string keys");
+    spec.kind()
+        .info()
+        .fields
+        .iter()
+        .filter_map(move |field| Some((field, values.get_mut(field.name)?.take())))
+}
+
+pub(super) fn encode(spec: &Spec) -> Body {
+    let numbered: BTreeMap<u16, Value> = fields(spec).map(|(field, value)| (field.number, value)).collect();
+    let bytes = minicbor_serde::to_vec(numbered).expect("JSON values serialize into memory");
+    Body {
+        version: VERSION,
+        bytes: bytes.into(),
+    }
+}
+
+/// An unknown field is an error: ignoring it could change what the object allows.
+pub(super) fn decode(kind: Kind, bytes: &[u8]) -> Result<Spec, BodyError> {
+    let invalid = |error: &dyn std::error::Error| BodyError::Invalid(error.to_string());
+    let mut decoder = Decoder::new(bytes);
+    skip(&mut decoder, DEPTH_MAX).map_err(|error| invalid(&error))?;
+    if decoder.position() < bytes.len() {
+        return Err(BodyError::Trailing(bytes.len() - decoder.position()));
+    }
+    let numbered: BTreeMap<u16, Value> = minicbor_serde::from_slice(bytes).map_err(|error| invalid(&error))?;
+    let mut named = Map::new();
+    for (number, value) in numbered {
+        let field = kind.info().fields.iter().find(|field| field.number == number);
+        named.insert(field.ok_or(BodyError::Field(number))?.name.to_owned(), value);
+    }
+    Spec::from_value(kind, named.into()).map_err(|error| invalid(&error))
+}
+
+/// Skips one value that is nested at most `depth` deep. `minicbor_serde` has no such limit and would overflow the stack.
+fn skip(decoder: &mut Decoder<'_>, depth: usize) -> Result<(), Error> {
+    let items = match decoder.datatype()? {
+        Type::Array | Type::ArrayIndef => decoder.array()?,
+        Type::Map | Type::MapIndef => decoder.map()?.map(|pairs| pairs.saturating_mul(2)),
+        Type::Tag => None,
+        _ => return decoder.skip(),
+    };
+    let items = items
+        .filter(|_| depth > 0)
+        .ok_or_else(|| Error::message("unsupported nesting"))?;
+    (0..items).try_for_each(|_| skip(decoder, depth - 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use membership::hlc::Stamp;
+    use serde_json::json;
+
+    use super::*;
+    use crate::object::body::keep;
+
+    const ROUTER: &[u8] = b"\xa2\x01\x81\x63lan\x03\x64core";
+
+    #[test]
+    fn only_a_new_field_selects_the_numbered_encoding() {
+        let router = |value| Spec::from_value(Kind::Router, value).unwrap();
+        let plain = router(json!({"networks": ["lan"], "description": ""}));
+        assert_eq!((plain.encode().version, plain.required_version()), (1, (1, None)));
+        let described = router(json!({"networks": ["lan"], "description": "core"}));
+        assert_eq!(described.required_version(), (3, Some("description")));
+        assert_eq!((described.encode().version, &*described.encode().bytes), (4, ROUTER));
+    }
+
+    #[test]
+    fn every_example_round_trips() {
+        let examples = include_str!("../../../../deploy/examples/fields.yaml").replace("#description", "description");
+        for document in crate::manifest::parse("fields.yaml", &examples).unwrap() {
+            let spec = document.object.spec;
+            let mut bodies = vec![encode(&spec), spec.encode()];
+            if matches!(spec.kind(), Kind::Network | Kind::Endpoint) {
+                bodies.push(keep(Stamp::default(), &spec));
+            }
+            for body in bodies {
+                assert_eq!(Spec::decode(spec.kind(), &body).as_ref(), Ok(&spec));
+            }
+        }
+    }
+
+    #[test]
+    fn every_field_has_its_own_number_and_a_version_that_this_build_speaks() {
+        for kind in Kind::ALL {
+            let (schema, fields) = (json!(kind.schema(&mut Vec::new())), kind.info().fields);
+            let declared: BTreeSet<&str> = schema["properties"]
+                .as_object()
+                .unwrap()
+                .keys()
+                .map(String::as_str)
+                .collect();
+            let numbered: BTreeMap<u16, &str> = fields.iter().map(|field| (field.number, field.name)).collect();
+            assert_eq!(declared, numbered.into_values().collect(), "{kind}");
+            let mut versions = fields.iter().map(|field| field.since).chain([kind.info().since]);
+            assert!(
+                versions.all(|version| membership::wire::Versions::OWN.speaks(version)),
+                "{kind}"
+            );
+        }
+    }
+
+    #[test]
+    fn unknown_fields_and_damaged_bodies_are_errors() {
+        let read = |bytes: &[u8]| decode(Kind::Router, bytes);
+        assert_eq!(read(b"\xa2\x01\x81\x63lan\x17\xf5"), Err(BodyError::Field(23)));
+        assert_eq!(read(&[ROUTER, b"\0"].concat()), Err(BodyError::Trailing(1)));
+        assert!((0..ROUTER.len()).all(|length| read(&ROUTER[..length]).is_err()));
+        assert!(read(&[&b"\xa1\x01"[..], &[0x81; 60_000], b"\0"].concat()).is_err());
+    }
+}
