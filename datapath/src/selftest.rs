@@ -1,5 +1,5 @@
 //! Whether the kernel's tunnel devices take packets out of tunnels: this host sends tunnel packets to itself, by the
-//! loopback interface, one and a super-packet of several, which the device takes out and its program notes (`slow_device`).
+//! loopback interface, one and a super-packet of several, which the device takes out and its program notes (`vtep`).
 //! Asked of each device and tunnel address at the start, when there is another device, and every minute; never waits for
 //! anything, and no workload's packet depends on it.
 //!

@@ -32,6 +32,9 @@ readonly AIMS=(
     'connections on fabric/bridge_nft - - new connections / bridge+vxlan+nftables'
     'ebpf_send on fabric/minimal 1.6 1.25 eBPF time per packet sent / minimal program (less is better)'
     'ebpf_receive on fabric/minimal 1.6 1.25 eBPF time per packet received / minimal program (less is better)'
+    'ebpf_send on fabric/previous 1.03 1.0 eBPF time per packet sent / previous release (less)'
+    'ebpf_receive on fabric/previous 1.03 1.0 eBPF time per packet received / previous release (less)'
+    'connections on fabric/previous 1.0 1.0 new connections / previous release'
     'functions on flow/none 1.1 1.0 eBPF time per packet sent with 8 per-flow functions / none (less)'
     'functions on each 20 5 nanoseconds for each per-packet function (less)'
     'slow_share - fabric 5 1 percent of packets decided by the slow path at 30 changes/s (less)'
@@ -57,7 +60,8 @@ beside what is aimed at, and medians with CPU time per byte, round trip, packet 
 --states   every row of traffic in these states of offloads, which otherwise only tcp_stream is: on, off, gro (the sender's TSO
            and GSO off, the receiver's GRO on)
 --json     all samples, medians and verdicts; --markdown: the table of ratios as BENCHMARKS.md has it
-Exit code 0 also where an aim is missed. Environment: FABRIC_BIN=DIR uses built binaries.
+Exit code 0 also where an aim is missed. Environment: FABRIC_BIN=DIR uses built binaries; FABRIC_PREVIOUS=DIR also
+measures the release that tests/previous.sh built there.
 USAGE
 }
 
@@ -107,7 +111,7 @@ plan() {
         [[ -z $wanted_rows || ,$wanted_rows, == *,$row,* ]] || continue
         for state in $(tr ',' ' ' <<<"${wanted_states:-$states}"); do
             [[ $state =~ ^(on|off|gro)$ ]] || usage_error "--states takes on, off and gro, not $state"
-            for way in $(tr ',' ' ' <<<"$ways"); do
+            for way in $(tr ',' ' ' <<<"$ways${FABRIC_PREVIOUS:+,previous}"); do
                 steps+=("$row $state $way")
                 [[ " ${needed[*]} " == *" $way "* ]] || needed+=("$way")
             done

@@ -3,7 +3,7 @@
 # have two hosts in between, joined by a cable: what stands on the way between hosts is no part of what is measured.
 #
 #   raw           a cable
-#   minimal       the least eBPF program that tunnels (datapath/ebpf/src/minimal.rs)
+#   minimal       the least eBPF program that tunnels (datapath/ebpf/src/bin/minimal.rs)
 #   bridge_vxlan  the kernel's bridge and vxlan device
 #   bridge_nft    the same with nftables and connection tracking, rules as in routed.yaml
 #   fabric        the fabric: one network that allows all (overview), or routed behind rules (datapath)
@@ -48,6 +48,7 @@ unmake_ways() {
     done
     made=() holders=()
     [[ ! -e /run/fabric-lab/$id ]] || lab down
+    [[ ! -e /run/fabric-lab/$id-p ]] || id=$id-p lab down
 }
 
 # Two namespaces and a cable.
@@ -170,7 +171,7 @@ make_fabric_flat() {
 
 # Two networks, a router between them, stateful rules.
 make_fabric_routed() {
-    local n name
+    local way=${1:-fabric} n name
     lab up --hosts 2 --underlay cable >&2
     lab exec fab1 -- fabricctl apply --wait -f "$repo/tests/bench/routed.yaml" >&2
     for n in 1 2; do
@@ -181,12 +182,17 @@ make_fabric_routed() {
             die "fab$n does not know the endpoint $name"
         lab exec "fab$n" -- fabricctl endpoint attach "bench/$name" --netns "$id-$name" >&2
     done
-    client[fabric]=$id-client server[fabric]=$id-server address[fabric]=10.20.2.12
-    sending[fabric]="$id-client eth0,$id-fab1 $(host_side "$id-client" "$id-fab1"),$id-fab1 eth0"
-    receiving[fabric]="$id-fab2 eth0,$id-fab2 $(host_side "$id-server" "$id-fab2"),$id-server eth0"
-    arriving[fabric]="$id-fab2 eth0"
-    program[fabric-sends]=$(hooked fab1 "$id-fab1" "$(host_side "$id-client" "$id-fab1")" from_endpoint)
-    program[fabric-receives]=$(hooked fab2 "$id-fab2" eth0 from_underlay)
+    client[$way]=$id-client server[$way]=$id-server address[$way]=10.20.2.12
+    sending[$way]="$id-client eth0,$id-fab1 $(host_side "$id-client" "$id-fab1"),$id-fab1 eth0"
+    receiving[$way]="$id-fab2 eth0,$id-fab2 $(host_side "$id-server" "$id-fab2"),$id-server eth0"
+    arriving[$way]="$id-fab2 eth0"
+    program[$way-sends]=$(hooked fab1 "$id-fab1" "$(host_side "$id-client" "$id-fab1")" from_endpoint)
+    program[$way-receives]=$(hooked fab2 "$id-fab2" eth0 from_underlay)
+}
+
+# The same with the binaries in FABRIC_PREVIOUS, in a lab of its own.
+make_previous() {
+    id=$id-p FABRIC_BIN=$FABRIC_PREVIOUS make_fabric_routed previous
 }
 
 # hooked HOST NAMESPACE DEVICE PROGRAM: number of the first program of the fabric's hook there.

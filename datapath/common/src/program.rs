@@ -6,9 +6,9 @@ pub const SLOT_FROM_ENDPOINT: u32 = 0;
 pub const SLOT_TO_ENDPOINT: u32 = 1;
 /// See [`SLOT_FROM_ENDPOINT`].
 pub const SLOT_FROM_UNDERLAY: u32 = 2;
-/// First packets of flows of workloads.
+/// Pipeline stage: parsing and anti-spoofing of a workload's frame.
 pub const SLOT_SLOW_ENDPOINT: u32 = 3;
-/// First packets of flows from the underlay.
+/// Pipeline stage: outer headers, from the underlay or a tunnel device.
 pub const SLOT_SLOW_UNDERLAY: u32 = 4;
 /// ICMP errors and the router's own answers.
 pub const SLOT_ROUTER: u32 = 5;
@@ -16,16 +16,24 @@ pub const SLOT_ROUTER: u32 = 5;
 pub const SLOT_FLOOD: u32 = 6;
 /// What goes into the kernel's tunnel device.
 pub const SLOT_TO_DEVICE: u32 = 7;
-/// The functions of a domain, and then what has copies.
-pub const SLOT_CHAIN_FLOOD: u32 = 11;
-/// The functions of a domain, and what is left to do with a workload's packet.
-pub const SLOT_CHAIN_ENDPOINT: u32 = 12;
-/// The same for a packet from the underlay.
-pub const SLOT_CHAIN_UNDERLAY: u32 = 13;
+/// Pipeline stage: the domain's functions.
+pub const SLOT_CHAIN: u32 = 11;
+/// Pipeline stage: conntrack lookup, switching or routing, and policy.
+pub const SLOT_FORWARD: u32 = 12;
+/// Pipeline stage: conntrack commit and output.
+pub const SLOT_COMMIT: u32 = 13;
 /// What the kernel's tunnel devices took out of tunnels.
 pub const SLOT_FROM_DEVICE: u32 = 14;
-/// First packets of flows from the kernel's tunnel devices.
-pub const SLOT_SLOW_DEVICE: u32 = 15;
+/// Pipeline stage: parsing and anti-spoofing of a tunnelled frame.
+pub const SLOT_INGRESS: u32 = 15;
+/// Alias of [`SLOT_CHAIN`].
+pub const SLOT_CHAIN_FLOOD: u32 = SLOT_CHAIN;
+/// Alias of [`SLOT_CHAIN`].
+pub const SLOT_CHAIN_ENDPOINT: u32 = SLOT_CHAIN;
+/// Alias of [`SLOT_CHAIN`].
+pub const SLOT_CHAIN_UNDERLAY: u32 = SLOT_CHAIN;
+/// Alias of [`SLOT_SLOW_UNDERLAY`].
+pub const SLOT_SLOW_DEVICE: u32 = SLOT_SLOW_UNDERLAY;
 /// How many slots a bank has. The first bank's are those that the stubs call; all other programs of a load stand in the
 /// bank that the load before did not use, so that no program ever calls one of another load.
 pub const SLOTS: u32 = 16;
@@ -34,12 +42,12 @@ pub const SLOTS: u32 = 16;
 pub const SLOT_PROGRAMS: [(u32, &str); 13] = [
     (SLOT_ROUTER, "router"),
     (SLOT_FLOOD, "flood"),
-    (SLOT_CHAIN_FLOOD, "chain_flood"),
-    (SLOT_CHAIN_ENDPOINT, "chain_endpoint"),
-    (SLOT_CHAIN_UNDERLAY, "chain_underlay"),
-    (SLOT_SLOW_ENDPOINT, "slow_endpoint"),
-    (SLOT_SLOW_UNDERLAY, "slow_underlay"),
-    (SLOT_SLOW_DEVICE, "slow_device"),
+    (SLOT_COMMIT, "commit"),
+    (SLOT_CHAIN, "chain"),
+    (SLOT_FORWARD, "forward"),
+    (SLOT_INGRESS, "ingress"),
+    (SLOT_SLOW_ENDPOINT, "egress"),
+    (SLOT_SLOW_UNDERLAY, "vtep"),
     (SLOT_FROM_ENDPOINT, "from_endpoint"),
     (SLOT_TO_ENDPOINT, "to_endpoint"),
     (SLOT_FROM_UNDERLAY, "from_underlay"),

@@ -2,7 +2,7 @@
 
 /// The names of the maps in the programs' source.
 fn maps() -> impl Iterator<Item = &'static str> {
-    let source = include_str!("../../ebpf/src/maps.rs");
+    let source = include_str!("../../ebpf/src/base/maps.rs");
     source
         .lines()
         .filter_map(|line| line.strip_prefix("pub static ")?.split(':').next())

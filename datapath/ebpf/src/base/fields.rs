@@ -1,0 +1,138 @@
+//! The parts of the packet context in which stages leave their results.
+
+use datapath_common::entropy::Entropy;
+use datapath_common::{Address, Groups, Port};
+
+/// For whom a drop is counted.
+#[derive(Clone, Copy)]
+pub struct Owner {
+    /// The domain's number, 0 while it is not known.
+    pub domain: u32,
+    /// The endpoint's number, 0 while it is not known.
+    pub endpoint: u32,
+}
+
+impl Owner {
+    /// Nobody is known yet.
+    pub const NOBODY: Self = Self { domain: 0, endpoint: 0 };
+
+    /// The endpoint behind a port.
+    #[inline(always)]
+    pub fn of(port: &Port) -> Self {
+        Self {
+            domain: port.domain,
+            endpoint: port.endpoint,
+        }
+    }
+}
+
+/// The tunnel that a frame arrived in. Its outer source address is in `Walk::flow`.
+#[repr(C)]
+pub struct Arrival {
+    pub vni: u32,
+    /// Peer number of the sending host.
+    pub host: u32,
+    /// Offset of the inner frame; 0 if a tunnel device removed the outer headers.
+    pub start: u32,
+    pub by_device: bool,
+    pub geneve: bool,
+    /// Family and ECN bits of the outer header.
+    pub v4: bool,
+    pub ecn: u8,
+}
+
+/// What the conntrack lookup found, for the policy and commit stages.
+#[repr(C)]
+pub struct Tracked {
+    /// The connection's `State`, or [`NO_STATE`].
+    pub state: u32,
+    /// The endpoint whose quota the entry counts against.
+    pub endpoint: u32,
+    /// The packet goes from the responder to the initiator.
+    pub reply: bool,
+    /// The packet is a SYN from the responder of a closed connection.
+    pub reopens: bool,
+}
+
+/// `Tracked::state` of a packet without a connection.
+pub const NO_STATE: u32 = u32::MAX;
+
+/// Largest offset of a workload's frame: outer headers with all their options.
+pub const FRAME_OFFSET_MAX: usize = 0x1ff;
+
+/// Words of `skb->cb`.
+pub const WORDS: usize = 5;
+
+/// A list of rules being walked. It lies in the walk's map value: what the verifier does not see, it need not follow.
+#[repr(C)]
+pub struct Evaluation {
+    /// Groups of the local and of the far end, and the far end's address.
+    pub local: Groups,
+    pub far: Groups,
+    pub address: Address,
+    pub v4: bool,
+    pub protocol: u32,
+    /// Destination port; for ICMP, type << 8 | code.
+    pub port: u32,
+    /// Bytes of the packet, for audits.
+    pub length: u32,
+    /// The domain's sets, and the one that is being asked.
+    pub sets: [u32; 2],
+    pub set: u32,
+    /// The policy that is being asked, which of its versions has spoken last (from 1), and how many allow.
+    pub policy: u32,
+    pub version: u32,
+    pub allowed: u32,
+    /// What was decided.
+    pub verdict: u32,
+}
+
+/// What a chain needs to know of a packet, and what is left to do with it.
+#[repr(C)]
+pub struct Pending {
+    /// Its functions, as `Domain` has them.
+    pub flow: u32,
+    pub packet: u32,
+    /// Words of the functions' context.
+    pub direction: u32,
+    pub endpoint: u32,
+    pub hash: u32,
+    pub frame: u32,
+    /// What the kernel's context had in it before.
+    pub words: [u32; WORDS],
+    pub mark: u32,
+    pub priority: u32,
+    /// What the functions decided: `NEXT`, `REFUSED` or `FAILED` of the chain stage.
+    pub verdict: u32,
+    /// The frame goes to `flood` after the functions, instead of `commit`.
+    pub floods: bool,
+    /// From a workload; from the underlay.
+    pub load: Load,
+    pub inner: Inner,
+}
+
+/// What sending needs to know of the packet.
+#[derive(Clone, Copy)]
+pub struct Load {
+    pub v4: bool,
+    pub ecn: u8,
+    pub entropy: Entropy,
+    /// The longest IP packet in it.
+    pub longest: usize,
+    /// The decision came from `FLOWS`.
+    pub fast: bool,
+}
+
+/// What delivering needs to know of a tunnel packet.
+#[derive(Clone, Copy)]
+pub struct Inner {
+    /// Where its Ethernet header starts; 0 if the kernel took it out already.
+    pub start: usize,
+    pub v4: bool,
+    /// ECN bits of both headers.
+    pub ecn: u8,
+    pub outer_ecn: u8,
+    pub outer_v4: bool,
+    /// The decision came from `FLOWS`.
+    pub fast: bool,
+}

@@ -1,0 +1,34 @@
+//! Tail calls through `PROGRAMS`.
+
+use aya_ebpf::programs::TcContext;
+use datapath_common::Reason;
+
+use super::maps::PROGRAMS;
+use super::packet::Packet;
+use super::verdict::Verdict;
+
+/// First slot of the bank of this load's programs; the loader sets it.
+#[unsafe(no_mangle)]
+static BANK: u32 = 0;
+
+/// Calls the first program of a hook. Returns only if the slot is empty.
+#[inline(always)]
+pub fn enter(ctx: &TcContext, slot: u32) {
+    // SAFETY: programs and map are of the same type; the callee ends this run.
+    unsafe { PROGRAMS.tail_call(ctx, slot) };
+}
+
+/// Calls another program of the same load. Returns only if the slot is empty.
+#[inline(always)]
+pub fn call(ctx: &TcContext, slot: u32) {
+    // SAFETY: it is set before the programs are loaded and never after.
+    let bank = unsafe { core::ptr::read_volatile(&raw const BANK) };
+    enter(ctx, bank + slot);
+}
+
+/// Continues in another pipeline stage. `slot` must be a constant, so that the kernel emits a direct jump.
+#[inline(always)]
+pub fn next(packet: &mut Packet, slot: u32) -> Result<Verdict, Reason> {
+    call(&TcContext::new(packet.skb()), slot);
+    Err(Reason::NoProgram)
+}

@@ -1,0 +1,10 @@
+//! Connection tracking, policy, the flow cache and their quotas.
+
+pub(crate) mod connection;
+pub(crate) mod flow;
+pub(crate) mod fragment;
+pub(crate) mod limit;
+pub(crate) mod policy;
+pub(crate) mod quota;
+pub(crate) mod seal;
+pub(crate) mod tracking;

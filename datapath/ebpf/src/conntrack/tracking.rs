@@ -1,0 +1,168 @@
+//! The conntrack stages of the pipeline: lookup, policy and commit. They pass their results in `Walk::tracked`, so other
+//! stages and tail calls may come between them.
+
+use datapath_common::connection::{ACK, RST, SYN, State};
+use datapath_common::{CROWD, FLOW_REPLY, Reason};
+
+use super::connection::{Share, find, forget, keep, name, refresh, reverse, turn};
+use super::policy::{self, Ends, Opinion};
+use super::{flow, quota};
+use crate::base::entry;
+use crate::base::fields::NO_STATE;
+use crate::base::headers::protocol;
+use crate::base::maps::CONNECTIONS;
+use crate::base::walk::{IP_LATER, Walk};
+use crate::parse::icmp::{self, Kind};
+use crate::parse::transport::is_icmp;
+
+/// What a rule sees of an ICMP connection that is open already: an echo request, as type << 8 | code.
+const ECHO4: u32 = (icmp::ECHO_REQUEST as u32) << 8;
+const ECHO6: u32 = (icmp::ECHO_REQUEST6 as u32) << 8;
+
+/// All three stages at once, for packets to and from user space. `tunnel`: the source is on another host; `here`: the
+/// destination is on this one.
+#[inline(always)]
+pub fn permit(walk: &mut Walk, tunnel: bool, here: bool) -> Result<(), Reason> {
+    lookup(walk);
+    authorize(walk, tunnel, here)?;
+    commit(walk, tunnel, here);
+    Ok(())
+}
+
+/// Finds the packet's connection and leaves `walk.tuple` as the initiator sends it. An echo's type gives its direction:
+/// otherwise the target of a ping could ping back against the policy.
+#[inline(never)]
+pub fn lookup(walk: &mut Walk) {
+    name(walk);
+    walk.tracked.state = NO_STATE;
+    walk.tracked.endpoint = 0;
+    walk.tracked.reply = false;
+    walk.tracked.reopens = false;
+    let kind = icmp::kind(&walk.ip);
+    if kind == Kind::Message || kind != Kind::EchoReply && found(walk) || kind == Kind::EchoRequest {
+        return;
+    }
+    reverse(&mut walk.tuple);
+    if found(walk) {
+        let syn = walk.tuple.protocol == protocol::TCP.into() && walk.ip.tcp & (SYN | ACK) == SYN;
+        if !(syn && walk.tracked.state == State::Closed as u32) {
+            walk.tracked.reply = true;
+            return;
+        }
+        walk.tracked.state = NO_STATE;
+        walk.tracked.endpoint = 0;
+        walk.tracked.reopens = true;
+    }
+    reverse(&mut walk.tuple);
+}
+
+/// Records the live entry for `walk.tuple`, if there is one.
+#[inline(always)]
+fn found(walk: &mut Walk) -> bool {
+    let Some(entry) = find(&walk.tuple, walk.now).and_then(|_| entry::said()) else {
+        return false;
+    };
+    walk.tracked.state = entry.state;
+    walk.tracked.endpoint = entry.endpoint;
+    true
+}
+
+/// Evaluates the policy for the connection that [`lookup`] found, or for the one that the packet opens.
+#[inline(always)]
+pub fn authorize(walk: &mut Walk, tunnel: bool, here: bool) -> Result<(), Reason> {
+    if walk.tracked.reopens {
+        // The new connection must not inherit the closed one's verdict.
+        reverse(&mut walk.tuple);
+        forget(&walk.tuple);
+        reverse(&mut walk.tuple);
+        flow::forget_both(walk);
+    }
+    let (open, reply) = (walk.tracked.state != NO_STATE, walk.tracked.reply);
+    if !open && (icmp::kind(&walk.ip) == Kind::EchoReply || walk.ip.tcp & RST != 0) {
+        return Err(Reason::Unrelated);
+    }
+    match policy::ask(walk, rule_port(walk, open), reply, ends(reply, tunnel, here)) {
+        Opinion::Allowed => Ok(()),
+        Opinion::Denied if open => {
+            // If a denied connection expired, a packet in the other direction could open a new one, and the denied
+            // packets would pass as its replies.
+            refresh(walk);
+            Err(Reason::Policy)
+        }
+        Opinion::Denied | Opinion::Unknown => Err(Reason::Policy),
+    }
+}
+
+/// Creates the connection or advances its state, and decides whether the flow may be cached.
+#[inline(never)]
+pub fn commit(walk: &mut Walk, tunnel: bool, here: bool) {
+    let kind = icmp::kind(&walk.ip);
+    if kind == Kind::Message {
+        walk.cache = false;
+        return;
+    }
+    let (state, reply) = (State::from_number(walk.tracked.state), walk.tracked.reply);
+    if reply {
+        walk.flow.flags |= FLOW_REPLY;
+    }
+    let next = match state {
+        // A non-first fragment has no TCP flags.
+        Some(state) => state.step(if walk.ip.is(IP_LATER) { 0 } else { walk.ip.tcp }, reply),
+        None => State::first(walk.tuple.protocol),
+    };
+    walk.cache &= next.settled(reply);
+    // Otherwise one ping could take a cache entry for each ICMP code.
+    walk.cache &= kind == Kind::Other || walk.ip.icmp & 0xff == 0;
+    let anew = match state {
+        Some(state) => state != next,
+        // The reply to a SYN overwrites any stale cache entry itself.
+        None => !walk.turns(),
+    };
+    if anew && matches!(next, State::Opening) {
+        flow::forget_both(walk);
+    }
+    let share = Share {
+        // An established connection is in an LRU map if `CONNECTIONS` had no room.
+        stays: state.is_some_and(State::permanent) && CONNECTIONS.get_ptr(&walk.tuple).is_some(),
+        crowded: walk.tracked.endpoint == CROWD,
+        counts_for: walk.tracked.endpoint,
+        opener: quota::opener(walk, tunnel, reply, here),
+    };
+    if state.is_none() || share.stays != next.permanent() {
+        return keep(walk, state.is_none(), next, &share);
+    }
+    walk.cache &= share.stays || !share.crowded;
+    if state == Some(next) {
+        refresh(walk);
+    } else {
+        turn(walk, next, &share);
+    }
+}
+
+/// Which ends of the connection are here.
+#[inline(always)]
+fn ends(reply: bool, tunnel: bool, here: bool) -> Ends {
+    let (source, destination) = (!tunnel, here);
+    if reply {
+        Ends {
+            initiator: destination,
+            responder: source,
+        }
+    } else {
+        Ends {
+            initiator: source,
+            responder: destination,
+        }
+    }
+}
+
+/// The destination port of the initiator's packets; for ICMP, type << 8 | code.
+#[inline(always)]
+fn rule_port(walk: &Walk, open: bool) -> u32 {
+    match (is_icmp(walk.tuple.protocol, walk.ip.v4()), open) {
+        (false, _) => walk.tuple.ports & 0xffff,
+        (true, false) => walk.ip.icmp,
+        (true, true) if walk.ip.v4() => ECHO4,
+        (true, true) => ECHO6,
+    }
+}

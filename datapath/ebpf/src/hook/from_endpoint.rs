@@ -1,0 +1,78 @@
+//! What a workload sends: the fast path. A packet whose flow was decided before goes the same way; everything else is for
+//! `pipeline/egress.rs`, which says why. Never passed to the host's stack.
+
+use core::ptr;
+
+use aya_ebpf::macros::classifier;
+use aya_ebpf::programs::TcContext;
+use datapath_common::{FLOW_CHAIN_SHIFT, FLOW_ROUTED, Reason, SLOT_SLOW_ENDPOINT};
+
+use super::stub;
+use crate::base::fields::{Load, Owner};
+use crate::base::headers::{ETHERNET, Ethernet};
+use crate::base::maps::{PORTS, SETTINGS};
+use crate::base::packet::Packet;
+use crate::base::tail_call;
+use crate::base::walk::Walk;
+use crate::conntrack::flow;
+use crate::output::drop::action;
+use crate::output::send;
+use crate::parse::quick;
+use crate::pipeline::chain;
+
+/// At the ingress of the host side of a workload's interface.
+#[classifier]
+pub fn from_endpoint(ctx: TcContext) -> i32 {
+    let mut packet = Packet::new(&ctx);
+    // What the entry says is only a hint: whose the interface was when the decision was made is in its seal.
+    if let Some(port) = PORTS.get_ptr(packet.ifindex())
+        // SAFETY: one word of the kernel's entry; volatile, so that it is read once.
+        && let Some(action) = fast(&mut packet, unsafe { ptr::read_volatile(&raw const (*port).endpoint) })
+    {
+        return action;
+    }
+    tail_call::call(&ctx, SLOT_SLOW_ENDPOINT);
+    stub::no_program(&ctx)
+}
+
+/// What becomes of the packet if its decision is known.
+#[inline(always)]
+fn fast(packet: &mut Packet, endpoint: u32) -> Option<i32> {
+    packet.linear(ETHERNET).ok()?;
+    let frame = packet.at::<Ethernet>(0).ok()?;
+    let (addresses, ether_type) = (frame.addresses(), frame.ether_type);
+    if packet.tagged() {
+        return None;
+    }
+    let walk = Walk::resume()?;
+    walk.key.ingress = endpoint;
+    let quick = quick::parse(packet, ether_type, ETHERNET, &mut walk.key)?;
+    let entry = flow::find(walk, packet.ifindex(), &addresses, &[0; 16])?;
+    let flow = &walk.flow;
+    let owner = Owner {
+        domain: flow.domain,
+        endpoint,
+    };
+    if quick.longest > flow.mtu as usize || flow.flags & FLOW_ROUTED != 0 && quick.ttl <= 1 {
+        return None;
+    }
+    let settings = SETTINGS.get(0)?;
+    flow::tell(walk, entry, &quick)?;
+    let flow = &walk.flow;
+    let load = Load {
+        v4: quick.v4,
+        ecn: quick.ecn,
+        entropy: quick.entropy(&walk.key),
+        longest: quick.longest,
+        fast: true,
+    };
+    let length = packet.len();
+    if flow.flags >> FLOW_CHAIN_SHIFT != 0 {
+        return chain::leave_fast(packet, walk, &load, owner).map(|r| action(r, owner, length));
+    }
+    match send::follow(packet, flow, &load, settings) {
+        // The slow path says so to the workload.
+        Err(Reason::Mtu) => None,
+        result => Some(action(result, owner, length)),
+    }
+}

@@ -1,0 +1,86 @@
+//! What arrives from the underlay: the fast path. What is no tunnel packet of ours passes untouched; one whose flow was
+//! decided before goes the same way; everything else is for `pipeline/vtep.rs`.
+
+use aya_ebpf::macros::classifier;
+use aya_ebpf::programs::TcContext;
+use datapath_common::{FLOW_CHAIN_SHIFT, FLOW_GENEVE, FLOW_TUNNEL, Reason, Settings};
+
+use crate::base::fields::{Inner, Owner};
+use crate::base::headers::{ETHERNET, Ethernet};
+use crate::base::maps::SETTINGS;
+use crate::base::packet::Packet;
+use crate::base::verdict::{TC_ACT_UNSPEC, Verdict};
+use crate::base::walk::Walk;
+use crate::conntrack::flow;
+use crate::output::drop::action;
+use crate::output::{decap, device, trace};
+use crate::parse::outer::{Outer, ours};
+use crate::parse::{quick, tunnel};
+use crate::pipeline::{chain, vtep};
+
+/// At the ingress of an underlay interface.
+#[classifier]
+pub fn from_underlay(ctx: TcContext) -> i32 {
+    let mut packet = Packet::new(&ctx);
+    let Some(settings) = SETTINGS.get(0) else {
+        return TC_ACT_UNSPEC;
+    };
+    let Some(outer) = ours(&mut packet, settings) else {
+        trace::end(Owner::NOBODY, TC_ACT_UNSPEC, 0);
+        return TC_ACT_UNSPEC;
+    };
+    if let Some(action) = fast(&mut packet, &outer, settings) {
+        return action;
+    }
+    vtep::enter(&ctx, false)
+}
+
+/// What becomes of the packet if its decision is known.
+#[inline(always)]
+fn fast(packet: &mut Packet, outer: &Outer, settings: &Settings) -> Option<i32> {
+    if outer.fragment || !outer.sound {
+        return None;
+    }
+    let (vni, start) = tunnel::plain(packet, outer)?;
+    known(packet, outer, vni, start, settings)
+}
+
+/// What becomes of the frame at `start` that came in a tunnel, if its decision is known.
+#[inline(always)]
+pub fn known(packet: &mut Packet, outer: &Outer, vni: u32, start: usize, settings: &Settings) -> Option<i32> {
+    packet.linear(start + ETHERNET).ok()?;
+    let frame = packet.at::<Ethernet>(start).ok()?;
+    let (addresses, ether_type) = (frame.addresses(), frame.ether_type);
+    let walk = Walk::resume()?;
+    walk.key.ingress = vni | FLOW_TUNNEL;
+    let quick = quick::parse(packet, ether_type, start + ETHERNET, &mut walk.key)?;
+    if start != 0 && device::needed(packet, settings, outer.geneve, walk.key.protocol) {
+        return Some(TC_ACT_UNSPEC);
+    }
+    let entry = flow::find(walk, 0, &addresses, &outer.source)?;
+    let flow = &walk.flow;
+    if (flow.flags & FLOW_GENEVE != 0) != outer.geneve {
+        return None;
+    }
+    flow::tell(walk, entry, &quick)?;
+    let flow = &walk.flow;
+    let inner = Inner {
+        start,
+        v4: quick.v4,
+        ecn: quick.ecn,
+        outer_ecn: outer.ecn,
+        outer_v4: outer.v4,
+        fast: true,
+    };
+    let length = packet.len();
+    let owner = Owner {
+        domain: flow.domain,
+        endpoint: flow.endpoint,
+    };
+    if flow.flags >> FLOW_CHAIN_SHIFT != 0 {
+        let result = chain::arrive_fast(packet, walk, &inner, &quick, owner);
+        return Some(action(result, owner, length));
+    }
+    let result: Result<Verdict, Reason> = decap::follow(packet, flow, &inner, settings);
+    Some(action(result, owner, length))
+}

@@ -1,0 +1,11 @@
+//! Rewriting, encapsulating, delivering and dropping packets.
+
+pub(crate) mod decap;
+pub(crate) mod deliver;
+pub(crate) mod device;
+pub(crate) mod drop;
+pub(crate) mod encap;
+pub(crate) mod kernel;
+pub(crate) mod rewrite;
+pub(crate) mod send;
+pub(crate) mod trace;

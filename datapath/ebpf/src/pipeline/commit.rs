@@ -1,0 +1,65 @@
+//! The last pipeline stage: commits the connection, caches the flow and outputs the packet.
+
+use aya_ebpf::macros::classifier;
+use aya_ebpf::programs::TcContext;
+use datapath_common::{FLOW_ENCAPSULATE, Reason};
+
+use super::chain;
+use super::finish::finish;
+use crate::base::fields::{FRAME_OFFSET_MAX, Inner};
+use crate::base::maps::SETTINGS;
+use crate::base::packet::Packet;
+use crate::base::verdict::{TC_ACT_SHOT, Verdict};
+use crate::base::walk::Walk;
+use crate::conntrack::{flow, fragment, tracking};
+use crate::output::{decap, encap, send};
+use crate::parse::icmp::{self, Kind};
+use crate::stage::answer;
+
+/// Called by `forward`, and by `chain`, which cached flows pass too.
+#[classifier]
+#[inline(always)]
+pub fn commit(ctx: TcContext) -> i32 {
+    let mut packet = Packet::new(&ctx);
+    let length = packet.len();
+    let Some(walk) = Walk::resume() else {
+        return TC_ACT_SHOT;
+    };
+    let result = try_commit(&mut packet, walk);
+    finish(&ctx, walk, result, length)
+}
+
+#[inline(always)]
+fn try_commit(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
+    let cached = if walk.tunnelled() {
+        walk.pending.inner.fast
+    } else {
+        walk.pending.load.fast
+    };
+    if !cached && icmp::kind(&walk.ip) != Kind::Error {
+        tracking::commit(walk, walk.tunnelled(), walk.flow.flags & FLOW_ENCAPSULATE == 0);
+        fragment::remember(walk);
+    }
+    // A packet that a function drops still updates its connection, as it does on the fast path.
+    chain::verdict(walk)?;
+    if !cached {
+        if !walk.tunnelled() && walk.pending.load.longest > walk.flow.mtu as usize {
+            answer::too_big(walk, walk.flow.mtu);
+            return Err(Reason::Mtu);
+        }
+        flow::remember(walk);
+    }
+    let settings = SETTINGS.get(0).ok_or(Reason::NoProgram)?;
+    if walk.tunnelled() {
+        let inner = Inner {
+            start: walk.pending.inner.start & FRAME_OFFSET_MAX,
+            ..walk.pending.inner
+        };
+        return decap::follow(packet, &walk.flow, &inner, settings);
+    }
+    let result = send::follow(packet, &walk.flow, &walk.pending.load, settings);
+    if !cached && matches!(result, Err(Reason::Mtu)) {
+        answer::too_big(walk, encap::room(&walk.flow));
+    }
+    result
+}

@@ -1,0 +1,134 @@
+//! The first pipeline stage of a workload's frame: parsing, anti-spoofing, and the local ARP, ND and punt services.
+
+use aya_ebpf::macros::classifier;
+use aya_ebpf::programs::TcContext;
+use datapath_common::{LIMIT_SLOW, Port, Reason, SLOT_FORWARD, Segment, slot};
+
+use super::finish::finish;
+use crate::base::fields::Owner;
+use crate::base::headers::{ETHERNET, Ethernet, ether};
+use crate::base::maps::SETTINGS;
+use crate::base::owner::{mac_words, owns, same};
+use crate::base::packet::Packet;
+use crate::base::verdict::{TC_ACT_SHOT, Verdict};
+use crate::base::walk::{On, Walk};
+use crate::base::{entry, tail_call};
+use crate::conntrack::limit;
+use crate::local::{arp, nd, punt};
+use crate::parse::icmp;
+use crate::parse::{ip, transport};
+use crate::stage::group::{self, reserved, tagged};
+use crate::stage::martian::nameless;
+use crate::stage::server;
+use crate::stage::switch::segment_of;
+
+/// Called by `from_endpoint`.
+#[classifier]
+#[inline(always)]
+pub fn egress(ctx: TcContext) -> i32 {
+    let mut packet = Packet::new(&ctx);
+    let length = packet.len();
+    let Some(walk) = Walk::start() else {
+        return TC_ACT_SHOT;
+    };
+    let result = try_egress(&mut packet, walk);
+    finish(&ctx, walk, result, length)
+}
+
+#[inline(always)]
+fn try_egress(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
+    let port = sender(packet.ifindex(), walk)?;
+    if !limit::take(port.endpoint, LIMIT_SLOW, walk.nanoseconds) {
+        return Err(Reason::RateLimit);
+    }
+    packet.linear(ETHERNET)?;
+    let frame = *packet.at::<Ethernet>(0)?;
+    if !same(frame.source, mac_words(&port.mac)) {
+        return Err(Reason::SourceMac);
+    }
+    let host_mac = mac_words(&port.host_mac);
+    if same(frame.destination, host_mac) && !same(host_mac, [0; 3]) {
+        return Err(Reason::HostLink);
+    }
+    let settings = SETTINGS.get(0).ok_or(Reason::NoProgram)?;
+    let segment = entry::segment(port.vni).ok_or(Reason::UnknownVni)?;
+    if reserved(frame.destination) {
+        return Err(Reason::Multicast);
+    }
+    if packet.tagged() || tagged(&frame) {
+        return Err(Reason::EtherType);
+    }
+    walk.flow.frame = frame.addresses();
+    walk.flow.leaves = walk.flow.frame;
+    walk.flow.vni = port.vni;
+    walk.flood.ether_type = frame.ether_type.into();
+    segment_of(walk, segment);
+    if frame.ether_type == ether::ARP {
+        return match arp::answer(packet, port, frame.destination, segment, settings)? {
+            Some(verdict) => Ok(verdict),
+            None => other(packet, walk, port, segment, &frame),
+        };
+    }
+    if !ip::parse(packet, walk, frame.ether_type, ETHERNET)? {
+        group::carries(port.domain)?;
+        return other(packet, walk, port, segment, &frame);
+    }
+    transport::read(packet, walk)?;
+    if let Some(verdict) = punt::ask(packet, walk, port, &frame)? {
+        return Ok(verdict);
+    }
+    if let Some(kind) = source(walk, port, &frame)? {
+        return match nd::answer(packet, walk, port, segment, settings, kind)? {
+            Some(verdict) => Ok(verdict),
+            None => group::plain(packet, walk, port, segment, &frame, true),
+        };
+    }
+    tail_call::next(packet, SLOT_FORWARD)
+}
+
+/// It is not IP.
+#[inline(always)]
+fn other(
+    packet: &Packet,
+    walk: &mut Walk,
+    port: &Port,
+    segment: &Segment,
+    frame: &Ethernet,
+) -> Result<Verdict, Reason> {
+    group::name(walk, frame);
+    group::plain(packet, walk, port, segment, frame, false)
+}
+
+/// Who sends. The generations are read before what they are of, so that no change in between is missed.
+#[inline(always)]
+fn sender(ifindex: u32, walk: &mut Walk) -> Result<&'static Port, Reason> {
+    let (slot, domain) = entry::generations_of(ifindex).ok_or(Reason::UnknownPort)?;
+    walk.depends(On::Source, slot);
+    walk.depends(On::Domain, slot::domain(domain));
+    let port = entry::port(ifindex).ok_or(Reason::UnknownPort)?;
+    if port.slot != slot || port.domain != domain {
+        walk.cache = false;
+    }
+    walk.owner = Owner::of(port);
+    walk.key.ingress = port.endpoint;
+    walk.ifindex = ifindex;
+    walk.flow.domain = port.domain;
+    Ok(port)
+}
+
+/// Checks that the packet is the sender's own; the type of the message if it is neighbour discovery.
+#[inline(always)]
+fn source(walk: &mut Walk, port: &Port, frame: &Ethernet) -> Result<Option<u8>, Reason> {
+    let kind = icmp::kind6(&walk.ip);
+    walk.source_vni = port.vni;
+    if !owns(walk, port.vni, frame.source) {
+        if !nameless(walk, frame, kind) {
+            return Err(Reason::SourceAddress);
+        }
+    }
+    server::check(walk)?;
+    match kind {
+        Some(kind @ (icmp::NEIGHBOUR_SOLICITATION | icmp::NEIGHBOUR_ADVERTISEMENT)) => Ok(Some(kind)),
+        _ => Ok(None),
+    }
+}

@@ -1,0 +1,11 @@
+//! The tail-called programs of the slow path.
+
+pub(crate) mod chain;
+pub(crate) mod commit;
+pub(crate) mod egress;
+pub(crate) mod finish;
+pub(crate) mod flood;
+pub(crate) mod forward;
+pub(crate) mod ingress;
+pub(crate) mod router;
+pub(crate) mod vtep;

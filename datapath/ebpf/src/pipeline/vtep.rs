@@ -1,0 +1,96 @@
+//! The first pipeline stage of a tunnel packet: checks its outer headers and its sender, and handles path probes.
+
+use aya_ebpf::macros::classifier;
+use aya_ebpf::programs::TcContext;
+use datapath_common::probe::PROBE_VNI;
+use datapath_common::{Reason, SLOT_INGRESS, SLOT_SLOW_UNDERLAY, Settings};
+
+use super::finish::finish;
+use crate::base::fields::Owner;
+use crate::base::maps::SETTINGS;
+use crate::base::packet::Packet;
+use crate::base::verdict::{TC_ACT_SHOT, Verdict};
+use crate::base::walk::Walk;
+use crate::base::{address, entry, tail_call, words};
+use crate::local::probe;
+use crate::output::device;
+use crate::output::drop::action;
+use crate::parse::outer::{self, Outer};
+use crate::parse::tunnel;
+
+/// Sends a packet that missed the flow cache to this stage. `by_device`: a tunnel device removed its outer headers.
+#[inline(always)]
+pub fn enter(ctx: &TcContext, by_device: bool) -> i32 {
+    if let Some(walk) = Walk::resume() {
+        walk.arrival.by_device = by_device;
+        tail_call::call(ctx, SLOT_SLOW_UNDERLAY);
+    }
+    action(Err(Reason::NoProgram), Owner::NOBODY, Packet::new(ctx).len())
+}
+
+/// Called through [`enter`].
+#[classifier]
+#[inline(always)]
+pub fn vtep(ctx: TcContext) -> i32 {
+    let mut packet = Packet::new(&ctx);
+    let length = packet.len();
+    let Some(walk) = Walk::start() else {
+        return TC_ACT_SHOT;
+    };
+    let result = try_vtep(&mut packet, walk);
+    finish(&ctx, walk, result, length)
+}
+
+#[inline(always)]
+fn try_vtep(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
+    let settings = SETTINGS.get(0).ok_or(Reason::NoProgram)?;
+    match walk.arrival.by_device {
+        true => from_device(packet, walk, settings),
+        false => from_underlay(packet, walk, settings),
+    }
+}
+
+#[inline(always)]
+fn from_underlay(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Result<Verdict, Reason> {
+    let Some(outer) = outer::ours(packet, settings) else {
+        return Ok(Verdict::Pass);
+    };
+    let host = record(walk, &outer)?;
+    if outer.fragment {
+        return Err(Reason::OuterFragment);
+    }
+    outer::check(packet, outer.v4, outer.udp)?;
+    let (vni, start) = tunnel::parse(packet, &outer, settings)?;
+    if vni == PROBE_VNI && !outer.geneve {
+        return probe::receive(packet, &outer, host, settings);
+    }
+    (walk.arrival.vni, walk.arrival.start) = (vni, start as u32);
+    tail_call::next(packet, SLOT_INGRESS)
+}
+
+#[inline(always)]
+fn from_device(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Result<Verdict, Reason> {
+    let (outer, vni) = device::outer(packet, settings)?;
+    let local = if outer.v4 { &settings.ipv4 } else { &settings.ipv6 };
+    if vni == PROBE_VNI && address::same(&outer.source, local) {
+        return probe::returned(packet, &outer);
+    }
+    let host = record(walk, &outer)?;
+    // Other hosts are probed by VXLAN only.
+    if vni == PROBE_VNI && !outer.geneve {
+        return probe::by_device(packet, &outer, host, local);
+    }
+    (walk.arrival.vni, walk.arrival.start) = (vni, 0);
+    tail_call::next(packet, SLOT_INGRESS)
+}
+
+/// Records the outer header and returns the sender's peer number.
+#[inline(always)]
+fn record(walk: &mut Walk, outer: &Outer) -> Result<u32, Reason> {
+    walk.flow.outer = address::address(words::copied(&address::words(&outer.source)));
+    walk.arrival.geneve = outer.geneve;
+    walk.arrival.v4 = outer.v4;
+    walk.arrival.ecn = outer.ecn;
+    walk.arrival.host = *entry::host(&walk.flow.outer).ok_or(Reason::UnknownVtep)?;
+    Ok(walk.arrival.host)
+}

@@ -1,0 +1,10 @@
+//! The checks and forwarding decisions that pipeline programs call.
+
+pub(crate) mod answer;
+pub(crate) mod group;
+pub(crate) mod martian;
+pub(crate) mod origin;
+pub(crate) mod related;
+pub(crate) mod route;
+pub(crate) mod server;
+pub(crate) mod switch;
