@@ -2,25 +2,26 @@
 
 use super::replay::replay;
 use super::*;
-use crate::author;
-use crate::batch::Batch;
-use crate::fixture::{Host, domain, stamp, write};
-use crate::home::Home;
 use crate::id::{ClusterId, Scope};
-use crate::identity::NodeKey;
-use crate::join::Grant;
-use crate::pki::Authority;
+use crate::join::token::{Secret, TokenId};
+use crate::join::{self, Grant};
+use crate::liveness::gossip;
+use crate::pki::identity::NodeKey;
+use crate::pki::{Authority, request};
+use crate::record::batch::Batch;
 use crate::record::{Digest, VersionVector};
-use crate::service::{Config, Outcome, set_up};
+use crate::replica::writer;
+use crate::service::{Config, Outcome, rpc, set_up};
+use crate::sim::fixture::{Host, domain, stamp, write};
 use crate::store::ClaimRow;
-use crate::token::{Secret, TokenId};
-use crate::wire::{Have, Item, Listed, Part, Pull};
+use crate::store::data_dir::Home;
+use crate::wire::{self, Have, Item, Listed, Part, Pull};
 
 /// Messages of each kind, as one honest node makes them.
 fn frames() -> Vec<Vec<u8>> {
     let (host, red) = (Host::new(1), domain("red"));
     let mut book = Replica::default();
-    let record = author::facts(&book, &host, &Scope::System, vec![host.record()], stamp(1)).unwrap();
+    let record = writer::facts(&book, &host, &Scope::System, vec![host.record()], stamp(1)).unwrap();
     let facts = host.says(&mut book, &red, 2, vec![write("a", Some("1")), write("b", None)]);
     let wants = host.wants(&mut book, &red, 3, vec![write("c", Some("2"))]);
     let push = |batch: &Batch| match batch {
@@ -146,11 +147,11 @@ fn valid(target: &str) -> Vec<Vec<u8>> {
         "membership-bodies" => vec![
             Host::new(1).record().body.unwrap().bytes.to_vec(),
             packed(&bootstrap.cluster),
-            packed(&internal::Request::Claim {
+            packed(&rpc::Request::Claim {
                 scope: domain("red"),
                 key: "10.0.0.1".to_owned(),
             }),
-            packed(&internal::Claimed::Held(key.id())),
+            packed(&rpc::Claimed::Held(key.id())),
             packed(&Seen::default()),
             packed(&(vec![claimed(key.id())], true)),
             authority(),

@@ -7,12 +7,12 @@ use quinn::{Connection, ConnectionError, Endpoint, TransportErrorCode};
 use rand::Rng as _;
 use tokio::time::timeout;
 
+use super::token::Token;
 use super::{ANSWER_MAX, Denied, Grant, Request, VERSION, keying_material, proof_message, read_answer};
 use crate::id::Label;
-use crate::identity::NodeKey;
 use crate::mesh::{Close, tls};
+use crate::pki::identity::NodeKey;
 use crate::pki::{self, PkiError, Roots};
-use crate::token::Token;
 use crate::wallclock;
 use crate::wire::Versions;
 

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::{ANSWER_MAX, Denied, JoinError, RENEWAL_VERSION, keying_material, renewal_message};
-use crate::decree::Sealed;
+use crate::consensus::decree::Sealed;
 use crate::id::ClusterId;
-use crate::identity::NodeKey;
 use crate::mesh::{Close, tls};
+use crate::pki::identity::NodeKey;
 
 /// How long one anchor may take.
 const DEADLINE: Duration = Duration::from_secs(10);

@@ -9,15 +9,15 @@ use quinn::Connection;
 use serde::Serialize;
 use tokio::time::timeout;
 
+use super::token::{Secret, TokenId};
 use super::{
     Denied, Grant, RENEWAL_VERSION, REQUEST_MAX, Renewal, Renewed, Request, VERSION, keying_material, proof_message,
     renewal_message,
 };
-use crate::home::Bootstrap;
 use crate::id::{Label, NodeId};
-use crate::identity;
 use crate::mesh::Close;
-use crate::token::{Secret, TokenId};
+use crate::pki::identity;
+use crate::store::data_dir::Bootstrap;
 use crate::wire::versions::{FIRST, Versions};
 
 /// How long a request may be in coming. There are few places for strangers, and who has no token must not keep them.

@@ -12,7 +12,6 @@ use super::Shared;
 use super::frame::{self, FRAME_MAX, FrameError, Outgoing};
 use crate::counter::Counter;
 use crate::id::NodeId;
-use crate::service::CallError;
 
 /// Longest a caller may wait.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -140,4 +139,18 @@ pub(crate) fn read(request: &Bytes) -> Result<(Class, Duration, Bytes), String> 
     let class = Class::from_code(class).ok_or("the class of the request is not known here")?;
     let wait = Duration::from_millis(u32::from_be_bytes(millis).into()).min(WAIT_MAX);
     Ok((class, wait, request.slice(HEADER..)))
+}
+
+/// Why a call to another node failed.
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    /// There is no connection to it now.
+    #[error("node {0} is not connected")]
+    NotConnected(NodeId),
+    /// It did not answer in time.
+    #[error("node {0} did not answer in time")]
+    Timeout(NodeId),
+    /// It answered that it cannot.
+    #[error("node {0} refused: {1}")]
+    Refused(NodeId, String),
 }

@@ -14,7 +14,6 @@ use super::table::Dialled;
 use super::{Shared, link};
 use crate::counter::Counter;
 use crate::id::NodeId;
-use crate::join::JoinError;
 use crate::pki;
 use crate::wallclock;
 
@@ -84,14 +83,13 @@ pub(super) async fn other(
     client: quinn::ClientConfig,
     address: SocketAddr,
     name: &str,
-) -> Result<Connection, JoinError> {
-    let unreachable = |error: &dyn std::fmt::Display| JoinError::Unreachable(error.to_string());
+) -> Result<Connection, String> {
     let connecting = shared.endpoint.connect_with(client, address, name);
-    let connecting = connecting.map_err(|error| unreachable(&error))?;
+    let connecting = connecting.map_err(|error| error.to_string())?;
     match timeout(DIAL_DEADLINE, connecting).await {
         Ok(Ok(connection)) => Ok(connection),
-        Ok(Err(error)) => Err(unreachable(&error)),
-        Err(_) => Err(unreachable(&"no answer in time")),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err("no answer in time".to_string()),
     }
 }
 

@@ -17,7 +17,7 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use crate::id::ClusterId;
-use crate::identity::NodeKey;
+use crate::pki::identity::NodeKey;
 use crate::pki::{Pinned, Roots};
 
 /// The application protocol of members. Its number is not the wire version, which the first frame is about.

@@ -10,9 +10,9 @@ use rcgen::{
 };
 use time::OffsetDateTime;
 
+use super::identity::NodeKey;
 use super::{PkiError, any_peer_name, dns_name, spiffe_uri, user_uri};
 use crate::id::{ClusterId, Label, NodeId};
-use crate::identity::NodeKey;
 
 /// A leaf's life, unless somebody says otherwise.
 pub const LEAF_LIFE: Duration = Duration::from_secs(90 * DAY);

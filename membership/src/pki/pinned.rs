@@ -70,7 +70,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::identity::NodeKey;
+    use crate::pki::identity::NodeKey;
     use crate::pki::{Authority, LEAF_LIFE};
 
     #[test]

@@ -4,9 +4,9 @@
 use rcgen::{CertificateParams, CertificateSigningRequestParams, PKCS_ED25519, PublicKeyData as _};
 
 use super::authority::{Raw, named};
+use super::identity::NodeKey;
 use super::{PkiError, armoured};
 use crate::id::Label;
-use crate::identity::NodeKey;
 
 /// Longest request that is read, in bytes.
 const REQUEST_MAX: usize = 16 * 1024;

@@ -130,7 +130,7 @@ fn reason(error: &TlsError) -> String {
 mod tests {
     use super::*;
     use crate::id::NodeId;
-    use crate::identity::NodeKey;
+    use crate::pki::identity::NodeKey;
     use crate::pki::{Authority, LEAF_LIFE};
 
     const NOW: Duration = Duration::from_secs(1_800_000_000);

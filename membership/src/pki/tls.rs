@@ -12,8 +12,8 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 
+use super::identity::NodeKey;
 use super::{PkiError, Roots, any_peer_name};
-use crate::identity::NodeKey;
 
 /// What is spoken inside (RFC 7301).
 const PROTOCOL: &[u8] = b"http/1.1";

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use super::{Change, IntentChange, Replica, Usage};
 use crate::id::{NodeId, Scope};
+use crate::record::signed::Signed;
 use crate::record::{Digest, Intent, Key};
-use crate::signed::Signed;
 
 /// Most facts of one host in all scopes, withdrawn ones that are kept included. One scope is bounded by
 /// `author::SET_BYTES_MAX`.

@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Change, IntentChange, Replica};
-use crate::batch::IntentBatch;
-use crate::decree::Removal;
-use crate::hlc::Stamp;
+use crate::consensus::decree::Removal;
 use crate::id::{NodeId, Scope};
+use crate::record::batch::IntentBatch;
+use crate::record::hlc::Stamp;
+use crate::record::signed::Signed;
 use crate::record::{Digest, Dot, Intent, Key, VersionVector};
-use crate::signed::Signed;
 
 /// A version that counted here once, and does no more.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -197,9 +197,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::batch::Batch;
-    use crate::fixture::{Host, domain, write};
-    use crate::signed::Signer as _;
+    use crate::record::batch::Batch;
+    use crate::record::signed::Signer as _;
+    use crate::sim::fixture::{Host, domain, write};
 
     fn removal(host: &Host, cut: u64) -> Removal {
         Removal {

@@ -1,14 +1,16 @@
 //! Merging in any order, any grouping, any number of times.
 
+pub(crate) mod sibling_limit;
+
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 
+use super::writer::{self, Write};
 use super::*;
-use crate::author::{self, Write};
-use crate::batch::IntentBatch;
-use crate::fixture::{Host, domain, stamp, write};
-use crate::signed::Signer;
+use crate::record::batch::IntentBatch;
+use crate::record::signed::Signer;
+use crate::sim::fixture::{Host, domain, stamp, write};
 
 /// Each history is of 3 to 7 replicas.
 const HOSTS: std::ops::RangeInclusive<u8> = 3..=7;
@@ -297,7 +299,7 @@ fn reclaiming_does_not_say_again_what_was_withdrawn_and_forgotten() {
         theirs.facts().iter().all(|fact| &*fact.value().key.name != "gone"),
         "it is forgotten"
     );
-    let made = author::reclaim(&before, &host, theirs).unwrap().unwrap();
+    let made = writer::reclaim(&before, &host, theirs).unwrap().unwrap();
     assert!(before.merge(&made.batch).unwrap().change.is_some());
     let names: Vec<_> = before.facts(&scope).map(|fact| &*fact.key.name).collect();
     assert_eq!(names, ["beside", "kept"]);
@@ -321,7 +323,7 @@ fn reclaiming_twice_does_not_say_again_what_was_withdrawn_before_the_first_time(
         let Some(Batch::Facts(theirs)) = all.first() else {
             unreachable!()
         };
-        let made = author::reclaim(old, &host, theirs).unwrap().unwrap();
+        let made = writer::reclaim(old, &host, theirs).unwrap().unwrap();
         for replica in [&mut *old, &mut peers] {
             assert!(replica.merge(&made.batch).unwrap().change.is_some());
             let names: Vec<_> = replica.facts(&scope).map(|fact| &*fact.key.name).collect();
@@ -348,7 +350,7 @@ fn reclaiming_joins_both_sides_above_both() {
     let Some(Batch::Facts(theirs)) = all.first() else {
         unreachable!()
     };
-    let made = author::reclaim(&before, &host, theirs).unwrap().unwrap();
+    let made = writer::reclaim(&before, &host, theirs).unwrap().unwrap();
     for replica in [&mut before, &mut peers] {
         assert!(replica.merge(&made.batch).unwrap().change.is_some());
     }
@@ -367,7 +369,7 @@ fn reclaiming_joins_both_sides_above_both() {
     assert_eq!(before.head(&scope, host.id()).map(|head| head.epoch), Some(2));
     assert_eq!(before.root(&scope), peers.root(&scope));
     assert_eq!(
-        author::reclaim(&before, &host, theirs),
+        writer::reclaim(&before, &host, theirs),
         Ok(None),
         "what is below is of no interest"
     );

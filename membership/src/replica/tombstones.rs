@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{IntentChange, Replica};
 use crate::id::{NodeId, Scope};
+use crate::record::signed::Signed;
 use crate::record::{Digest, Dot, Intent, VersionVector};
-use crate::signed::Signed;
 
 /// What the tombstones of a scope need.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::Replica;
+use super::facts::OriginFacts;
 use super::limits::Queue;
-use crate::facts::OriginFacts;
 use crate::id::{NodeId, Scope};
+use crate::record::signed::Signed;
 use crate::record::{Digest, Intent, Key};
-use crate::signed::Signed;
 
 /// What one node has written of what is held, in all scopes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

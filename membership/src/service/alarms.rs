@@ -4,14 +4,15 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::state::State;
-use super::{Alarm, Liveness, Member, cell, certificates, renewal};
-use crate::gossip::Gossip;
-use crate::health::Doubt;
+use super::ca::{certificates, renewal};
+use super::cluster::capacity;
+use super::shared::state::State;
+use super::{Alarm, Liveness, Member};
 use crate::id::NodeId;
+use crate::liveness::gossip::Gossip;
+use crate::liveness::health::Doubt;
 use crate::mesh::Mesh;
-use crate::pki;
-use crate::wallclock;
+use crate::{pki, wallclock};
 
 /// How long an event is shown.
 const SHOWN: Duration = Duration::from_secs(600);
@@ -169,7 +170,7 @@ fn wire(state: &State) -> Option<Alarm> {
 }
 
 fn filling(state: &State) -> Option<Alarm> {
-    cell::filling(state.roster().len()).map(|words| alarm("cell-filling", words))
+    capacity::filling(state.roster().len()).map(|words| alarm("cell-filling", words))
 }
 
 fn tombstones(state: &State) -> Option<Alarm> {
@@ -246,7 +247,7 @@ fn gossip_ended(gossip: &Gossip) -> Option<Alarm> {
 
 /// The events of one peer.
 #[derive(Debug, Default)]
-pub(super) struct Events {
+pub(crate) struct Events {
     last: BTreeMap<(String, String), Instant>,
 }
 

@@ -9,14 +9,16 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::task::TaskTracker;
 
-use super::state::{Command, State};
-use super::{clocks, decrees, releasing, removal, renewal, writing};
-use crate::batch::Batch;
+use super::ca::renewal;
+use super::cluster::{reconfigure, removal};
+use super::records::{clocks, releasing, writing};
+use super::shared::state::{Command, State};
 use crate::counter::Counter;
-use crate::gossip::Gossip;
 use crate::id::Scope;
 use crate::liveness::Watch;
+use crate::liveness::gossip::Gossip;
 use crate::mesh::{self, Mesh};
+use crate::record::batch::Batch;
 use crate::sync::{Effect, Event, TICK};
 use crate::wallclock;
 
@@ -210,7 +212,7 @@ impl Engine {
             let core = self.state.core();
             self.state.roster().refresh(core.replica())
         };
-        decrees::note(&self.state, refreshed.decrees);
+        reconfigure::note(&self.state, refreshed.decrees);
         for scope in removal::apply(&self.state, self.now()).await {
             // Nobody may listen.
             let _unheard = self.state.changes.send(scope);

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use quinn::Connection;
 
-use super::internal;
-use super::registrar::Desk;
-use super::state::State;
+use super::ca::enrollment::Desk;
+use super::rpc;
+use super::shared::state::State;
 use crate::counter::Counter;
 use crate::id::NodeId;
 use crate::join::{self, Registrar, Served};
@@ -40,7 +40,7 @@ impl Slot {
     fn answer(&self, class: Class, from: NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         match (self.get(), class) {
             (None, _) => Box::pin(std::future::ready(Err("the node is starting".to_owned()))),
-            (Some((state, mesh)), Class::Internal) => Box::pin(internal::answer(state, mesh, from, request)),
+            (Some((state, mesh)), Class::Internal) => Box::pin(rpc::answer(state, mesh, from, request)),
             (Some((state, _)), Class::Application) => (state.handler)(from, request),
         }
     }

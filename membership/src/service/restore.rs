@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::SetupError;
-use crate::hlc::Stamp;
 use crate::id::Scope;
-use crate::identity::NodeKey;
+use crate::pki::identity::NodeKey;
+use crate::record::hlc::Stamp;
+use crate::record::signed::Signed;
 use crate::record::{BATCH_RECORDS_MAX, Body, Dot, Intent, Key, VersionVector};
 use crate::replica::{Change, IntentChange};
-use crate::signed::Signed;
 use crate::store::{Durable, Store, StoreError};
 
 /// A version of an object from a backup. Several of one object that stand in a backup disagreed there, and do so again.

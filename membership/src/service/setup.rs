@@ -4,14 +4,14 @@ use std::path::PathBuf;
 
 use super::Config;
 use super::restore::{self, Restored};
-use crate::decree::{Chain, Standing};
-use crate::home::{AuthorityFiles, Bootstrap, Home, HomeError, Manifest, NodeFiles};
+use crate::consensus::decree::{Chain, Standing};
 use crate::id::{ClusterId, Label, NodeId};
-use crate::identity::{self, NodeKey};
+use crate::join::token::Token;
 use crate::join::{self, Denied, JoinError};
-use crate::node::{Anchors, Cluster};
+use crate::pki::identity::{self, NodeKey};
 use crate::pki::{Authority, PkiError};
-use crate::token::Token;
+use crate::record::node::{Anchors, Cluster};
+use crate::store::data_dir::{AuthorityFiles, Bootstrap, Home, HomeError, Manifest, NodeFiles};
 use crate::wallclock;
 
 /// What `init` and `join` found or made.

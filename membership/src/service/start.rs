@@ -8,26 +8,25 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::alarms::Events;
-use super::disk::Disk;
+use super::ca::{authority, renewal};
+use super::cluster::{handover, maintenance, own_record, reconfigure};
 use super::engine::Engine;
 use super::handlers::Slot;
-use super::roster::Roster;
-use super::state::{Identity, Parts, State, lock};
-use super::trust::{Certifier, Trust};
-use super::{
-    CallHandler, Config, Inner, Membership, StartError, authority, clocks, decrees, own_record, renewal, seat, warden,
-    writing,
-};
+use super::records::{clocks, writing};
+use super::shared::disk::Disk;
+use super::shared::roster::Roster;
+use super::shared::state::{Identity, Parts, State, lock};
+use super::shared::trust::{Certifier, Trust};
+use super::{CallHandler, Config, Inner, Membership, StartError};
+use crate::consensus::decree::Chain;
 use crate::counter::Counters;
-use crate::decree::Chain;
-use crate::gossip::{self, Gossip};
-use crate::home::{Home, HomeError, NodeFiles};
 use crate::id::NodeId;
-use crate::identity;
+use crate::liveness::gossip::{self, Gossip};
 use crate::mesh::{self, Mesh, MeshError};
-use crate::node::NodeRecord;
-use crate::pki::{Leaf, PkiError};
+use crate::pki::{Leaf, PkiError, identity};
+use crate::record::node::NodeRecord;
 use crate::replica::Replica;
+use crate::store::data_dir::{Home, HomeError, NodeFiles};
 use crate::store::{Loaded, Store, StoreError};
 use crate::sync::Sync;
 use crate::wallclock;
@@ -79,10 +78,10 @@ pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Member
     )?;
     let (counters, known): (Arc<Counters>, Arc<Mutex<Events>>) = Default::default();
     let (disk, replica) = open(&home, &files, known.clone()).await?;
-    let chain = decrees::load(&disk, &files, &replica)
+    let chain = reconfigure::load(&disk, &files, &replica)
         .await
         .map_err(StartError::Other)?;
-    let seated = seat::load(&disk)
+    let seated = handover::load(&disk)
         .await
         .map_err(|error| StartError::Other(error.to_string()))?;
     let trust = Trust::new(files.manifest.cluster, chain.now().roots(), &files.bootstrap, &replica)?;
@@ -147,7 +146,7 @@ pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Member
     let engine = Engine::new(state.clone(), mesh.clone(), gossip.clone()).await;
     let engine = tokio::spawn(engine.run(events, commands));
     tokio::spawn(writing::run(state.clone(), wishes));
-    tokio::spawn(warden::run(Arc::downgrade(&state), mesh.downgrade()));
+    tokio::spawn(maintenance::run(Arc::downgrade(&state), mesh.downgrade()));
     tokio::spawn(renewal::run(Arc::downgrade(&state), mesh.downgrade()));
     tokio::spawn(clocks::run(Arc::downgrade(&state), mesh.downgrade()));
     let engine = Mutex::new(Some(engine));

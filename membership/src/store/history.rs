@@ -8,11 +8,11 @@ use bytes::Bytes;
 use redb::{ReadableDatabase, ReadableTable, TableDefinition, TableError, WriteTransaction};
 
 use super::{Store, StoreError, rows};
-use crate::hlc::Stamp;
 use crate::id::Scope;
+use crate::record::hlc::Stamp;
+use crate::record::signed::{Raw, Signed};
 use crate::record::{Digest, Intent, Key};
 use crate::replica::Replaced;
-use crate::signed::{Raw, Signed};
 
 /// Most replaced versions that are kept of one scope.
 pub const VERSIONS_MAX: u64 = 10_000;
@@ -125,10 +125,10 @@ fn all_of(scope: &str) -> RangeInclusive<Place<'_>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::{Host, domain, write};
     use crate::replica::{Change, Replica};
+    use crate::sim::crash_disk::CrashDisk;
+    use crate::sim::fixture::{Host, domain, write};
     use crate::store::Durable;
-    use crate::store::crash_disk::CrashDisk;
 
     fn texts(store: &Store, name: &str) -> Vec<String> {
         let key = Key::new("K", name);

@@ -9,7 +9,7 @@ use redb::{ReadableDatabase, ReadableTable};
 use serde::{Deserialize, Serialize};
 
 use super::{Durable, Store, StoreError, rows};
-use crate::claim::{self, Granted, HELD_MAX};
+use crate::consensus::claim::{self, Granted, HELD_MAX};
 use crate::id::{NodeId, Scope};
 
 /// A claim in an anchor's ledger.
@@ -207,9 +207,9 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::{Host, domain};
-    use crate::signed::Signer as _;
-    use crate::store::crash_disk::CrashDisk;
+    use crate::record::signed::Signer as _;
+    use crate::sim::crash_disk::CrashDisk;
+    use crate::sim::fixture::{Host, domain};
 
     #[test]
     fn a_ledger_is_handed_on_in_pages_and_cleared_of_who_is_out() {

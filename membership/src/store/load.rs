@@ -7,11 +7,11 @@ use bytes::Bytes;
 use redb::{ReadableDatabase, ReadableTable};
 
 use super::{Durable, Store, StoreError, rows};
-use crate::batch::{Batch, FactBatch, IntentBatch};
 use crate::id::{NodeId, Scope};
+use crate::record::batch::{Batch, FactBatch, IntentBatch};
+use crate::record::signed::{Content, Raw, Signed, SignedError};
 use crate::record::{Fact, Head, Intent};
 use crate::replica::Replica;
-use crate::signed::{Content, Raw, Signed, SignedError};
 
 /// What a store held.
 #[derive(Debug)]

@@ -6,8 +6,8 @@ use redb::ReadableTable;
 use super::{Durable, Store, StoreError, rows};
 use crate::id::NodeId;
 use crate::record::Intent;
+use crate::record::signed::{Raw, Signed};
 use crate::replica::Change;
-use crate::signed::{Raw, Signed};
 
 /// The small table of void versions; the key is the version's digest.
 const VOID: &str = "void";
@@ -65,11 +65,11 @@ fn keep_void(write: &redb::WriteTransaction, void: &[Signed<Intent>]) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::decree::Removal;
-    use crate::fixture::{Host, domain, write};
+    use crate::consensus::decree::Removal;
+    use crate::record::signed::Signer as _;
     use crate::replica::Replica;
-    use crate::signed::Signer as _;
-    use crate::store::crash_disk::CrashDisk;
+    use crate::sim::crash_disk::CrashDisk;
+    use crate::sim::fixture::{Host, domain, write};
 
     #[test]
     fn a_removed_node_is_gone_from_the_disk_and_its_void_versions_are_kept() {

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use redb::{ReadableTable, TableDefinition, WriteTransaction};
 
 use super::{StoreError, history};
-use crate::facts::FactChange;
-use crate::hlc::Stamp;
 use crate::id::{NodeId, Scope};
+use crate::record::hlc::Stamp;
+use crate::record::signed::{Raw, Signed};
 use crate::record::{Digest, Head, Intent, Key};
+use crate::replica::facts::FactChange;
 use crate::replica::{Change, IntentChange};
-use crate::signed::{Raw, Signed};
 
 /// Scope, kind, name, digest.
 type IntentRow = (&'static str, &'static str, &'static str, [u8; 32]);

@@ -1,15 +1,17 @@
 //! The store against real files and against a disk that loses power.
 
+pub(crate) mod power_loss;
+
 use redb::Database;
 
-use super::crash_disk::CrashDisk;
+use super::rows;
 use super::*;
-use crate::author;
-use crate::claim::Granted;
-use crate::fixture::{Host, domain, stamp, write};
+use crate::consensus::claim::Granted;
 use crate::id::Scope;
-use crate::replica::Replica;
-use crate::signed::Signer;
+use crate::record::signed::Signer;
+use crate::replica::{Replica, writer};
+use crate::sim::crash_disk::CrashDisk;
+use crate::sim::fixture::{Host, domain, stamp, write};
 
 fn roots(replica: &Replica) -> Vec<(Scope, crate::record::Digest)> {
     replica
@@ -134,7 +136,7 @@ fn after_a_crash_all_that_was_durable_is_there() {
 fn two_commits_on_one_object_pass_in_any_order() {
     let (mine, other) = (Host::new(1), Host::new(2));
     let scope = domain("red");
-    let own = author::intents(
+    let own = writer::intents(
         &Replica::default(),
         &mine,
         &scope,
@@ -143,7 +145,7 @@ fn two_commits_on_one_object_pass_in_any_order() {
         stamp(1),
     )
     .unwrap();
-    let foreign = author::intents(
+    let foreign = writer::intents(
         &Replica::default(),
         &other,
         &scope,

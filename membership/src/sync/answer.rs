@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ANSWER_BYTES_MAX;
-use crate::facts::{self, OriginFacts};
 use crate::id::{NodeId, Scope};
+use crate::replica::facts::{self, OriginFacts};
 use crate::replica::{Replica, Siblings};
 use crate::wire::{FRAME_MAX, Have, Item, Listed, Message, Part, Pull, Short, short};
 

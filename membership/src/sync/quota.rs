@@ -2,17 +2,17 @@
 //! charged to who signed it, never to who relayed it, and only if it changes something. What comes too fast is not merged and
 //! not passed on; it is asked for again later, so it is delayed, not lost. How much a node may have in all, and how many
 //! versions of one object side by side, is the join's affair, so that all nodes keep the same (`replica/limits.rs`,
-//! `siblings.rs`): here it is counted and named.
+//! `replica/siblings.rs`): here it is counted and named.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::fill::everything_of;
+use super::bootstrap::everything_of;
 use super::{Effect, Sync, Trouble};
 use crate::id::{NodeId, Scope};
 use crate::record::Intent;
+use crate::record::signed::Signed;
 use crate::replica::Change;
-use crate::signed::Signed;
 use crate::wire::{Have, Message};
 
 /// Records per second that one origin may push.

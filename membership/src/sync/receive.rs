@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use super::quota::Way;
 use super::{Effect, Sync, Trouble};
-use crate::author::SET_BYTES_MAX;
-use crate::batch::{self, Batch, BatchError, FactBatch, IntentBatch, RawFacts};
-use crate::facts::{self, Judgement, OriginFacts};
 use crate::id::{NodeId, Scope};
-use crate::keyring::{NODE_NAME, certified_key};
-use crate::node::NODE_KIND;
+use crate::record::batch::{self, Batch, BatchError, FactBatch, IntentBatch, RawFacts};
+use crate::record::keyring::{NODE_NAME, certified_key};
+use crate::record::node::NODE_KIND;
+use crate::record::signed::{Raw, Signed};
 use crate::record::{Fact, Head, Intent, Key};
+use crate::replica::facts::{self, Judgement, OriginFacts};
+use crate::replica::writer::SET_BYTES_MAX;
 use crate::replica::{Change, Gap, IntentChange, SIBLINGS_MAX};
-use crate::signed::{Raw, Signed};
 use crate::wire::Item;
 
 /// Most scopes that others' records may make.

@@ -8,11 +8,11 @@ use std::time::Duration;
 use rand::seq::IteratorRandom;
 use rand::{Rng, RngCore};
 
-use super::fill::{self, Claims, Fill, Window};
+use super::bootstrap::{self, Claims, Fill, Window};
 use super::{ANSWER_BYTES_MAX, Effect, Sync, answer};
-use crate::author::SET_BYTES_MAX;
 use crate::id::{NodeId, Scope};
 use crate::record::Digest;
+use crate::replica::writer::SET_BYTES_MAX;
 use crate::wire::{Item, Message, Part, Pull};
 
 /// Between two repairs: at least this, and at most twice.
@@ -317,7 +317,7 @@ impl Sync {
         let asked_whole = asked_whole.map(|(_, origin)| *origin).collect();
         vector.retain(|have| unwanted.iter().all(|other| other.origin != have.origin));
         let (claims, cut) = match &window {
-            Some(window) => (fill::claims(held, &scope, window, vector, &self.replica), true),
+            Some(window) => (bootstrap::claims(held, &scope, window, vector, &self.replica), true),
             None => {
                 let (listed, cut) = answer::lists(held, &scope, buckets.as_ref());
                 let sums = answer::sums(held, &scope);

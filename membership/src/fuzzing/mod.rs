@@ -1,0 +1,265 @@
+//! What takes bytes from outside, as functions of bytes alone: for fuzzers (`tests/fuzz`) and for the test that replays
+//! their corpus. Nothing else uses it. A target must neither panic nor take memory that its input does not pay for; what
+//! it reads it writes again and reads the same.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::consensus::claim::Claim;
+use crate::consensus::decree;
+use crate::id::{NodeId, Scope};
+use crate::join::token::{Token, Tokens};
+use crate::join::{self, Denied, Renewed};
+use crate::liveness::gossip;
+use crate::mesh;
+use crate::pki::identity::NodeKey;
+use crate::pki::{Leaf, request};
+use crate::record::batch::{Batch, FactBatch, RawFacts};
+use crate::record::hlc::Stamp;
+use crate::record::keyring::{Certify, Keyring};
+use crate::record::node::{Cluster, NodeRecord};
+use crate::record::signed::{Content, Raw, Signed};
+use crate::record::{Body, Digest, Fact, Head, Intent, Key};
+use crate::replica::facts::{Judgement, judge};
+use crate::replica::gc::Seen;
+use crate::replica::{Replica, writer};
+use crate::service::ca::authority;
+use crate::service::cluster::handover;
+use crate::service::rpc;
+use crate::store::Store;
+use crate::store::data_dir::{Bootstrap, Manifest, Unchained};
+use crate::sync::{Event, Sync};
+use crate::wire::versions::Hello;
+use crate::wire::{self, Message, RawBatch, Versions};
+
+/// A function of any bytes.
+pub type Target = fn(&[u8]);
+
+/// All of them with the names of their corpora.
+pub const TARGETS: &[(&str, Target)] = &[
+    ("membership-frame", frame),
+    ("membership-sync", sync),
+    ("membership-member", member),
+    ("membership-record", record),
+    ("membership-store", store),
+    ("membership-bodies", bodies),
+    ("membership-token", token),
+    ("membership-join", join),
+    ("membership-mesh", mesh),
+    ("membership-gossip", gossip),
+    ("membership-certificate", certificate),
+    ("membership-files", files),
+];
+
+/// A node whose certificate is just its key.
+struct Trusting;
+
+impl Certify for Trusting {
+    fn public_key(&self, record: &NodeRecord) -> Option<[u8; 32]> {
+        record.certificate.as_ref().try_into().ok()
+    }
+}
+
+/// Frames between replicas, and the batches in them.
+pub fn frame(bytes: &[u8]) {
+    let Ok(message) = wire::decode(bytes) else { return };
+    if let Ok(again) = wire::encode(&message) {
+        assert_eq!(wire::decode(&again).as_ref(), Ok(&message));
+    }
+    if let Message::Push(RawBatch::Facts(facts)) = message {
+        // Whatever is wrong with it is an error.
+        let _checked = facts.verify(&Keyring::default(), &Trusting);
+    }
+}
+
+/// Frames to a replica that knows nobody: up to a kilobyte each, as many as the bytes hold.
+pub fn sync(bytes: &[u8]) {
+    let (own, peer) = ([1; 32], NodeId::of_key(&[2; 32]));
+    let (mut sync, mut rng) = (
+        Sync::new(&own, Replica::default(), Box::new(Trusting)),
+        StdRng::seed_from_u64(1),
+    );
+    drop(sync.handle(Event::PeerUp(peer), Duration::ZERO, &mut rng));
+    for (n, frame) in (0..).zip(bytes.chunks(1_024)) {
+        let event = Event::Frame(peer, Bytes::copy_from_slice(frame));
+        drop(sync.handle(event, Duration::from_secs(n), &mut rng));
+        drop(sync.handle(Event::Tick, Duration::from_secs(n), &mut rng));
+    }
+}
+
+/// What a member with a good key says of itself: two bytes each for a batch as an honest node makes it, and for what is wrong
+/// with it. Whatever is taken in must be such that the next node takes it from this one.
+pub fn member(bytes: &[u8]) {
+    let (enemy, own) = (NodeKey::from_seed(&[2; 32]), [1; 32]);
+    let mut known = Replica::default();
+    known.learn(&enemy.public());
+    let (mut sync, mut rng) = (Sync::new(&own, known, Box::new(Trusting)), StdRng::seed_from_u64(1));
+    drop(sync.handle(Event::PeerUp(enemy.id()), Duration::ZERO, &mut rng));
+    let mut book = Replica::default();
+    for (n, [what, wrong]) in (1..).zip(bytes.as_chunks().0.iter().take(16)) {
+        let Some(facts) = says(&enemy, &mut book, n, *what, *wrong) else {
+            continue;
+        };
+        let Ok(frame) = wire::encode(&Message::Push(RawBatch::Facts(facts))) else {
+            continue;
+        };
+        let (frame, now) = (Event::Frame(enemy.id(), frame), Duration::from_secs(n));
+        drop(sync.handle(frame, now, &mut rng));
+        for held in sync
+            .replica()
+            .scopes()
+            .filter_map(|scope| sync.replica().origin(scope, enemy.id()))
+        {
+            let whole = FactBatch::new(held.head.clone(), held.after(0));
+            assert!(whole.is_ok_and(|whole| matches!(judge(None, &whole), Judgement::Applies(_))));
+        }
+    }
+}
+
+/// A batch, and its head bent in the ways that the bits of `wrong` say.
+fn says(enemy: &NodeKey, book: &mut Replica, n: u64, what: u8, wrong: u8) -> Option<RawFacts> {
+    let stamp = Stamp { millis: n, logical: 0 };
+    let write = |place: u8| writer::Write {
+        key: Key::new("K", &(what.rotate_left(place.into()) % 5).to_string()),
+        body: (what & 4 == 0).then(|| Body {
+            version: 1,
+            bytes: Bytes::copy_from_slice(&[what]),
+        }),
+    };
+    let writes = (0..=u8::from(what & 1 != 0)).map(|place| write(place * 3)).collect();
+    let made = writer::facts(book, enemy, &Scope::System, writes, stamp).ok()?;
+    // What it keeps to itself is missing behind it.
+    if what & 2 == 0 {
+        let _merged = book.merge(&made.batch);
+    }
+    let Batch::Facts(batch) = &made.batch else { return None };
+    let (mut head, mut facts) = (batch.head().value().clone(), batch.to_raw().facts);
+    let is = |bit: u8| wrong & 1 << bit != 0;
+    head.seq = head.seq.saturating_add(is(0).into());
+    head.epoch = head.epoch.saturating_add(is(1).into());
+    head.floor = if is(2) { head.seq } else { head.floor };
+    head.count = head.count.saturating_add(is(3).into());
+    head.chain = if is(4) { Digest([wrong; 32]) } else { head.chain };
+    head.set = if is(5) { Digest::default() } else { head.set };
+    if is(6) {
+        facts.pop();
+    }
+    if is(7) {
+        let known = book.origin(&Scope::System, enemy.id());
+        facts = known?.after(0).iter().map(|fact| fact.raw().clone()).collect();
+    }
+    let head = Signed::sign(head, enemy).ok()?.raw().clone();
+    Some(RawFacts { head, facts })
+}
+
+/// Signed records, as they travel and as they lie on disk.
+pub fn record(bytes: &[u8]) {
+    fn of<T: Content>(bytes: &[u8]) {
+        if let Ok(raw) = Raw::new(Bytes::copy_from_slice(bytes)) {
+            let _read = Signed::<T>::trust(raw);
+        }
+    }
+    of::<Fact>(bytes);
+    of::<Head>(bytes);
+    of::<Intent>(bytes);
+}
+
+/// Rows of a store: number of the table, length (u16, little-endian), and what stands there; and so on.
+pub fn store(mut bytes: &[u8]) {
+    let rows = std::iter::from_fn(|| {
+        let ([table, low, high], rest) = bytes.split_first_chunk()?;
+        let length = usize::from(u16::from_le_bytes([*low, *high])).min(rest.len());
+        let (row, rest) = rest.split_at(length);
+        bytes = rest;
+        Some((*table, row))
+    });
+    if let Ok(store) = Store::planted(rows) {
+        // What does not fit together is forgotten; a second start finds no more of that.
+        let first = store.load(NodeId::of_key(&[1; 32]));
+        let second = store.load(NodeId::of_key(&[1; 32]));
+        if let (Ok(first), Ok(second)) = (first, second) {
+            assert_eq!(first.replica.root_of_roots(), second.replica.root_of_roots());
+        }
+    }
+}
+
+/// Bodies of the records that membership itself reads, calls of other nodes, and what these answer.
+pub fn bodies(bytes: &[u8]) {
+    same::<NodeRecord>(bytes);
+    same::<Cluster>(bytes);
+    same::<rpc::Request>(bytes);
+    same::<rpc::Claimed>(bytes);
+    same::<decree::Answer>(bytes);
+    same::<decree::Sealed>(bytes);
+    same::<decree::Kept>(bytes);
+    same::<Claim>(bytes);
+    same::<Seen>(bytes);
+    same::<handover::Page>(bytes);
+    // Whose key is given is known before.
+    if let Ok((_, root)) = postcard::from_bytes::<(&str, &[u8])>(bytes) {
+        let _key = authority::read(bytes, &Bytes::copy_from_slice(root));
+    }
+}
+
+/// What is read is written and read again.
+fn same<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(bytes: &[u8]) {
+    let Ok(value) = postcard::from_bytes::<T>(bytes) else {
+        return;
+    };
+    let written = postcard::to_stdvec(&value).ok();
+    let again = written.and_then(|bytes| postcard::from_bytes(&bytes).ok());
+    assert_eq!(again, Some(value));
+}
+
+/// Join tokens as people paste them.
+pub fn token(bytes: &[u8]) {
+    let Ok(text) = std::str::from_utf8(bytes) else { return };
+    if let Ok(token) = text.parse::<Token>() {
+        assert_eq!(token.to_string().parse(), Ok(token));
+    }
+}
+
+/// What a joiner, or a member at the door, asks and what an anchor answers.
+pub fn join(bytes: &[u8]) {
+    let _request = join::read_request(bytes);
+    let _answer = join::read_answer(bytes);
+    let _renewed = postcard::from_bytes::<Result<Renewed, Denied>>(bytes);
+}
+
+/// The first frame of a connection, and the head of a call.
+pub fn mesh(bytes: &[u8]) {
+    let _common = Hello::read(bytes).map(|theirs| Versions::OWN.common(theirs, 1));
+    let _call = mesh::read_call(&Bytes::copy_from_slice(bytes));
+}
+
+/// Gossip before chitchat gets it.
+pub fn gossip(bytes: &[u8]) {
+    gossip::check_sieve(bytes);
+}
+
+/// Certificates of peers, and requests for those of users.
+pub fn certificate(bytes: &[u8]) {
+    let _leaf = Leaf::parse(bytes);
+    if let Ok(text) = std::str::from_utf8(bytes) {
+        let _key = request::public_key(text);
+    }
+}
+
+/// Files of a data directory, and rows of the store that are no records.
+pub fn files(bytes: &[u8]) {
+    let _bootstrap = postcard::from_bytes::<Bootstrap>(bytes);
+    let _older = postcard::from_bytes::<Unchained>(bytes);
+    let _tokens = postcard::from_bytes::<Tokens>(bytes);
+    let _manifest = serde_json::from_slice::<Manifest>(bytes);
+}
+
+#[cfg(test)]
+#[path = "../../../tests/fuzz/replay.rs"]
+mod replay;
+#[cfg(test)]
+mod tests;

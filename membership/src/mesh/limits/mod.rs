@@ -1,0 +1,4 @@
+//! Per-peer limits.
+
+pub(crate) mod connections;
+pub(crate) mod gossip_rate;

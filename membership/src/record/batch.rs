@@ -1,0 +1,293 @@
+//! Batches, the unit of transfer and merging.
+//!
+//! Unverified on the wire ([`RawFacts`], raw intents), checked as a [`Batch`].
+
+use std::num::NonZero;
+use std::thread;
+
+use serde::{Deserialize, Serialize};
+
+use super::keyring::{Certify, Keyring, certified_key};
+use super::signed::{Content, Raw, Signed, SignedError};
+use super::{Digest, Fact, Head, Intent};
+use crate::id::{NodeId, Scope};
+
+/// Records that are checked by one thread at least: another one has to be worth its start.
+const CHECKED_ALONE: usize = 64;
+/// Most threads that check one batch.
+const CHECKERS: usize = 8;
+
+/// Facts of one origin in one scope, and the head that they lead to: either those that follow what the receiver
+/// holds, or the whole set.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FactBatch {
+    head: Signed<Head>,
+    facts: Vec<Signed<Fact>>,
+}
+
+/// Versions of objects of one scope.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IntentBatch {
+    scope: Scope,
+    versions: Vec<Signed<Intent>>,
+}
+
+/// What `merge` takes: signatures are good and the parts belong together.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Batch {
+    /// Of one host about itself.
+    Facts(FactBatch),
+    /// Of any node.
+    Intents(IntentBatch),
+}
+
+/// Why received records are not a batch.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum BatchError {
+    /// Its records can be judged only once the system scope brought its node record.
+    #[error("node {0} is not known yet")]
+    UnknownOrigin(NodeId),
+    /// A record is ill-formed, or not signed by whom it says.
+    #[error(transparent)]
+    Signed(#[from] SignedError),
+    /// The records do not belong together.
+    #[error("a batch is inconsistent: {0}")]
+    Inconsistent(&'static str),
+}
+
+/// A [`FactBatch`] as it travels.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RawFacts {
+    /// The head.
+    pub head: Raw,
+    /// The facts, ascending by seq.
+    pub facts: Vec<Raw>,
+}
+
+impl FactBatch {
+    /// Puts checked parts together: one origin, scope and epoch, ascending, none after the head, each chained to the
+    /// one before where that one is here too.
+    pub fn new(head: Signed<Head>, facts: Vec<Signed<Fact>>) -> Result<Self, BatchError> {
+        let of = head.value();
+        if of.floor > of.seq {
+            return Err(BatchError::Inconsistent("the floor is above the head"));
+        }
+        let belongs = |fact: &Fact| fact.origin == of.origin && fact.scope == of.scope && fact.epoch == of.epoch;
+        if !facts.iter().all(|fact| belongs(fact.value())) {
+            return Err(BatchError::Inconsistent(
+                "a fact is not of its head's origin, scope and epoch",
+            ));
+        }
+        for pair in facts.windows(2) {
+            check_pair(&pair[0], &pair[1])?;
+        }
+        // A set without facts is that of an origin which never said any: else a head could be one that no set leads to.
+        let newest = facts
+            .last()
+            .map_or((0, Digest::default()), |fact| (fact.value().seq, fact.digest()));
+        if newest != (of.seq, of.chain) {
+            return Err(BatchError::Inconsistent("the newest fact is not the head's"));
+        }
+        Ok(Self { head, facts })
+    }
+
+    /// What the origin signed about the result.
+    #[must_use]
+    pub fn head(&self) -> &Signed<Head> {
+        &self.head
+    }
+
+    /// The facts, ascending by seq.
+    #[must_use]
+    pub fn facts(&self) -> &[Signed<Fact>] {
+        &self.facts
+    }
+
+    /// As it travels.
+    #[must_use]
+    pub fn to_raw(&self) -> RawFacts {
+        RawFacts {
+            head: self.head.raw().clone(),
+            facts: self.facts.iter().map(|fact| fact.raw().clone()).collect(),
+        }
+    }
+}
+
+fn check_pair(before: &Signed<Fact>, after: &Signed<Fact>) -> Result<(), BatchError> {
+    let (seq, next) = (before.value().seq, after.value().seq);
+    if next <= seq {
+        return Err(BatchError::Inconsistent("facts are not ascending"));
+    }
+    if next == seq.saturating_add(1) && after.value().previous != before.digest() {
+        return Err(BatchError::Inconsistent("facts are not chained"));
+    }
+    Ok(())
+}
+
+impl RawFacts {
+    /// Checks signatures. An origin that is not known yet is accepted if the batch certifies it; its public key is
+    /// then returned beside the batch.
+    pub fn verify(self, keyring: &Keyring, certify: &dyn Certify) -> Result<(FactBatch, Option<[u8; 32]>), BatchError> {
+        let origin = Signed::<Head>::trust(self.head.clone())?.value().origin;
+        let mut learned = None;
+        let mut known = Keyring::default();
+        let key = match keyring.key(origin) {
+            Some(key) => key,
+            None => {
+                let public = self.certified(certify).ok_or(BatchError::UnknownOrigin(origin))?;
+                learned = Some(public);
+                known.insert(&public);
+                known.key(origin).ok_or(BatchError::UnknownOrigin(origin))?
+            }
+        };
+        let head = Signed::verify(self.head, key)?;
+        let facts: Vec<Signed<Fact>> = read_all(self.facts)?;
+        check_all(&facts, |fact| Ok(fact.check(key)?))?;
+        Ok((FactBatch::new(head, facts)?, learned))
+    }
+
+    fn certified(&self, certify: &dyn Certify) -> Option<[u8; 32]> {
+        let facts = self
+            .facts
+            .iter()
+            .rev()
+            .filter_map(|raw| Signed::<Fact>::trust(raw.clone()).ok());
+        let system = facts.filter(|fact| fact.value().scope == Scope::System);
+        system.into_iter().find_map(|fact| certified_key(fact.value(), certify))
+    }
+}
+
+impl IntentBatch {
+    /// Puts checked versions together: all of one scope, and none that claims to have seen itself.
+    pub fn new(scope: Scope, versions: Vec<Signed<Intent>>) -> Result<Self, BatchError> {
+        for version in &versions {
+            let intent = version.value();
+            if intent.scope != scope {
+                return Err(BatchError::Inconsistent("a version is of another scope"));
+            }
+            // A removal says up to which counter writes count: none must be below all.
+            if intent.dot.counter == 0 {
+                return Err(BatchError::Inconsistent("a version has no number"));
+            }
+            if intent.context.contains(intent.dot) {
+                return Err(BatchError::Inconsistent("a version's context contains the version"));
+            }
+        }
+        Ok(Self { scope, versions })
+    }
+
+    /// Checks the signatures of received versions.
+    pub fn verify(scope: Scope, versions: Vec<Raw>, keyring: &Keyring) -> Result<Self, BatchError> {
+        Self::check(scope, read_all(versions)?, keyring)
+    }
+
+    /// Checks the signatures of versions that were only read.
+    pub(crate) fn check(scope: Scope, versions: Vec<Signed<Intent>>, keyring: &Keyring) -> Result<Self, BatchError> {
+        check_all(&versions, |version| {
+            let writer = version.value().dot.writer;
+            let key = keyring.key(writer).ok_or(BatchError::UnknownOrigin(writer))?;
+            Ok(version.check(key)?)
+        })?;
+        Self::new(scope, versions)
+    }
+
+    /// Their scope.
+    #[must_use]
+    pub fn scope(&self) -> &Scope {
+        &self.scope
+    }
+
+    /// The versions.
+    #[must_use]
+    pub fn versions(&self) -> &[Signed<Intent>] {
+        &self.versions
+    }
+
+    /// As they travel.
+    #[must_use]
+    pub fn to_raw(&self) -> Vec<Raw> {
+        self.versions.iter().map(|version| version.raw().clone()).collect()
+    }
+}
+
+/// Reads records without checking who signed them.
+pub(crate) fn read_all<T: Content>(records: Vec<Raw>) -> Result<Vec<Signed<T>>, BatchError> {
+    Ok(records.into_iter().map(Signed::trust).collect::<Result<_, _>>()?)
+}
+
+/// Checks records on all processors if they are many: signatures are most of what taking them in costs.
+fn check_all<T: Sync>(records: &[T], check: impl Fn(&T) -> Result<(), BatchError> + Sync) -> Result<(), BatchError> {
+    let check_part = |part: &[T]| part.iter().try_for_each(&check);
+    if records.len() <= CHECKED_ALONE {
+        return check_part(records);
+    }
+    let processors = thread::available_parallelism().map_or(1, NonZero::get).min(CHECKERS);
+    let (own, rest) = records.split_at(records.len().div_ceil(processors).max(CHECKED_ALONE));
+    thread::scope(|scope| {
+        let start = |part| {
+            (
+                part,
+                thread::Builder::new().spawn_scoped(scope, move || check_part(part)),
+            )
+        };
+        let others: Vec<_> = rest.chunks(own.len()).map(start).collect();
+        check_part(own)?;
+        for (part, thread) in others {
+            match thread.map(thread::ScopedJoinHandle::join) {
+                Ok(Ok(checked)) => checked?,
+                // There was no thread to be had.
+                Ok(Err(_)) | Err(_) => check_part(part)?,
+            }
+        }
+        Ok(())
+    })
+}
+
+impl Batch {
+    /// The scope it changes.
+    #[must_use]
+    pub fn scope(&self) -> &Scope {
+        match self {
+            Self::Facts(batch) => &batch.head.value().scope,
+            Self::Intents(batch) => &batch.scope,
+        }
+    }
+
+    /// Of its records as signed.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Facts(batch) => batch.facts.iter().map(|fact| fact.raw().len()).sum(),
+            Self::Intents(batch) => batch.versions.iter().map(|version| version.raw().len()).sum(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::signed::Signer as _;
+    use crate::replica::Replica;
+    use crate::sim::fixture::{Host, domain, write};
+
+    #[test]
+    fn one_bad_signature_among_many_is_found_wherever_it_is() {
+        const MANY: usize = CHECKED_ALONE * 3 + 1;
+        let (host, mut replica) = (Host::new(1), Replica::default());
+        replica.learn(&host.public());
+        let writes = (0..MANY).map(|n| write(&n.to_string(), Some("x"))).collect();
+        let Batch::Intents(batch) = host.wants(&mut replica, &domain("red"), 1, writes).batch else {
+            panic!("objects were written")
+        };
+        let verify = |records| IntentBatch::verify(domain("red"), records, replica.keyring());
+        assert_eq!(verify(batch.to_raw()), Ok(batch.clone()));
+        for bad in [0, CHECKED_ALONE, MANY / 2, MANY - 1] {
+            let mut records = batch.to_raw();
+            let mut bytes = records[bad].as_bytes().to_vec();
+            bytes[7] ^= 1;
+            records[bad] = Raw::new(bytes.into()).unwrap();
+            let refused = BatchError::Signed(SignedError::BadSignature(host.id()));
+            assert_eq!(verify(records), Err(refused));
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! Simulates claim ledger handovers.
+//!
+//! The chain of lists, what each anchor knows of it, its ledger and its seat are modelled; who gets a key and what is
+//! copied is decided by the real rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+
+use super::joined;
+use crate::consensus::claim::{Granted, grant};
+use crate::id::NodeId;
+use crate::store::ClaimRow;
+
+const HOSTS: usize = 6;
+const CLAIMANTS: usize = 3;
+const KEYS: usize = 2;
+
+#[derive(Debug, Clone, Default)]
+struct Anchor {
+    /// How many lists it knows of.
+    knows: usize,
+    /// The list it is seated for.
+    seated: Option<usize>,
+    ledger: BTreeMap<String, BTreeSet<NodeId>>,
+}
+
+/// Acknowledgements that a claimant holds: key → (list, anchor).
+type Words = BTreeMap<String, BTreeSet<(usize, usize)>>;
+
+/// A key that its holder gave up.
+#[derive(Debug, Default)]
+struct GivenUp {
+    /// The list whose anchors are asked to free it, as far as the holder knows of lists.
+    list: usize,
+    /// Those that have.
+    by: BTreeSet<usize>,
+}
+
+struct World {
+    lists: Vec<BTreeSet<usize>>,
+    anchors: Vec<Anchor>,
+    words: Vec<Words>,
+    /// Who neither uses nor claims which key, until all anchors freed it.
+    given_up: BTreeMap<(usize, String), GivenUp>,
+    /// Who had a key that all anchors freed, until another one has it.
+    freed: BTreeMap<String, usize>,
+    /// Keys of which an anchor did not learn which of two had it.
+    contested: usize,
+    rng: StdRng,
+}
+
+fn claimant(n: usize) -> NodeId {
+    NodeId::of_key(&[u8::try_from(n).unwrap(); 32])
+}
+
+impl World {
+    fn new(seed: u64) -> Self {
+        let mut anchors = vec![Anchor::default(); HOSTS];
+        for anchor in &mut anchors {
+            anchor.knows = 1;
+        }
+        anchors[0].seated = Some(0);
+        Self {
+            lists: vec![BTreeSet::from([0])],
+            anchors,
+            words: vec![Words::new(); CLAIMANTS],
+            given_up: BTreeMap::new(),
+            freed: BTreeMap::new(),
+            contested: 0,
+            rng: StdRng::seed_from_u64(seed),
+        }
+    }
+
+    fn majority(&self, list: usize) -> usize {
+        self.lists[list].len() / 2 + 1
+    }
+
+    fn step(&mut self) {
+        let at = self.rng.random_range(0..HOSTS);
+        match self.rng.random_range(0..30) {
+            0 => self.change(),
+            1..4 => self.anchors[at].knows = (self.anchors[at].knows + 1).min(self.lists.len()),
+            4..7 => self.take(at),
+            7 => self.give_back(),
+            8 if self.rng.random_bool(0.5) => self.give_up(),
+            9..14 => self.free(),
+            _ => self.claim(at),
+        }
+    }
+
+    /// A majority of the current list seals the next one; who is not seated does not.
+    fn change(&mut self) {
+        let current = self.lists.len() - 1;
+        let mut next = self.lists[current].clone();
+        let host = self.rng.random_range(0..HOSTS);
+        if !next.insert(host) {
+            next.remove(&host);
+        }
+        let ready = |anchor: &Anchor| anchor.knows == self.lists.len() && anchor.seated == Some(current);
+        let sealing: Vec<usize> = self.lists[current]
+            .iter()
+            .copied()
+            .filter(|at| ready(&self.anchors[*at]))
+            .collect();
+        if next.is_empty() || sealing.len() < self.majority(current) {
+            return;
+        }
+        self.lists.push(next);
+        // The proposer knows it at once.
+        self.anchors[sealing[0]].knows = self.lists.len();
+    }
+
+    fn take(&mut self, at: usize) {
+        let lists = self.anchors[at].knows;
+        for list in 1..lists {
+            if !self.lists[list].contains(&at) || self.anchors[at].seated >= Some(list) {
+                continue;
+            }
+            let before: Vec<usize> = self.lists[list - 1].iter().copied().collect();
+            let mut ledgers = Vec::new();
+            for giver in &before {
+                let theirs = &self.anchors[*giver];
+                let lost = *giver != at && self.rng.random_bool(0.3);
+                // It knows that another list took the place of the one asked for, and was seated for that one.
+                if !lost && theirs.knows > list && theirs.seated >= Some(list - 1) {
+                    let rows = theirs.ledger.iter().flat_map(|(key, holders)| {
+                        holders.iter().map(|holder| ClaimRow {
+                            scope: String::new(),
+                            key: key.clone(),
+                            holder: *holder,
+                        })
+                    });
+                    ledgers.push(rows.collect());
+                }
+            }
+            if let Some(rows) = joined(ledgers, before.len()) {
+                let anchor = &mut self.anchors[at];
+                anchor.ledger.clear();
+                for row in rows {
+                    let holders = anchor.ledger.entry(row.key).or_default();
+                    holders.insert(row.holder);
+                    self.contested += usize::from(holders.len() == 2);
+                }
+                anchor.seated = Some(list);
+            }
+        }
+    }
+
+    /// One claimant asks one anchor for one key; the answer may be lost.
+    fn claim(&mut self, at: usize) {
+        let who = self.rng.random_range(0..CLAIMANTS);
+        let key = self.rng.random_range(0..KEYS).to_string();
+        let current = self.anchors[at].knows - 1;
+        let anchor = &mut self.anchors[at];
+        let given_up = self.given_up.contains_key(&(who, key.clone()));
+        if given_up || !self.lists[current].contains(&at) || anchor.seated != Some(current) {
+            return;
+        }
+        let holders = anchor.ledger.entry(key.clone()).or_default();
+        match grant(holders, claimant(who)) {
+            Granted::Held(_) | Granted::TooMany => return,
+            Granted::First | Granted::Again => drop(holders.insert(claimant(who))),
+        }
+        if self.rng.random_bool(0.8) {
+            self.words[who].entry(key).or_default().insert((current, at));
+        }
+    }
+
+    /// A claimant without a majority gives up; what it has of words it forgets first.
+    fn give_back(&mut self) {
+        let who = self.rng.random_range(0..CLAIMANTS);
+        let key = self.rng.random_range(0..KEYS).to_string();
+        if self.holds(who, &key) || self.given_up.contains_key(&(who, key.clone())) {
+            return;
+        }
+        self.words[who].remove(&key);
+        for anchor in &mut self.anchors {
+            if self.rng.random_bool(0.5) {
+                anchor.ledger.entry(key.clone()).or_default().remove(&claimant(who));
+            }
+        }
+    }
+
+    /// A holder uses its key no more, and forgets what proves that it has it.
+    fn give_up(&mut self) {
+        let who = self.rng.random_range(0..CLAIMANTS);
+        let key = self.rng.random_range(0..KEYS).to_string();
+        if self.holds(who, &key) {
+            self.words[who].remove(&key);
+            self.given_up.insert((who, key), GivenUp::default());
+        }
+    }
+
+    /// A former holder asks one more of the anchors that it knows of to free its key. Once all have, it may claim it again.
+    fn free(&mut self) {
+        let newest = self.lists.len() - 1;
+        let one = self.rng.random_range(0..self.given_up.len().max(1));
+        let Some(((who, key), given_up)) = self.given_up.iter_mut().nth(one) else {
+            return;
+        };
+        if given_up.list < newest && self.rng.random_bool(0.3) {
+            // Another list: all of its anchors are asked anew.
+            (given_up.list, given_up.by) = (newest, BTreeSet::new());
+        }
+        let anchors = &self.lists[given_up.list];
+        if let Some(at) = anchors.difference(&given_up.by).next().copied() {
+            let anchor = &mut self.anchors[at];
+            let current = anchor.knows - 1;
+            if self.lists[current].contains(&at) && anchor.seated == Some(current) {
+                anchor.ledger.entry(key.clone()).or_default().remove(&claimant(*who));
+                given_up.by.insert(at);
+            }
+        }
+        if anchors.is_subset(&given_up.by) {
+            let (who, key) = (*who, key.clone());
+            self.given_up.remove(&(who, key.clone()));
+            self.freed.insert(key, who);
+        }
+    }
+
+    /// Words of one list count together, and only those.
+    fn holds(&self, who: usize, key: &str) -> bool {
+        let words = self.words[who].get(key);
+        (0..self.lists.len()).any(|list| {
+            let given = words
+                .into_iter()
+                .flatten()
+                .filter(|(of, at)| *of == list && self.lists[list].contains(at));
+            given.count() >= self.majority(list)
+        })
+    }
+}
+
+#[test]
+fn no_key_has_two_holders_however_the_list_changes() {
+    let (mut held, mut changes, mut handed_on, mut contested) = (0, 0, 0, 0);
+    for seed in 0..400 {
+        let mut world = World::new(seed);
+        for _ in 0..900 {
+            world.step();
+            for key in 0..KEYS {
+                let key = key.to_string();
+                let holders: Vec<usize> = (0..CLAIMANTS).filter(|who| world.holds(*who, &key)).collect();
+                assert!(
+                    holders.len() <= 1,
+                    "seed {seed}: {holders:?} have it after {} lists",
+                    world.lists.len()
+                );
+                if let (Some(holder), Some(before)) = (holders.first(), world.freed.get(&key)) {
+                    handed_on += usize::from(holder != before);
+                    world.freed.remove(&key);
+                }
+            }
+        }
+        held += (0..CLAIMANTS).filter(|who| world.holds(*who, "0")).count();
+        changes += world.lists.len() - 1;
+        contested += world.contested;
+    }
+    assert!(
+        held > 100 && changes > 2_000 && handed_on > 150 && contested > 50,
+        "it is no empty world: {held} held, {changes} changes, {handed_on} handed on, {contested} contested"
+    );
+}

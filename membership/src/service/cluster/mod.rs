@@ -1,0 +1,10 @@
+//! The cluster configuration: anchors, node removal and the cluster version.
+
+pub(crate) mod anchors;
+pub(crate) mod capacity;
+pub(crate) mod handover;
+pub(crate) mod maintenance;
+pub(crate) mod own_record;
+pub(crate) mod reconfigure;
+pub(crate) mod removal;
+pub(crate) mod upgrade;

@@ -1,0 +1,229 @@
+//! Waits until other nodes have synced a write to disk.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use crate::id::NodeId;
+use crate::mesh::Mesh;
+use crate::record::{Dot, Key};
+use crate::replica::Replica;
+use crate::service::rpc::{self, Request};
+use crate::service::shared::state::{Command, State};
+use crate::service::{Mark, Membership};
+
+/// The first wire version that has the question.
+const SINCE: u16 = 2;
+/// How long a node waits for what it is asked for. Then others are asked too.
+const TRY: Duration = Duration::from_secs(2);
+/// For question and answer to travel.
+const TRAVEL: Duration = Duration::from_secs(1);
+/// Before a node is asked again.
+const PAUSE: Duration = Duration::from_millis(200);
+/// Largest request, in bytes: it takes several times as many where it is read, and is held there while the answer waits.
+const REQUEST_MAX: usize = 64 * 1024;
+/// Of these, what stands before the marks, at most: which request it is, and their number.
+const REQUEST_HEAD: usize = 8;
+/// So many more nodes are asked at the same time than have to answer: not all, for each syncs its disk.
+const SPARE: usize = 2;
+
+/// Which other nodes can say that they have a write on their disks.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Keepers {
+    /// These can.
+    pub able: Vec<NodeId>,
+    /// These speak an earlier wire version, or this node does.
+    pub too_old: Vec<NodeId>,
+}
+
+impl Mark {
+    /// Whether a replica holds what it names.
+    pub(crate) fn is_held(&self, replica: &Replica) -> bool {
+        match self {
+            Self::Facts {
+                origin,
+                scope,
+                epoch,
+                seq,
+            } => replica.has_facts(scope, *origin, *epoch, *seq),
+            Self::Intents { scope, versions } => {
+                versions.iter().all(|(key, dot)| replica.has_version(scope, key, *dot))
+            }
+        }
+    }
+}
+
+impl Membership {
+    /// Which other nodes [`Self::replicated`] can count, connected or not.
+    #[must_use]
+    pub fn keepers(&self) -> Keepers {
+        keepers(&self.0.state)
+    }
+
+    /// Waits until so many other nodes have what the marks name on their disks, or later versions that saw it, and says how
+    /// many have. Fewer than `wanted` if that took longer than `wait`.
+    pub async fn replicated(&self, marks: &[Mark], wanted: usize, wait: Duration) -> usize {
+        let (mut have, requests) = (0, requests(marks));
+        let (state, mesh) = (&self.0.state, &self.0.mesh);
+        // What is known by then counts.
+        let _late = timeout(wait, gather(state, mesh, &requests, wanted, &mut have)).await;
+        have
+    }
+}
+
+/// Asks for the marks, in as many requests as that takes.
+fn requests(marks: &[Mark]) -> Vec<Request> {
+    let (mut requests, mut part, mut bytes) = (Vec::new(), Vec::new(), REQUEST_HEAD);
+    for mark in marks.iter().flat_map(single) {
+        // A mark can always be written.
+        let more = postcard::to_stdvec(&mark).map_or(0, |mark| mark.len());
+        if bytes + more > REQUEST_MAX {
+            requests.push(Request::Keep(std::mem::take(&mut part)));
+            bytes = REQUEST_HEAD;
+        }
+        bytes += more;
+        part.push(mark);
+    }
+    if !part.is_empty() {
+        requests.push(Request::Keep(part));
+    }
+    requests
+}
+
+/// The same with one version each.
+fn single(mark: &Mark) -> Vec<Mark> {
+    match mark {
+        Mark::Facts { .. } => vec![mark.clone()],
+        Mark::Intents { scope, versions } => {
+            let one = |version: &(Key, Dot)| Mark::Intents {
+                scope: scope.clone(),
+                versions: vec![version.clone()],
+            };
+            versions.iter().map(one).collect()
+        }
+    }
+}
+
+fn keepers(state: &State) -> Keepers {
+    let roster = state.roster();
+    let (agreed, mut keepers) = (roster.standing().wire(), Keepers::default());
+    for member in roster.members(&Default::default()) {
+        let (min, max) = member.record.wire;
+        let common = state.wire.max().min(max);
+        match member.id == state.own() {
+            true => {}
+            false if common >= SINCE.max(min).max(agreed) => keepers.able.push(member.id),
+            false => keepers.too_old.push(member.id),
+        }
+    }
+    keepers
+}
+
+async fn gather(state: &State, mesh: &Mesh, requests: &[Request], wanted: usize, have: &mut usize) {
+    // With how many of the requests each has answered with yes.
+    let mut waiting: VecDeque<(NodeId, usize)> = keepers(state).able.into_iter().map(|node| (node, 0)).collect();
+    let mut asked = FuturesUnordered::new();
+    while *have < wanted {
+        while asked.len() < wanted - *have + SPARE
+            && let Some((node, kept)) = waiting.pop_front()
+        {
+            asked.push(ask(mesh, node, requests, kept));
+        }
+        match asked.next().await {
+            Some((_, kept)) if kept == requests.len() => *have += 1,
+            Some(rest) => waiting.push_back(rest),
+            None => return,
+        }
+    }
+}
+
+/// Asks one request after the other, from the first that was not answered with yes.
+async fn ask(mesh: &Mesh, node: NodeId, requests: &[Request], mut kept: usize) -> (NodeId, usize) {
+    while let Some(request) = requests.get(kept) {
+        let keeps = rpc::ask_for(mesh, node, request, TRY + TRAVEL).await;
+        let keeps = keeps.unwrap_or_else(|why| {
+            tracing::debug!(%node, why, "not told whether it has a write on its disk");
+            false
+        });
+        if !keeps {
+            sleep(PAUSE).await;
+            break;
+        }
+        kept += 1;
+    }
+    (node, kept)
+}
+
+/// The answer to a request of so many bytes: whether what the marks name is here and on disk, waited for a while.
+pub(crate) async fn keep(state: &State, bytes: usize, marks: Vec<Mark>) -> Result<bool, String> {
+    let is_empty = |mark: &Mark| matches!(mark, Mark::Intents { versions, .. } if versions.is_empty());
+    if bytes > REQUEST_MAX || marks.is_empty() || marks.iter().any(is_empty) {
+        return Err(format!("1 to {REQUEST_MAX} bytes of writes can be asked for at once"));
+    }
+    Ok(timeout(TRY, kept(state, marks)).await.unwrap_or(false))
+}
+
+async fn kept(state: &State, mut marks: Vec<Mark>) -> bool {
+    let mut changes = state.changes.subscribe();
+    while !is_all_held(&mut marks, state.core().replica()) {
+        if let Err(RecvError::Closed) = changes.recv().await {
+            return false;
+        }
+    }
+    // What can be read may not have been handed to the disk yet: the engine answers when it has done that.
+    let (done, handed) = oneshot::channel();
+    let told = state.commands.send(Command::Local(Vec::new(), done)).await;
+    told.is_ok() && handed.await.is_ok() && state.disk.commit(Vec::new()).await.is_ok()
+}
+
+/// Lets go of what is held, from the end, so that each change costs one look, however much a node asks for.
+fn is_all_held(marks: &mut Vec<Mark>, replica: &Replica) -> bool {
+    let is_held = |mark: &mut Mark| match mark {
+        Mark::Facts { .. } => mark.is_held(replica),
+        Mark::Intents { scope, versions } => {
+            while versions
+                .pop_if(|(key, dot)| replica.has_version(scope, key, *dot))
+                .is_some()
+            {}
+            versions.is_empty()
+        }
+    };
+    while marks.pop_if(is_held).is_some() {}
+    marks.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::fixture::domain;
+
+    #[test]
+    fn many_objects_are_asked_for_in_several_requests() {
+        let writer = NodeId::of_key(&[1; 32]);
+        let version = |counter| {
+            (
+                Key::new("Endpoint", &format!("{counter:0>200}")),
+                Dot { writer, counter },
+            )
+        };
+        let versions: Vec<_> = (0..1_000).map(version).collect();
+        let marks = [domain("red"), domain("blue")].map(|scope| Mark::Intents {
+            scope,
+            versions: versions.clone(),
+        });
+        let requests = requests(&marks);
+        let bytes = requests
+            .iter()
+            .map(|request| postcard::to_stdvec(request).unwrap().len());
+        assert!(bytes.clone().all(|bytes| bytes <= REQUEST_MAX) && bytes.len() < 10);
+        let asked = requests.iter().flat_map(|request| match request {
+            Request::Keep(marks) => marks.clone(),
+            other => panic!("{other:?}"),
+        });
+        assert!(asked.eq(marks.iter().flat_map(single)));
+    }
+}

@@ -1,0 +1,309 @@
+//! The member list with each node's liveness.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::consensus::decree::{Chain, Sealed, Standing, Taken};
+use crate::id::{Label, NodeId, Scope};
+use crate::pki::Leaf;
+use crate::record::node::{CLUSTER_KIND, Cluster, NodeRecord};
+use crate::record::{Body, Fact, Key, keyring};
+use crate::replica::Replica;
+use crate::service::{Liveness, Member};
+use crate::store::data_dir::Bootstrap;
+
+/// Format of the bodies of decrees.
+const DECREE_VERSION: u16 = 2;
+
+/// The members of a cluster.
+#[derive(Debug)]
+pub(crate) struct Roster {
+    own: NodeId,
+    bootstrap: Bootstrap,
+    chain: Chain,
+    cluster: Cluster,
+    nodes: BTreeMap<NodeId, NodeRecord>,
+    liveness: BTreeMap<NodeId, Liveness>,
+    /// Whether anything may be decided by it.
+    certain: bool,
+}
+
+/// What looking again came to.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Refreshed {
+    /// `members` answers differently.
+    pub(crate) members: bool,
+    /// Of the cluster record.
+    pub(crate) decrees: Taken,
+}
+
+impl Roster {
+    /// What is known before the replica was looked at.
+    pub(crate) fn new(own: NodeId, bootstrap: Bootstrap, chain: Chain) -> Self {
+        Self {
+            own,
+            nodes: bootstrap.nodes.iter().cloned().collect(),
+            bootstrap,
+            cluster: chain.now().cluster(),
+            chain,
+            liveness: BTreeMap::new(),
+            certain: true,
+        }
+    }
+
+    /// Looks at the system scope again.
+    pub(crate) fn refresh(&mut self, replica: &Replica) -> Refreshed {
+        let decrees = self.learn_all(&said_in(replica));
+        let mut nodes: BTreeMap<_, _> = self.bootstrap.nodes.iter().cloned().collect();
+        nodes.extend(
+            replica
+                .facts(&Scope::System)
+                .filter_map(|fact| Some((fact.origin, keyring::node_record(fact)?))),
+        );
+        let removed = self.chain.now().removed();
+        // Who is out has no peers.
+        let out = removed.contains_key(&self.own);
+        nodes.retain(|id, _| *id == self.own || !(out || removed.contains_key(id)));
+        let members = nodes != self.nodes;
+        self.nodes = nodes;
+        Refreshed { members, decrees }
+    }
+
+    /// Looks at what each member says apart, for who says much that is none must not crowd out what others say.
+    fn learn_all(&mut self, said: &BTreeMap<NodeId, Vec<Sealed>>) -> Taken {
+        let mut all = Taken::default();
+        loop {
+            let mut changed = false;
+            all.missing = None;
+            for decrees in said.values() {
+                let taken = self.learn(decrees);
+                changed |= taken.changed;
+                all.forked = all.forked.or(taken.forked);
+                all.missing = all.missing.max(taken.missing);
+            }
+            // What one says may lead on from what another one does.
+            if !changed {
+                return all;
+            }
+            all.changed = true;
+        }
+    }
+
+    /// Looks at decrees, whoever hands them on.
+    pub(crate) fn learn(&mut self, decrees: &[Sealed]) -> Taken {
+        let taken = self.chain.take(decrees);
+        if taken.changed {
+            self.cluster = self.chain.now().cluster();
+        }
+        taken
+    }
+
+    /// Takes how the others look, and whether that is certain. Says whether `members` would answer differently.
+    pub(crate) fn looks(&mut self, liveness: BTreeMap<NodeId, Liveness>, certain: bool) -> bool {
+        let changed = liveness != self.liveness || certain != self.certain;
+        (self.liveness, self.certain) = (liveness, certain);
+        changed
+    }
+
+    pub(crate) fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// The cluster record with all that leads to it.
+    pub(crate) fn decrees(&self) -> &Chain {
+        &self.chain
+    }
+
+    /// The cluster record as it stands.
+    pub(crate) fn standing(&self) -> &Standing {
+        self.chain.now()
+    }
+
+    /// Whether this node was removed.
+    pub(crate) fn is_out(&self) -> bool {
+        self.standing().removed().contains_key(&self.own)
+    }
+
+    /// Whom this node does not talk to, whatever certificate they have.
+    pub(crate) fn banished(&self) -> BTreeSet<NodeId> {
+        self.standing()
+            .removed()
+            .keys()
+            .copied()
+            .filter(|node| *node != self.own)
+            .collect()
+    }
+
+    /// The ids of all members, this node left out.
+    pub(crate) fn others(&self) -> BTreeSet<NodeId> {
+        self.nodes.keys().copied().filter(|id| *id != self.own).collect()
+    }
+
+    pub(crate) fn addresses(&self) -> BTreeMap<NodeId, Vec<SocketAddr>> {
+        self.nodes
+            .iter()
+            .map(|(id, record)| (*id, record.addresses.clone()))
+            .collect()
+    }
+
+    /// What a member says of itself.
+    pub(crate) fn record(&self, node: NodeId) -> Option<&NodeRecord> {
+        self.nodes.get(&node)
+    }
+
+    /// All members by id; `round_trips` are of those that are connected.
+    pub(crate) fn members(&self, round_trips: &BTreeMap<NodeId, Duration>) -> Vec<Member> {
+        let member = |(id, record): (&NodeId, &NodeRecord)| Member {
+            id: *id,
+            record: record.clone(),
+            liveness: self.liveness(*id),
+            certain: *id == self.own || self.certain,
+            rtt: round_trips.get(id).copied(),
+        };
+        self.nodes.iter().map(member).collect()
+    }
+
+    pub(crate) fn liveness(&self, id: NodeId) -> Liveness {
+        if id == self.own {
+            Liveness::Live
+        } else {
+            self.liveness.get(&id).copied().unwrap_or(Liveness::Suspect)
+        }
+    }
+
+    /// Another node of that name. Also one that is dead: it is a member, and what it said of itself stands.
+    pub(crate) fn namesake(&self, name: &Label, node: NodeId) -> Option<NodeId> {
+        let clash = |id: NodeId, record: &NodeRecord| id != node && record.name == *name;
+        self.nodes
+            .iter()
+            .find(|(id, record)| clash(**id, record))
+            .map(|(id, _)| *id)
+    }
+
+    /// Members that may become anchors, those who were let in first before the others.
+    pub(crate) fn candidates(&self) -> Vec<NodeId> {
+        let let_in = |record: &NodeRecord| Leaf::parse(&record.certificate).ok().map(|leaf| leaf.not_before);
+        let free = self.nodes.iter().filter(|(id, _)| self.standing().seat(**id).is_none());
+        let mut free: Vec<_> = free.filter_map(|(id, record)| Some((let_in(record)?, *id))).collect();
+        free.retain(|(_, id)| self.liveness(*id) == Liveness::Live);
+        free.sort_unstable();
+        free.into_iter().map(|(_, id)| id).collect()
+    }
+
+    pub(crate) fn has(&self, node: NodeId) -> bool {
+        self.nodes.contains_key(&node)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// What a joiner is told.
+    pub(crate) fn bootstrap(&self) -> Bootstrap {
+        let nodes = self.nodes.iter().map(|(id, record)| (*id, record.clone())).collect();
+        Bootstrap {
+            cluster: self.cluster.clone(),
+            nodes,
+            decrees: Some(self.chain.keep()),
+        }
+    }
+}
+
+/// The decrees that each member says.
+fn said_in(replica: &Replica) -> BTreeMap<NodeId, Vec<Sealed>> {
+    let facts = replica.facts(&Scope::System);
+    let mut said: BTreeMap<NodeId, Vec<Sealed>> = BTreeMap::new();
+    for fact in facts.filter(|fact| &*fact.key.kind == CLUSTER_KIND) {
+        said.entry(fact.origin).or_default().extend(read_decree(fact));
+    }
+    said
+}
+
+fn read_decree(fact: &Fact) -> Option<Sealed> {
+    let body = fact.body.as_ref().filter(|body| body.version == DECREE_VERSION)?;
+    postcard::from_bytes(&body.bytes).ok()
+}
+
+/// A decree as a fact.
+pub(crate) fn decree_fact(sealed: &Sealed) -> Option<(Key, Body)> {
+    let bytes = postcard::to_stdvec(sealed).ok()?.into();
+    let body = Body {
+        version: DECREE_VERSION,
+        bytes,
+    };
+    Some((Key::new(CLUSTER_KIND, &sealed.decree.version.to_string()), body))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::consensus::decree::{Act, Ballot, Decree, Seal};
+    use crate::id::ClusterId;
+    use crate::record::Digest;
+    use crate::record::node::Anchors;
+    use crate::record::signed::Signer as _;
+    use crate::replica::writer::Write;
+    use crate::sim::fixture::Host;
+
+    fn said(sealed: &Sealed, name: &str) -> Write {
+        let (key, body) = decree_fact(sealed).unwrap();
+        let key = Key::new(&key.kind, name);
+        Write { key, body: Some(body) }
+    }
+
+    /// Else one member could keep most others from hearing that it was removed.
+    #[test]
+    fn who_says_much_that_is_no_decree_does_not_hide_the_next_one() {
+        let mut hosts = [1, 2, 3].map(Host::new);
+        hosts.sort_by_key(Host::id);
+        let [enemy, anchor, own] = hosts;
+        let keys = BTreeMap::from([(anchor.id(), anchor.public())]);
+        let cluster = Cluster {
+            id: ClusterId::from_random([1; 16]),
+            name: "lab".parse().unwrap(),
+            roots: vec![Bytes::from_static(b"root")],
+            anchors: Anchors::of(1, vec![anchor.id()]),
+        };
+        let standing = Standing::founding(&cluster, &keys).unwrap();
+        let ballot = Ballot {
+            round: 1,
+            by: anchor.id(),
+        };
+        let decree = standing.next(Act::AddAnchor(own.public()));
+        let sealed = |decree: Decree| Sealed {
+            seals: vec![Seal::sign(&anchor, ballot, &decree)],
+            decree,
+            ballot,
+        };
+        let mut replica = Replica::default();
+        let junk = (0..200u8).map(|n| {
+            let previous = Digest([n; 32]);
+            said(
+                &sealed(Decree {
+                    previous,
+                    ..decree.clone()
+                }),
+                &n.to_string(),
+            )
+        });
+        enemy.says(&mut replica, &Scope::System, 1, junk.collect());
+        anchor.says(
+            &mut replica,
+            &Scope::System,
+            1,
+            vec![said(&sealed(decree.clone()), "2")],
+        );
+        let bootstrap = Bootstrap {
+            cluster,
+            nodes: Vec::new(),
+            decrees: None,
+        };
+        let mut roster = Roster::new(own.id(), bootstrap, Chain::new(standing));
+        assert!(roster.refresh(&replica).decrees.changed);
+        assert_eq!(roster.standing().version(), decree.version);
+        assert!(!roster.refresh(&replica).decrees.changed);
+    }
+}

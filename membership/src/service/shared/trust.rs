@@ -1,0 +1,241 @@
+//! The currently trusted roots and node keys.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+
+use super::state::lock;
+use crate::id::{ClusterId, Label, NodeId, Scope};
+use crate::pki::{Leaf, PkiError, Roots};
+use crate::record::keyring::{self, Certify};
+use crate::record::node::NodeRecord;
+use crate::replica::Replica;
+use crate::store::data_dir::Bootstrap;
+
+/// Shared by all that judge certificates.
+#[derive(Debug)]
+pub(crate) struct Trust {
+    roots: Mutex<(Vec<Bytes>, Roots)>,
+    /// Nodes that were certified once: records outlive the root that they came under.
+    known: Mutex<BTreeMap<NodeId, Known>>,
+}
+
+/// What was certified.
+#[derive(Debug, Clone)]
+struct Known {
+    key: [u8; 32],
+    /// Where a certificate said it. It stays: who could call itself like another host would pass for it where hosts are named.
+    name: Option<Label>,
+}
+
+impl Known {
+    fn of(leaf: &Leaf) -> Self {
+        Self {
+            key: leaf.key,
+            name: leaf.name.clone(),
+        }
+    }
+}
+
+impl Trust {
+    /// Trusts these roots, and the keys of those of whom this node knows already: from its own disk, and from the anchor
+    /// that let it in.
+    pub(crate) fn new(
+        cluster: ClusterId,
+        roots: &[Bytes],
+        bootstrap: &Bootstrap,
+        replica: &Replica,
+    ) -> Result<Self, PkiError> {
+        let told = bootstrap.nodes.iter().map(|(_, record)| record.clone());
+        let said = replica.facts(&Scope::System).filter_map(keyring::node_record);
+        let known = told.chain(said).filter_map(|record| {
+            let leaf = Leaf::parse(&record.certificate).ok()?;
+            // What is on the disk was accepted, its name included.
+            let name = Some(record.name);
+            (leaf.cluster == cluster).then_some((leaf.node, Known { key: leaf.key, name }))
+        });
+        Ok(Self {
+            roots: Mutex::new((roots.to_vec(), usable(cluster, roots)?)),
+            known: Mutex::new(known.collect()),
+        })
+    }
+
+    /// The roots that are trusted.
+    pub(crate) fn roots(&self) -> Roots {
+        lock(&self.roots).1.clone()
+    }
+
+    /// Takes other roots. Says whether they are others.
+    pub(crate) fn trust(&self, roots: &[Bytes]) -> Result<bool, PkiError> {
+        let mut held = lock(&self.roots);
+        if held.0 == roots {
+            return Ok(false);
+        }
+        let cluster = held.1.cluster();
+        *held = (roots.to_vec(), usable(cluster, roots)?);
+        Ok(true)
+    }
+}
+
+/// A root that cannot be read lets nobody in, and keeps nobody out whom another one lets in.
+fn usable(cluster: ClusterId, roots: &[Bytes]) -> Result<Roots, PkiError> {
+    let good = roots
+        .iter()
+        .filter(|root| Roots::new(cluster, std::slice::from_ref(*root)).is_ok());
+    Roots::new(cluster, &good.cloned().collect::<Vec<_>>())
+}
+
+/// Judges the records of nodes by it.
+#[derive(Debug)]
+pub(crate) struct Certifier(pub(crate) Arc<Trust>);
+
+impl Certify for Certifier {
+    fn public_key(&self, record: &NodeRecord) -> Option<[u8; 32]> {
+        let roots = self.0.roots();
+        let leaf = Leaf::parse(&record.certificate).ok()?;
+        if leaf.name.as_ref().is_some_and(|name| *name != record.name) {
+            return None;
+        }
+        let known = lock(&self.0.known).get(&leaf.node).cloned();
+        let known = known.filter(|known| leaf.cluster == roots.cluster() && known.key == leaf.key);
+        if let Some(Known { key, name }) = &known
+            && (name.is_some() || leaf.name.is_none())
+        {
+            // An anchor of an earlier release leaves the name out when it renews.
+            return name.as_ref().is_none_or(|name| *name == record.name).then_some(*key);
+        }
+        match roots.check_record(&record.certificate) {
+            Ok(leaf) => {
+                lock(&self.0.known).insert(leaf.node, Known::of(&leaf));
+                Some(leaf.key)
+            }
+            // Who was known without a name may have got one under a root that is gone.
+            Err(_) => known.map(|known| known.key),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::pki::identity::NodeKey;
+    use crate::pki::{Authority, LEAF_LIFE};
+    use crate::record::node::{Anchors, Cluster};
+
+    const NOW: Duration = Duration::from_secs(1_800_000_000);
+
+    fn record(certificate: Bytes) -> NodeRecord {
+        NodeRecord {
+            name: "one".parse().unwrap(),
+            certificate,
+            addresses: Vec::new(),
+            wire: (1, 1),
+            intent: true,
+            software: String::new(),
+        }
+    }
+
+    fn bootstrap(cluster: ClusterId, roots: &[Bytes], nodes: Vec<(NodeId, NodeRecord)>) -> Bootstrap {
+        Bootstrap {
+            cluster: Cluster {
+                id: cluster,
+                name: "lab".parse().unwrap(),
+                roots: roots.to_vec(),
+                anchors: Anchors::of(1, Vec::new()),
+            },
+            nodes,
+            decrees: None,
+        }
+    }
+
+    /// Endpoints may name the hosts that can have them.
+    #[test]
+    fn a_node_cannot_call_itself_like_another_one() {
+        let cluster = ClusterId::from_random([1; 16]);
+        let authority = Authority::create(cluster, NodeKey::from_seed(&[1; 32]), NOW).unwrap();
+        let roots = [authority.certificate().clone()];
+        let (key, one, other) = (
+            NodeKey::from_seed(&[2; 32]),
+            "one".parse().unwrap(),
+            "other".parse().unwrap(),
+        );
+        let issued =
+            |by: &Authority, name: Option<&Label>| record(by.issue(name, &key.public(), LEAF_LIFE, NOW).unwrap());
+        let bootstrap = bootstrap(cluster, &roots, Vec::new());
+        let certifier = || {
+            Certifier(Arc::new(
+                Trust::new(cluster, &roots, &bootstrap, &Replica::default()).unwrap(),
+            ))
+        };
+        let renamed = |record: NodeRecord| NodeRecord {
+            name: "other".parse().unwrap(),
+            ..record
+        };
+        let good = issued(&authority, Some(&one));
+        // It has its own key, and can make certificates of no root with it.
+        let own = Authority::create(cluster, NodeKey::from_seed(&[2; 32]), NOW).unwrap();
+        let bad = [
+            renamed(good.clone()),
+            renamed(issued(&own, Some(&other))),
+            renamed(issued(&own, None)),
+        ];
+        for knows in [false, true] {
+            let certifier = certifier();
+            if knows {
+                assert_eq!(certifier.public_key(&good), Some(key.public()));
+            }
+            for bad in &bad {
+                assert_eq!(certifier.public_key(bad), None, "{knows}");
+            }
+            assert_eq!(certifier.public_key(&good), Some(key.public()));
+            let renewed = issued(&authority, None);
+            assert!(
+                certifier.public_key(&renewed).is_some(),
+                "by an anchor of an earlier release"
+            );
+            assert_eq!(certifier.public_key(&renamed(renewed)), None);
+        }
+        // Of an earlier release, until it has another certificate.
+        let (certifier, early) = (certifier(), issued(&authority, None));
+        assert!(certifier.public_key(&early).is_some() && certifier.public_key(&renamed(early.clone())).is_some());
+        assert!(certifier.public_key(&good).is_some() && certifier.public_key(&renamed(early)).is_none());
+    }
+
+    #[test]
+    fn members_outlive_the_root_they_came_under_and_strangers_do_not_come_under_it() {
+        let cluster = ClusterId::from_random([1; 16]);
+        let [old, new] = [1, 2].map(|seed| Authority::create(cluster, NodeKey::from_seed(&[seed; 32]), NOW).unwrap());
+        let roots = [old.certificate().clone(), new.certificate().clone()];
+        let record_of = |authority: &Authority, seed: u8| {
+            let key = NodeKey::from_seed(&[seed; 32]);
+            record(authority.issue(None, &key.public(), LEAF_LIFE, NOW).unwrap())
+        };
+        let (member, guest, thief) = (record_of(&old, 10), record_of(&old, 11), record_of(&old, 12));
+        let nodes = vec![(NodeKey::from_seed(&[10; 32]).id(), member.clone())];
+        let bootstrap = bootstrap(cluster, &roots, nodes);
+        let trust = Arc::new(Trust::new(cluster, &roots, &bootstrap, &Replica::default()).unwrap());
+        let certifier = Certifier(trust.clone());
+        assert!(certifier.public_key(&guest).is_some(), "both roots count");
+        assert_eq!(trust.trust(&roots), Ok(false));
+        assert_eq!(trust.trust(&roots[1..]), Ok(true));
+        assert!(certifier.public_key(&member).is_some() && certifier.public_key(&guest).is_some());
+        assert_eq!(
+            certifier.public_key(&thief),
+            None,
+            "the old root lets nobody in any more"
+        );
+        assert!(certifier.public_key(&record_of(&new, 12)).is_some());
+        assert_eq!(trust.trust(&[roots[1].clone(), Bytes::from_static(b"junk")]), Ok(true));
+        assert!(
+            certifier.public_key(&record_of(&new, 13)).is_some(),
+            "the other one counts"
+        );
+        assert!(
+            trust.roots().check(&member.certificate, NOW).is_err(),
+            "it opens no connection"
+        );
+    }
+}

@@ -1,0 +1,3 @@
+//! Tests of a running node.
+
+pub(crate) mod hostile;

@@ -1,0 +1,4 @@
+//! Test support.
+
+pub(crate) mod crash_disk;
+pub(crate) mod fixture;

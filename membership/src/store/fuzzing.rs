@@ -1,0 +1,65 @@
+//! Damaged rows for fuzzers and tests.
+//!
+//! And a store that commits no facts for a while.
+
+use redb::Database;
+use redb::backends::InMemoryBackend;
+
+use super::{Durable, Store, StoreError, rows};
+
+/// Whose the rows are.
+const ORIGIN: &str = "aaaaaaaaaaaa";
+
+impl Store {
+    /// A store in memory with these rows: number of the table, and what stands there.
+    pub(crate) fn planted<'a>(planted: impl Iterator<Item = (u8, &'a [u8])>) -> Result<Self, StoreError> {
+        let store = Self::with(Database::builder().create_with_backend(InMemoryBackend::new())?)?;
+        let write = store.begin(Durable::Later)?;
+        for (number, (table, row)) in (0u32..).zip(planted) {
+            let scope = if table & 0x80 == 0 { "red" } else { "" };
+            let name = number.to_string();
+            match table % 3 {
+                0 => drop(write.open_table(rows::HEADS)?.insert((scope, ORIGIN), row)?),
+                1 => {
+                    let key = (scope, ORIGIN, "K", name.as_str());
+                    drop(write.open_table(rows::FACTS)?.insert(key, row)?);
+                }
+                _ => {
+                    let key = (scope, "K", name.as_str(), [0; 32]);
+                    drop(write.open_table(rows::INTENTS)?.insert(key, row)?);
+                }
+            }
+        }
+        write.commit()?;
+        Ok(store)
+    }
+}
+
+#[cfg(test)]
+mod refusing {
+    use redb::TableDefinition;
+
+    use super::{Durable, Store, StoreError, rows};
+
+    const ASIDE: TableDefinition<'_, (&str, &str, &str, &str), &[u8]> = TableDefinition::new("aside");
+    /// No fact fits in there.
+    const IN_PLACE: TableDefinition<'_, u64, u64> = TableDefinition::new("facts");
+
+    impl Store {
+        /// From here on commits with facts fail.
+        pub(crate) fn refuse_facts(&self) -> Result<(), StoreError> {
+            let write = self.begin(Durable::Before)?;
+            write.rename_table(rows::FACTS, ASIDE)?;
+            drop(write.open_table(IN_PLACE)?);
+            Ok(write.commit()?)
+        }
+
+        /// They do no more.
+        pub(crate) fn take_facts(&self) -> Result<(), StoreError> {
+            let write = self.begin(Durable::Before)?;
+            write.delete_table(IN_PLACE)?;
+            write.rename_table(ASIDE, rows::FACTS)?;
+            Ok(write.commit()?)
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Returns to a node the facts that it lost when its disk was restored.
+//!
+//! It is kept for the node, which is told and says it again. Not on disk: it is lost with the last one that held it.
+
+use std::collections::BTreeMap;
+
+use super::Sync;
+use crate::id::{NodeId, Scope};
+use crate::record::batch::RawFacts;
+use crate::record::signed::Signed;
+use crate::record::{Fact, Head};
+use crate::replica::FactChange;
+use crate::replica::facts::{self, OriginFacts};
+use crate::wire::{Message, RawBatch};
+
+/// Most bytes that are kept of one node, and of all. Nobody can fill the place of the others.
+const OF_ONE: usize = 1024 * 1024;
+const OF_ALL: usize = 64 * 1024 * 1024;
+/// Facts in one message: 16 kB each at most, so that they fit a frame.
+const AT_ONCE: usize = 56;
+
+/// Facts that others have to hear of themselves, by whom they are and where.
+#[derive(Debug, Default)]
+pub(super) struct Lost(BTreeMap<(NodeId, Scope), Owed>);
+
+/// Facts that are not there any more, ascending, and the former head with its last fact.
+#[derive(Debug)]
+struct Owed {
+    head: Signed<Head>,
+    last: Signed<Fact>,
+    facts: Vec<Signed<Fact>>,
+}
+
+impl Owed {
+    fn bytes(&self) -> usize {
+        self.facts.iter().map(|fact| fact.raw().len()).sum()
+    }
+
+    /// As they travel: the last fact proves the head, so it stands behind each part.
+    fn to_raw(&self) -> impl Iterator<Item = RawFacts> {
+        let parts = self.facts.chunks(AT_ONCE);
+        parts.map(|part| {
+            let last = Some(&self.last).filter(|last| part.last() != Some(*last));
+            RawFacts {
+                head: self.head.raw().clone(),
+                facts: part.iter().chain(last).map(|fact| fact.raw().clone()).collect(),
+            }
+        })
+    }
+}
+
+impl Lost {
+    /// Forgets a node that is out.
+    pub(super) fn forget(&mut self, node: NodeId) {
+        self.0.retain(|(of, _), _| *of != node);
+    }
+
+    fn has_room(&self, node: NodeId, bytes: usize) -> bool {
+        let of_one = self.0.iter().filter(|((of, _), _)| *of == node);
+        let of_one: usize = of_one.map(|(_, owed)| owed.bytes()).sum();
+        let of_all: usize = self.0.values().map(Owed::bytes).sum();
+        of_one + bytes <= OF_ONE && of_all + bytes <= OF_ALL
+    }
+}
+
+impl Sync {
+    /// Before a change is made of what a node says of itself: keeps what would be lost by it.
+    pub(super) fn keep_lost(&mut self, change: &FactChange) {
+        let Head { origin, scope, .. } = change.head.value();
+        let place = (*origin, scope.clone());
+        let Some(held) = self.replica.origin(scope, *origin) else {
+            return;
+        };
+        let after = OriginFacts::change(Some(held.clone()), change);
+        if let Some(owed) = self.lost.0.get(&place)
+            && facts::missing(owed.facts.iter(), &after).is_empty()
+        {
+            self.lost.0.remove(&place);
+        }
+        let mut facts: Vec<Signed<Fact>> = facts::missing(held.current.values(), &after)
+            .into_iter()
+            .cloned()
+            .collect();
+        facts.sort_unstable_by_key(|fact| fact.value().seq);
+        let last = held.after(held.head.value().seq.saturating_sub(1)).pop();
+        let Some(last) = last.filter(|_| !facts.is_empty()) else {
+            return;
+        };
+        let head = held.head.clone();
+        let owed = Owed { head, last, facts };
+        if self.lost.has_room(*origin, owed.bytes()) {
+            self.lost.0.insert(place, owed);
+            self.tell_lost(*origin);
+        }
+    }
+
+    /// Tells a node what it said, if it is connected.
+    pub(super) fn tell_lost(&mut self, node: NodeId) {
+        if !self.peers.contains_key(&node) {
+            return;
+        }
+        let owed = self.lost.0.iter().filter(|((of, _), _)| *of == node);
+        let told: Vec<RawFacts> = owed.flat_map(|(_, owed)| owed.to_raw()).collect();
+        for facts in told {
+            self.send(node, &Message::Push(RawBatch::Facts(facts)));
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! A peer that has nothing pulls all from two. What it hears is kept, and heard again by the same peer in a process of its
+//! own, with a store on a disk: nobody else's memory and work are in what that takes.
+
+use std::fs::File;
+use std::io::{BufReader, BufWriter, Read, Write};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use bytes::Bytes;
+use nix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
+
+use super::world::{World, dice, newcomer};
+use crate::id::NodeId;
+use crate::record::Digest;
+use crate::service::shared::disk::Disk;
+use crate::store::Store;
+use crate::sync::{Effect, Event};
+
+const NODES: usize = 3;
+const HEARD: &str = "FABRIC_HEARD";
+
+#[derive(Serialize, Deserialize)]
+enum Heard {
+    Up(NodeId),
+    Frame(NodeId, Bytes),
+    Tick,
+    /// All that there is, once that is held.
+    Whole(Digest),
+}
+
+/// What one node heard, and when.
+pub(super) struct Diary(BufWriter<File>);
+
+impl Diary {
+    pub(super) fn note(&mut self, now: Duration, event: &Event) {
+        let heard = match event {
+            Event::PeerUp(peer) => Heard::Up(*peer),
+            Event::Frame(from, frame) => Heard::Frame(*from, frame.clone()),
+            Event::Tick => Heard::Tick,
+            Event::PeerDown(_) | Event::LocalBatch(_) => unreachable!("it stays connected and writes nothing"),
+        };
+        self.add(now, &heard);
+    }
+
+    fn add(&mut self, now: Duration, heard: &Heard) {
+        let entry = postcard::to_stdvec(&(now, heard)).unwrap();
+        self.0.write_all(&(entry.len() as u64).to_le_bytes()).unwrap();
+        self.0.write_all(&entry).unwrap();
+    }
+}
+
+fn next(diary: &mut impl Read) -> (Duration, Heard) {
+    let mut length = [0; 8];
+    diary.read_exact(&mut length).unwrap();
+    let mut entry = vec![0; u64::from_le_bytes(length) as usize];
+    diary.read_exact(&mut entry).unwrap();
+    postcard::from_bytes(&entry).unwrap()
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn full() {
+    match std::env::var_os(HEARD) {
+        Some(diary) => hear(Path::new(&diary)),
+        None => {
+            let directory = tempfile::tempdir().unwrap();
+            let diary = directory.path().join("heard");
+            simulate(&diary);
+            let mut again = Command::new(std::env::current_exe().unwrap());
+            again.args(["--ignored", "--nocapture", "--exact", "sync::bench::joiner::full"]);
+            assert!(again.env(HEARD, diary).status().unwrap().success());
+        }
+    }
+}
+
+fn simulate(diary: &Path) {
+    let objects = std::env::var("FABRIC_OBJECTS").map_or(100_000, |count| count.parse().unwrap());
+    let mut world = World::new(NODES, objects);
+    world.heard = Some(Diary(BufWriter::new(File::create(diary).unwrap())));
+    world.start_ticks();
+    for (node, other) in [(0, 1), (0, 2), (1, 2)] {
+        world.introduce(node, other);
+    }
+    while !world.agree() {
+        world.run(world.now + Duration::from_millis(50));
+        assert!(world.now < Duration::from_secs(600), "it never has all");
+    }
+    let mut diary = world.heard.take().unwrap();
+    diary.add(world.now, &Heard::Whole(world.root()));
+}
+
+fn hear(diary: &Path) {
+    let mut diary = BufReader::new(File::open(diary).unwrap());
+    let directory = tempfile::tempdir().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let (mut joiner, mut dice) = (newcomer(NODES), dice(NODES - 1));
+    let store = Store::open(&directory.path().join("store")).unwrap();
+    let disk = Disk::start(store, |error| panic!("{error}")).unwrap();
+    let before = resident("VmRSS:");
+    let (began, worked_before) = (clock(), processor());
+    let (simulated, root) = loop {
+        let (now, heard) = next(&mut diary);
+        let event = match heard {
+            Heard::Up(peer) => Event::PeerUp(peer),
+            Heard::Frame(from, frame) => Event::Frame(from, frame),
+            Heard::Tick => Event::Tick,
+            Heard::Whole(root) => break (now, root),
+        };
+        for effect in joiner.handle(event, now, &mut dice) {
+            if let Effect::Persist(change) = effect {
+                runtime.block_on(disk.commit_later(change)).unwrap();
+            }
+        }
+    };
+    assert_eq!(
+        joiner.replica().root_of_roots(),
+        root,
+        "it heard the same and holds something else"
+    );
+    runtime.block_on(disk.run(|store| store.flush())).unwrap();
+    println!(
+        "{{\"objects\":{},\"simulated_s\":{:.2},\"worked_s\":{:.2},\"processor_s\":{:.2},\"resident_bytes\":{},\"peak_bytes\":{}}}",
+        joiner
+            .replica()
+            .scopes()
+            .map(|scope| joiner.replica().intents(scope).count())
+            .sum::<usize>(),
+        simulated.as_secs_f64(),
+        began.elapsed().as_secs_f64(),
+        (processor() - worked_before).as_secs_f64(),
+        resident("VmRSS:").saturating_sub(before),
+        resident("VmHWM:").saturating_sub(before),
+    );
+    runtime.block_on(disk.close());
+}
+
+#[expect(clippy::disallowed_methods, reason = "it measures")]
+fn clock() -> std::time::Instant {
+    std::time::Instant::now()
+}
+
+/// What all threads of this process worked.
+fn processor() -> Duration {
+    clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).unwrap().into()
+}
+
+/// Memory of this process: what it has, or the most that it had.
+fn resident(line: &str) -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let value = status.lines().find_map(|found| found.strip_prefix(line)).unwrap();
+    value.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1_024
+}

@@ -1,0 +1,284 @@
+//! Many cores in one event queue, on links that lose nothing.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::time::Duration;
+
+use bytes::Bytes;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::joiner::Diary;
+use crate::record::signed::Signer;
+use crate::record::{Digest, Dot, Key};
+use crate::replica::writer;
+use crate::sim::fixture::{Host, Trusting, domain, stamp, write};
+use crate::sync::*;
+use crate::wire::{self, RawBatch};
+
+/// One way over a link: at least this, at most ten times as much.
+const DELAY: Duration = Duration::from_micros(200);
+/// Until a write is there.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+enum Happening {
+    Arrive { from: usize, to: usize, frame: Bytes },
+    Tick(usize),
+}
+
+/// A write that is under way.
+struct Written {
+    key: Key,
+    dot: Dot,
+    /// Who does not have it yet.
+    without: BTreeSet<usize>,
+}
+
+pub(super) struct World {
+    hosts: Vec<Host>,
+    index: BTreeMap<NodeId, usize>,
+    syncs: Vec<Sync>,
+    /// Each node has its own, so that it does the same again when it hears the same again.
+    dice: Vec<StdRng>,
+    written: Option<Written>,
+    writes: u64,
+    queue: BinaryHeap<Reverse<(Duration, u64)>>,
+    happenings: BTreeMap<u64, Happening>,
+    order: u64,
+    pub(super) now: Duration,
+    pub(super) rng: StdRng,
+    pub(super) frames: u64,
+    pub(super) bytes: u64,
+    /// Records of objects in frames.
+    copies: u64,
+    /// Links between odd and even nodes are cut.
+    pub(super) split: bool,
+    /// When the last frame of each link arrives: a stream keeps their order.
+    last: BTreeMap<(usize, usize), Duration>,
+    /// Keeps what the last node hears.
+    pub(super) heard: Option<Diary>,
+}
+
+/// What all know of each other from the start.
+fn records(hosts: &[Host]) -> Vec<Batch> {
+    let record = |host: &Host| {
+        let made = writer::facts(&Replica::default(), host, &Scope::System, vec![host.record()], stamp(1));
+        made.unwrap().batch
+    };
+    hosts.iter().map(record).collect()
+}
+
+/// A node that knows these and holds that.
+fn start(host: &Host, known: &[Batch], contents: &[Batch]) -> Sync {
+    let mut replica = Replica::default();
+    for batch in known.iter().chain(contents) {
+        replica.merge(batch).unwrap();
+    }
+    Sync::new(&host.public(), replica, Box::new(Trusting))
+}
+
+/// The dice of a node.
+pub(super) fn dice(node: usize) -> StdRng {
+    StdRng::seed_from_u64(100 + node as u64)
+}
+
+/// The last of so many nodes, as it is before it heard anybody.
+pub(super) fn newcomer(nodes: usize) -> Sync {
+    let hosts: Vec<Host> = (0..nodes).map(Host::numbered).collect();
+    start(&hosts[nodes - 1], &records(&hosts), &[])
+}
+
+impl World {
+    /// All know each other, and all but the last one hold so many objects. Nobody repairs anything before [`Self::start_ticks`].
+    pub(super) fn new(nodes: usize, objects: usize) -> Self {
+        let hosts: Vec<Host> = (0..nodes).map(Host::numbered).collect();
+        let (known, contents) = (records(&hosts), contents(&hosts, objects));
+        let contents_of = |node| if node + 1 < nodes { &contents[..] } else { &[] };
+        let numbered = || hosts.iter().enumerate();
+        Self {
+            index: numbered().map(|(index, host)| (host.id(), index)).collect(),
+            syncs: numbered()
+                .map(|(node, host)| start(host, &known, contents_of(node)))
+                .collect(),
+            dice: (0..nodes).map(dice).collect(),
+            hosts,
+            written: None,
+            writes: 0,
+            queue: BinaryHeap::new(),
+            happenings: BTreeMap::new(),
+            order: 0,
+            now: Duration::ZERO,
+            rng: StdRng::seed_from_u64(1),
+            frames: 0,
+            bytes: 0,
+            copies: 0,
+            split: false,
+            last: BTreeMap::new(),
+            heard: None,
+        }
+    }
+
+    /// Connects all. What they greet each other with is equal and of no interest.
+    pub(super) fn connect(&mut self) {
+        for node in 0..self.peers() {
+            for other in (0..self.peers()).filter(|other| *other != node) {
+                let peer = self.hosts[other].id();
+                drop(self.syncs[node].handle(Event::PeerUp(peer), Duration::ZERO, &mut self.dice[node]));
+            }
+        }
+    }
+
+    /// Connects two nodes, which greet each other.
+    pub(super) fn introduce(&mut self, node: usize, other: usize) {
+        let ids = [node, other].map(|node| self.hosts[node].id());
+        self.event(node, Event::PeerUp(ids[1]));
+        self.event(other, Event::PeerUp(ids[0]));
+    }
+
+    pub(super) fn start_ticks(&mut self) {
+        for node in 0..self.peers() {
+            let first = self.rng.random_range(0..250);
+            self.after(Duration::from_millis(first), Happening::Tick(node));
+        }
+    }
+
+    pub(super) fn peers(&self) -> usize {
+        self.hosts.len()
+    }
+
+    fn after(&mut self, time: Duration, happening: Happening) {
+        self.order += 1;
+        self.queue.push(Reverse((self.now + time, self.order)));
+        self.happenings.insert(self.order, happening);
+    }
+
+    fn event(&mut self, node: usize, event: Event) {
+        if let Some(heard) = self.heard.as_mut().filter(|_| node + 1 == self.hosts.len()) {
+            heard.note(self.now, &event);
+        }
+        let effects = self.syncs[node].handle(event, self.now, &mut self.dice[node]);
+        for effect in effects {
+            if let Effect::Send { to, frame } = effect {
+                self.send(node, self.index[&to], frame);
+            }
+        }
+    }
+
+    fn send(&mut self, from: usize, to: usize, frame: Bytes) {
+        self.frames += 1;
+        self.bytes += frame.len() as u64;
+        if self.written.is_some() {
+            self.copies += copies(&frame);
+        }
+        if !self.split || from % 2 == to % 2 {
+            let arrives = self.now + DELAY.mul_f64(self.rng.random_range(1.0..10.0));
+            let last = self.last.entry((from, to)).or_default();
+            *last = (*last).max(arrives);
+            let late = *last - self.now;
+            self.after(late, Happening::Arrive { from, to, frame });
+        }
+    }
+
+    /// What happens next, if that is before then.
+    fn step(&mut self, until: Duration) -> bool {
+        let Some(&Reverse((at, order))) = self.queue.peek().filter(|Reverse((at, _))| *at <= until) else {
+            return false;
+        };
+        self.queue.pop();
+        self.now = at;
+        match self.happenings.remove(&order).unwrap() {
+            Happening::Arrive { from, to, frame } => {
+                let from = self.hosts[from].id();
+                self.event(to, Event::Frame(from, frame));
+                self.note(to);
+            }
+            Happening::Tick(node) => {
+                self.event(node, Event::Tick);
+                self.after(TICK, Happening::Tick(node));
+            }
+        }
+        true
+    }
+
+    pub(super) fn run(&mut self, until: Duration) {
+        while self.step(until) {}
+        self.now = until;
+    }
+
+    fn note(&mut self, node: usize) {
+        if let Some(Written { key, dot, without }) = &mut self.written
+            && without.contains(&node)
+            && self.syncs[node].replica().has_version(&domain("red"), key, *dot)
+        {
+            without.remove(&node);
+        }
+    }
+
+    fn author(&self, node: usize, name: &str) -> writer::Authored {
+        let replica = self.syncs[node].replica();
+        let at = stamp(u64::try_from(self.now.as_millis()).unwrap());
+        let writes = vec![write(name, Some(&"x".repeat(300)))];
+        writer::intents(replica, &self.hosts[node], &domain("red"), "x", writes, at).unwrap()
+    }
+
+    pub(super) fn write(&mut self, node: usize, name: &str) {
+        let made = self.author(node, name);
+        self.event(node, Event::LocalBatch(made.batch));
+    }
+
+    /// Writes, and waits until the last one has it: how long that took. Copies are counted until it is passed on no more.
+    pub(super) fn spread(&mut self, node: usize, name: &str) -> Duration {
+        let (began, made) = (self.now, self.author(node, name));
+        let (key, dot) = made.dots[0].clone();
+        let without = (0..self.peers()).filter(|other| *other != node).collect();
+        self.written = Some(Written { key, dot, without });
+        self.writes += 1;
+        self.event(node, Event::LocalBatch(made.batch));
+        while let Some(Written { without, .. }) = self.written.as_ref().filter(|written| !written.without.is_empty()) {
+            let missing = without.len();
+            assert!(self.step(began + PATIENCE), "{missing} never have {name}");
+        }
+        let took = self.now - began;
+        self.run(self.now + DELAY * 20);
+        self.written = None;
+        took
+    }
+
+    pub(super) fn copies_per_write_and_peer(&self) -> f64 {
+        self.copies as f64 / self.writes as f64 / self.peers() as f64
+    }
+
+    pub(super) fn root(&self) -> Digest {
+        self.syncs[0].replica().root_of_roots()
+    }
+
+    pub(super) fn agree(&self) -> bool {
+        let root = self.root();
+        self.syncs.iter().all(|sync| sync.replica().root_of_roots() == root)
+    }
+}
+
+/// How many versions of objects a frame carries, whether they are pushed or pulled.
+fn copies(frame: &Bytes) -> u64 {
+    let count = match wire::decode(frame).unwrap() {
+        Message::Push(RawBatch::Intents { versions, .. }) => versions.len(),
+        Message::Part(part) => part
+            .items
+            .iter()
+            .filter(|item| matches!(item, wire::Item::Intent(_)))
+            .count(),
+        _ => 0,
+    };
+    count as u64
+}
+
+/// Objects as endpoints are: about 250 bytes each, all of one domain, written by the first host.
+fn contents(hosts: &[Host], objects: usize) -> Vec<Batch> {
+    let (mut book, text) = (Replica::default(), "x".repeat(250));
+    let batches = (0..objects).step_by(250).map(|from| {
+        let names = from..objects.min(from + 250);
+        let writes = names.map(|n| write(&format!("endpoint-{n}"), Some(&text))).collect();
+        hosts[0].wants(&mut book, &domain("red"), from as u64, writes).batch
+    });
+    batches.collect()
+}

@@ -1,0 +1,161 @@
+//! Nodes that are not connected as soon as they run, but dial each other by the mesh's own policy: whom, when, and when again.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use rand::Rng;
+
+use super::scenarios::calm;
+use super::{Event, Happening, Weather, World};
+use crate::id::NodeId;
+use crate::mesh::dialer::Dialer;
+use crate::replica::gc;
+
+/// Milliseconds after which the policy is asked again, and after which a dial that nobody answers has failed.
+const PACE: u64 = 100;
+const DEADLINE: u64 = 5_000;
+
+/// One for each node.
+pub(super) struct Dialers {
+    start: Instant,
+    dialers: Vec<Dialer>,
+    /// Whom each node was told of, when it started or by what it holds.
+    known: Vec<BTreeSet<NodeId>>,
+    /// The pairs that are connected.
+    links: BTreeSet<[usize; 2]>,
+}
+
+impl Dialers {
+    #[expect(clippy::disallowed_methods, reason = "some point in time to count from")]
+    pub(super) fn new() -> Self {
+        Self {
+            start: Instant::now(),
+            dialers: Vec::new(),
+            known: Vec::new(),
+            links: BTreeSet::new(),
+        }
+    }
+}
+
+fn pair(node: usize, other: usize) -> [usize; 2] {
+    [node.min(other), node.max(other)]
+}
+
+impl World {
+    /// A node starts, and was told of all that there are.
+    pub(super) fn open_dialer(&mut self, node: usize) {
+        let Some(mesh) = &mut self.dialers else { return };
+        let id = self.nodes[node].id;
+        while mesh.dialers.len() <= node {
+            mesh.dialers.push(Dialer::new(id));
+            mesh.known.push(BTreeSet::new());
+        }
+        mesh.dialers[node] = Dialer::new(id);
+        mesh.known[node] = self.nodes.iter().map(|node| node.id).collect();
+        self.meet(node);
+        let life = self.nodes[node].life;
+        self.after(0, Happening::Dial { node, life });
+    }
+
+    /// What a node holds tells it of members.
+    pub(super) fn meet(&mut self, node: usize) {
+        let Some(mesh) = self.dialers.as_mut().filter(|mesh| node < mesh.dialers.len()) else {
+            return;
+        };
+        mesh.known[node].extend(gc::members(self.nodes[node].sync.replica()));
+        let anywhere = SocketAddr::from(([192, 0, 2, 1], 7790));
+        let members = mesh.known[node].iter().map(|id| (*id, vec![anywhere])).collect();
+        mesh.dialers[node].members(members, mesh.start + self.now);
+    }
+
+    /// A node dials whom the policy says.
+    pub(super) fn dial(&mut self, node: usize) {
+        let Some(mesh) = &mut self.dialers else { return };
+        for (peer, _) in mesh.dialers[node].due(mesh.start + self.now) {
+            *self.counts.entry("dials").or_default() += 1;
+            let to = self.heard_as(node, peer);
+            let answered = self.reaches(node, to);
+            let late = if answered {
+                self.rng.random_range(1..200)
+            } else {
+                DEADLINE
+            };
+            let lives = [node, to].map(|node| self.nodes[node].life);
+            self.after(
+                late,
+                Happening::Dialled {
+                    from: node,
+                    to,
+                    lives,
+                    answered,
+                },
+            );
+        }
+        let life = self.nodes[node].life;
+        self.after(PACE * self.haste, Happening::Dial { node, life });
+    }
+
+    fn reaches(&self, from: usize, to: usize) -> bool {
+        let cut = [(from, to), (to, from)].iter().any(|link| self.cut.contains(link));
+        self.nodes[to].up && !cut && !self.stalled.contains_key(&to) && !self.are_parted(from, to)
+    }
+
+    /// A dial ended, with a connection or without.
+    pub(super) fn dialled(&mut self, from: usize, to: usize, stands: bool) {
+        let ids = [from, to].map(|node| self.nodes[node].id);
+        let Some(mesh) = &mut self.dialers else { return };
+        if !stands {
+            return mesh.dialers[from].failed(ids[1], mesh.start + self.now, &mut self.rng);
+        }
+        mesh.dialers[from].connected(ids[1]);
+        mesh.dialers[to].connected(ids[0]);
+        if mesh.links.insert(pair(from, to)) {
+            self.event(from, Event::PeerUp(ids[1]));
+            self.event(to, Event::PeerUp(ids[0]));
+        }
+    }
+
+    /// A node went down. Whether another one was connected to it, and sees that.
+    pub(super) fn hangs_up(&mut self, node: usize, other: usize) -> bool {
+        let id = self.nodes[node].id;
+        let Some(mesh) = &mut self.dialers else { return true };
+        let was_linked = mesh.links.remove(&pair(node, other));
+        if was_linked {
+            mesh.dialers[other].disconnected(id, mesh.start + self.now, &mut self.rng);
+        }
+        was_linked
+    }
+
+    fn links(&self) -> usize {
+        self.dialers.as_ref().map_or(0, |mesh| mesh.links.len())
+    }
+}
+
+#[test]
+fn nodes_find_each_other_again_whoever_was_lost() {
+    const ALL: usize = 5 * 4 / 2;
+    let mut world = World::new(7, Weather { dials: true, ..calm(5) });
+    world.quiet = true;
+    let wait = |world: &mut World, seconds| world.go_on(Duration::from_secs(seconds));
+    wait(&mut world, 2);
+    assert_eq!(world.links(), ALL);
+    world.crash(0);
+    wait(&mut world, 60);
+    assert_eq!(world.links(), ALL - 4);
+    world.restart(0);
+    wait(&mut world, 2);
+    assert_eq!(world.links(), ALL, "who starts dials, whatever others wait for");
+    // The two sides started apart: no attempt between them succeeded yet, and they are seconds apart.
+    world.black_out();
+    world.split_in(2);
+    wait(&mut world, 60);
+    assert_eq!(world.links(), 1 + 3);
+    world.cut.clear();
+    wait(&mut world, 16);
+    assert_eq!(world.links(), ALL);
+    let dials = world.counts["dials"];
+    assert!(dials < 300, "{dials} dials");
+    wait(&mut world, 60);
+    assert_eq!(world.counts["dials"], dials, "who is connected dials nobody");
+}
