@@ -3,9 +3,9 @@
 
 use membership::record::Body;
 
-use crate::fact::{AddressClaim, Attachment, Content, Detachment, TunnelClaim, Vtep};
 use crate::manifest;
 use crate::object::{Kind, Spec};
+use crate::view::fact::{AddressClaim, Attachment, Content, Detachment, TunnelClaim, Vtep};
 
 /// A function of any bytes.
 pub type Target = fn(&[u8]);

@@ -7,8 +7,8 @@ use membership::hlc::Stamp;
 use membership::id::Label;
 use rpds::RedBlackTreeMapSync;
 
-use crate::name::{EndpointName, NetworkName, RouterName};
 use crate::object::{EndpointSpec, Kind, RouterSpec, Spec, kind_table};
+use crate::types::name::{EndpointName, NetworkName, RouterName};
 
 /// The usual collection.
 type Plain<T> = BTreeMap<Label, T>;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use membership::id::Label;
 
+use super::catalogue::{Catalogue, Contents};
 use super::refusal::listed;
-use crate::catalogue::{Catalogue, Contents};
-use crate::name::DomainName;
 use crate::object::{Kind, Spec};
+use crate::types::name::DomainName;
 
 /// Why an object is not deleted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

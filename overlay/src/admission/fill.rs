@@ -8,13 +8,13 @@ use std::net::IpAddr;
 
 use membership::hlc::Stamp;
 
+use super::catalogue::Contents;
 use super::use_vni;
-use crate::address;
-use crate::catalogue::Contents;
-use crate::name::{DomainName, EndpointName, Mac, NetworkName};
-use crate::object::endpoint::Addresses;
+use crate::object::kinds::endpoint::Addresses;
 use crate::object::{EndpointSpec, NetworkSpec, Object, Spec};
-use crate::vni::Owners;
+use crate::types::address;
+use crate::types::name::{DomainName, EndpointName, Mac, NetworkName};
+use crate::view::vni::Owners;
 
 pub(super) fn fill(domain: &DomainName, before: &Contents, part: &[(usize, &Object)], vnis: &Owners) -> Contents {
     let mut after = before.clone();

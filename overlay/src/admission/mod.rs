@@ -6,6 +6,7 @@
 //!
 //! `fill` chooses values, `rules` and `routing` check, [`delete()`] says what goes with an object and what stands in its way.
 
+pub mod catalogue;
 pub(crate) mod contents;
 pub mod delete;
 mod fill;
@@ -18,10 +19,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use membership::hlc::Stamp;
 use membership::record::{BATCH_RECORDS_MAX, RECORD_MAX};
 
-use crate::catalogue::{Catalogue, Contents};
-use crate::name::DomainName;
+use self::catalogue::{Catalogue, Contents};
 use crate::object::{Object, Spec};
-use crate::vni::{Owner, Owners};
+use crate::types::name::DomainName;
+use crate::view::vni::{Owner, Owners};
 
 pub use delete::{DeleteError, delete};
 pub use refusal::{Refusal, Rule};
@@ -163,7 +164,5 @@ fn change(index: usize, given: &Object, before: &Contents, after: &Contents) -> 
     })
 }
 
-#[cfg(test)]
-mod routing_tests;
 #[cfg(test)]
 mod tests;

@@ -8,10 +8,10 @@ use membership::record::BATCH_RECORDS_MAX;
 
 use super::BODY_MAX;
 use crate::forwarding::{GROUPS_MAX, RULES_MAX};
-use crate::name::{Mac, Vni};
-use crate::object::endpoint::Source;
-use crate::prefix::Prefix;
-use crate::subnet::{Subnet, Unusable};
+use crate::object::kinds::endpoint::Source;
+use crate::types::name::{Mac, Vni};
+use crate::types::prefix::Prefix;
+use crate::types::subnet::{Subnet, Unusable};
 
 /// How many names a message lists.
 const NAMED_MAX: usize = 10;

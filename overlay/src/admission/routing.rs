@@ -1,15 +1,15 @@
 //! The rules of routers and policies.
 
+use super::catalogue::Contents;
 use super::refusal::Rule;
 use super::rules::{Check, is_endpoint};
-use crate::address::router_mac;
-use crate::catalogue::Contents;
-use crate::name::{EndpointName, NetworkName, RouterName};
-use crate::object::endpoint::Source;
-use crate::object::router::Target;
+use crate::compile::ruleset::Size;
+use crate::object::kinds::endpoint::Source;
+use crate::object::kinds::router::Target;
 use crate::object::{EndpointSpec, NetworkSpec, Object, RouterSpec, Spec};
-use crate::ruleset::Size;
-use crate::subnet::Subnet;
+use crate::types::address::router_mac;
+use crate::types::name::{EndpointName, NetworkName, RouterName};
+use crate::types::subnet::Subnet;
 
 impl Check<'_> {
     pub(super) fn router(&mut self, index: usize, name: &RouterName, given: &RouterSpec) {

@@ -4,13 +4,13 @@
 use std::net::IpAddr;
 
 use super::BODY_MAX;
+use super::catalogue::Contents;
 use super::refusal::{Refusal, Rule};
-use crate::address::router_mac;
-use crate::catalogue::Contents;
-use crate::name::{DomainName, EndpointName, NetworkName};
-use crate::object::endpoint::Addresses;
+use crate::object::kinds::endpoint::Addresses;
 use crate::object::{EndpointSpec, NetworkSpec, Object, Spec};
-use crate::vni::Owners;
+use crate::types::address::router_mac;
+use crate::types::name::{DomainName, EndpointName, NetworkName};
+use crate::view::vni::Owners;
 
 /// What the rules look at.
 pub(super) struct Check<'a> {
@@ -140,7 +140,7 @@ impl Check<'_> {
     }
 
     /// Whether the owner of a VNI gets another one by this very apply.
-    fn moves_off(&self, owner: &crate::vni::Owner, vni: crate::name::Vni) -> bool {
+    fn moves_off(&self, owner: &crate::view::vni::Owner, vni: crate::types::name::Vni) -> bool {
         let network = self.after.networks.get(&owner.network);
         owner.domain == *self.domain && network.is_some_and(|(spec, _)| spec.vni != Some(vni))
     }

@@ -1,9 +1,11 @@
+pub(crate) mod routing;
+
 use std::net::IpAddr;
 
 use super::*;
 use crate::manifest;
-use crate::name::Vni;
 use crate::object::Kind;
+use crate::types::name::Vni;
 
 const RED: &str = "
 kind: Domain
@@ -226,7 +228,7 @@ fn a_network_can_lose_a_subnet_with_its_endpoints() {
 #[test]
 fn claimed_addresses_count_as_used() {
     let mut catalogue = red();
-    let db: crate::name::EndpointName = "db".parse().unwrap();
+    let db: crate::types::name::EndpointName = "db".parse().unwrap();
     apply(
         &mut catalogue,
         2,

@@ -8,14 +8,14 @@ use membership::id::NodeId;
 
 use super::segments::Segments;
 use super::sources;
-use crate::address;
-use crate::condition::{Cause, Report};
-use crate::fact::{Attachment, Binding};
+use crate::forwarding::condition::{Cause, Report};
 use crate::forwarding::{Group, Place, Port, Station};
-use crate::name::{EndpointName, Mac, NetworkName, Vni};
 use crate::object::NetworkSpec;
-use crate::object::endpoint::Labels;
-use crate::subnet::Subnet;
+use crate::object::kinds::endpoint::Labels;
+use crate::types::address;
+use crate::types::name::{EndpointName, Mac, NetworkName, Vni};
+use crate::types::subnet::Subnet;
+use crate::view::fact::{Attachment, Binding};
 use crate::view::{SeenEndpoint, View};
 
 /// An endpoint whose packets may flow once it is attached.

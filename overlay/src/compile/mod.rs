@@ -7,8 +7,10 @@
 //! stations in all of these.
 
 mod endpoints;
+pub mod incremental;
 mod policies;
 mod routers;
+pub(crate) mod ruleset;
 mod segments;
 mod sources;
 
@@ -17,17 +19,16 @@ use std::net::IpAddr;
 
 use membership::id::NodeId;
 
-use crate::condition::{Cause, Report};
-use crate::fact::Vtep;
+use self::endpoints::Admitted;
+use self::ruleset::Ruleset;
+use self::segments::Segments;
+use crate::forwarding::condition::{Cause, Report};
 use crate::forwarding::{Forwarding, Group, Place, Port, Segment, Station};
-use crate::name::{EndpointName, Mac, NetworkName, RouterName, Vni};
-use crate::object::endpoint::Labels;
-use crate::ruleset::Ruleset;
-use crate::subnet::Subnet;
+use crate::object::kinds::endpoint::Labels;
+use crate::types::name::{EndpointName, Mac, NetworkName, RouterName, Vni};
+use crate::types::subnet::Subnet;
 use crate::view::View;
-
-use endpoints::Admitted;
-use segments::Segments;
+use crate::view::fact::Vtep;
 
 /// What `here` has to do for the domain.
 #[must_use]

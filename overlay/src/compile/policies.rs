@@ -1,9 +1,9 @@
 //! Which rules are in force, and what happens where none speaks.
 
-use crate::condition::{Cause, Report};
+use super::ruleset::Ruleset;
+use crate::forwarding::condition::{Cause, Report};
 use crate::object::Kind;
-use crate::object::domain::DefaultPolicy;
-use crate::ruleset::Ruleset;
+use crate::object::kinds::domain::DefaultPolicy;
 use crate::view::{PolicyVersion, View};
 
 /// The rules, unless they are more than a host holds: then nothing is let through.

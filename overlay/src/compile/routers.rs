@@ -8,12 +8,12 @@ use membership::id::NodeId;
 
 use super::endpoints::Admitted;
 use super::segments::Segments;
-use crate::address::router_mac;
-use crate::condition::{Cause, Report};
+use crate::forwarding::condition::{Cause, Report};
 use crate::forwarding::{Route, Router};
-use crate::name::{EndpointName, Mac, NetworkName, RouterName};
-use crate::object::router::Target;
-use crate::prefix::Prefix;
+use crate::object::kinds::router::Target;
+use crate::types::address::router_mac;
+use crate::types::name::{EndpointName, Mac, NetworkName, RouterName};
+use crate::types::prefix::Prefix;
 use crate::view::{SeenRouter, View};
 
 /// Which router each network has: of several the older.

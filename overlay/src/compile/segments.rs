@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::condition::{Cause, Report};
 use crate::forwarding::Segment;
-use crate::name::{Mtu, NetworkName, Vni};
-use crate::object::network::UnknownUnicast;
-use crate::subnet::Subnet;
+use crate::forwarding::condition::{Cause, Report};
+use crate::object::kinds::network::UnknownUnicast;
+use crate::types::name::{Mtu, NetworkName, Vni};
+use crate::types::subnet::Subnet;
 use crate::view::{SeenNetwork, View};
 
 /// Underlay MTU that is assumed while no host has said its own.

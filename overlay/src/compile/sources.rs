@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::endpoints::{Admitted, Taken};
-use crate::condition::{Cause, Report};
-use crate::name::{EndpointName, NetworkName};
-use crate::object::endpoint::Source;
-use crate::prefix::Prefix;
+use crate::forwarding::condition::{Cause, Report};
+use crate::object::kinds::endpoint::Source;
+use crate::types::name::{EndpointName, NetworkName};
+use crate::types::prefix::Prefix;
 use crate::view::{SeenEndpoint, View};
 
 pub(super) fn allow<'a>(

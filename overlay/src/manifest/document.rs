@@ -9,8 +9,8 @@ use membership::id::Label;
 
 use super::Cause;
 use super::locate::{self, Step};
-use crate::near;
 use crate::object::{DomainSpec, Kind, Object, Spec, kind_table};
+use crate::types::suggest;
 
 /// Why a document is no object, and the way to the field. `line` is the parser's, which may be that of a list or map
 /// around the field.
@@ -176,7 +176,7 @@ fn cause(message: String) -> Cause {
     let Some((given, known)) = unknown_field(&message) else {
         return Cause::Value(message);
     };
-    let nearest = near::nearest(given, known.iter().copied());
+    let nearest = suggest::nearest(given, known.iter().copied());
     Cause::UnknownField {
         given: given.to_owned(),
         nearest: nearest.map(str::to_owned),

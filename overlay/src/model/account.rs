@@ -2,7 +2,7 @@
 
 use super::Reason;
 use crate::forwarding::{Direction, Rule};
-use crate::name::{DomainName, EndpointName, PolicyName};
+use crate::types::name::{DomainName, EndpointName, PolicyName};
 
 /// What is counted of a packet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 
 use membership::id::NodeId;
 
-use crate::fact::Vtep;
 use crate::forwarding::Forwarding;
-use crate::name::{DomainName, Vni};
+use crate::types::name::{DomainName, Vni};
+use crate::view::fact::Vtep;
 
 /// One host.
 #[derive(Debug, Clone, Default)]

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use membership::id::NodeId;
 
-use super::{Ingress, Model, Tunnelled, Verdict, geneve, vxlan};
-use crate::object::domain::Encapsulation;
+use super::parse::{geneve, vxlan};
+use super::{Ingress, Model, Tunnelled, Verdict};
+use crate::object::kinds::domain::Encapsulation;
 
 /// Length of the headers before the inner frame that a UDP length counts.
 const UDP_TUNNEL: usize = 8 + 8;

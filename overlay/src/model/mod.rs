@@ -294,49 +294,33 @@
 //! sends is dropped as `not_forwarded`, and counts for the endpoint (`Model::to_endpoint`).
 
 pub mod account;
-mod admission;
-mod arp;
-mod checksum;
-mod connection;
-mod flood;
-mod fragment;
-mod geneve;
-mod hash;
-mod headers;
 mod host;
-mod icmp_error;
 mod journey;
-mod neighbour;
-mod origin;
-pub mod outer;
-mod owner;
-mod policy;
+pub(crate) mod local;
+pub(crate) mod parse;
 mod port;
-mod probe;
 pub mod reason;
-mod related;
-mod rewrite;
-mod routing;
-mod transport;
+pub(crate) mod stage;
 mod tunnel;
 pub mod verdict;
-mod vxlan;
+
+// Released paths.
+pub use self::parse::outer;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use membership::id::NodeId;
 
-use crate::name::{DomainName, EndpointName, Mac};
+use self::local::icmp_error::Limits;
+use self::port::Sender;
+use self::stage::admission::Memory;
+use self::stage::fragment::Entrance;
+use crate::types::name::{DomainName, EndpointName, Mac};
 
-use admission::Memory;
-use fragment::Entrance;
-use icmp_error::Limits;
-use port::Sender;
-
+pub use self::parse::outer::Tunnelled;
 pub use account::{Account, Audit};
 pub use host::Host;
-pub use outer::Tunnelled;
 pub use reason::Reason;
 pub use verdict::Verdict;
 

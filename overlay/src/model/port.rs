@@ -6,23 +6,25 @@ use std::time::Duration;
 use etherparse::Ethernet2HeaderSlice;
 use membership::id::NodeId;
 
-use super::admission::{Memory, Passenger};
-use super::fragment::Entrance;
-use super::headers::Ip;
-use super::icmp_error::{IcmpError, Stop};
-use super::owner::{self, Owner, Speaker};
-use super::policy::End;
-use super::routing::{self, Onward, Routed};
-use super::{ARP, ETHERNET, Host, Ingress, Reason, Verdict, arp, flood, is_group, neighbour};
+use super::local::icmp_error::{IcmpError, Stop};
+use super::local::{arp, nd};
+use super::parse::ip::Ip;
+use super::stage::admission::{Memory, Passenger};
+use super::stage::flood;
+use super::stage::fragment::Entrance;
+use super::stage::owner::{self, Owner, Speaker};
+use super::stage::policy::End;
+use super::stage::route::{self, Onward, Routed};
+use super::{ARP, ETHERNET, Host, Ingress, Reason, Verdict, is_group};
 use crate::forwarding::{Forwarding, Place, Port, Segment, Station};
-use crate::name::Mac;
+use crate::types::name::Mac;
 
 /// What a tunnel adds to a frame's IP packet, without the outer IP header: Ethernet 14, UDP 8, VXLAN or Geneve 8.
 const TUNNEL: usize = 14 + 8 + 8;
 
 /// What is known about the sender of a frame.
 #[derive(Debug)]
-pub(super) struct Sender<'a> {
+pub(crate) struct Sender<'a> {
     pub(super) host: &'a Host,
     pub(super) ingress: &'a Ingress,
     pub(super) domain: &'a Forwarding,
@@ -109,7 +111,7 @@ impl<'a> Sender<'a> {
             return Err(Reason::RogueServer.into());
         }
         if let Some(message) = ip.icmpv6().filter(|message| matches!(message[0], 135 | 136)) {
-            let answer = neighbour::answer(self, segment.flood, destination, &ip, message)?;
+            let answer = nd::answer(self, segment.flood, destination, &ip, message)?;
             return answer.map_or_else(|| self.plain(memory, segment, frame), Ok);
         }
         let entrance = Entrance::Port(self.ingress.endpoint.clone());
@@ -153,7 +155,7 @@ impl<'a> Sender<'a> {
         let vni = segment.vni;
         let router = owner::router(self.domain, vni);
         if let Some(router) = router.filter(|router| router.mac.octets() == destination) {
-            return routing::route(self, router, passenger, frame);
+            return route::route(self, router, passenger, frame);
         }
         let station = owner::station(self.domain, vni, destination).filter(|(mac, _)| *mac != self.port.mac);
         let (mac, station) = station.ok_or(Reason::UnknownDestination)?;

@@ -6,20 +6,21 @@ use std::time::Duration;
 
 use etherparse::Ethernet2HeaderSlice;
 
-use super::admission::{Memory, Passenger};
-use super::flood::{self, Asked};
-use super::fragment::Entrance;
-use super::headers::Ip;
-use super::owner::{self, NO_GROUPS, Speaker, longest};
-use super::policy::End;
+use super::local::{arp, nd, probe};
+use super::parse::ip::Ip;
+use super::parse::transport::Message;
+use super::parse::{geneve, vxlan};
 use super::port::is_nameless;
-use super::transport::Message;
-use super::{
-    ARP, ETHERNET, Host, Reason, Tunnelled, Verdict, arp, geneve, is_group, neighbour, origin, probe, rewrite, vxlan,
-};
+use super::stage::admission::{Memory, Passenger};
+use super::stage::flood::{self, Asked};
+use super::stage::fragment::Entrance;
+use super::stage::owner::{self, NO_GROUPS, Speaker, longest};
+use super::stage::policy::End;
+use super::stage::{origin, rewrite};
+use super::{ARP, ETHERNET, Host, Reason, Tunnelled, Verdict, is_group};
 use crate::forwarding::{Forwarding, Place, Route, Segment, Station};
-use crate::name::{Mac, Vni};
-use crate::object::domain::Encapsulation;
+use crate::object::kinds::domain::Encapsulation;
+use crate::types::name::{Mac, Vni};
 
 /// Length of a UDP header.
 const UDP: usize = 8;
@@ -132,7 +133,7 @@ impl Arrival<'_> {
         }
         if let Some(message) = ip.icmpv6().filter(|message| matches!(message[0], 135 | 136)) {
             let mac = origin.station().ok_or(Reason::NeighbourSpoof)?;
-            neighbour::check(self.domain, self.vni, mac, &ip, message)?;
+            nd::check(self.domain, self.vni, mac, &ip, message)?;
             return self.plain(memory, destination, frame, Some(&ip));
         }
         let group = is_group(destination);

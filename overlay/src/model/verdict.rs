@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use membership::id::NodeId;
 
 use super::Reason;
-use crate::name::{DomainName, EndpointName, Vni};
-use crate::object::domain::Encapsulation;
+use crate::object::kinds::domain::Encapsulation;
+use crate::types::name::{DomainName, EndpointName, Vni};
 
 /// What becomes of a packet. Frames are as they leave; a sender may fill a short one up with zeros.
 #[derive(Debug, Clone, PartialEq, Eq)]

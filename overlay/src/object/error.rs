@@ -4,10 +4,10 @@ use std::net::IpAddr;
 
 use membership::id::Label;
 
-use super::policy::PolicyError;
-use super::router::RouterError;
-use crate::prefix::Prefix;
-use crate::subnet::Subnet;
+use super::kinds::policy::PolicyError;
+use super::kinds::router::RouterError;
+use crate::types::prefix::Prefix;
+use crate::types::subnet::Subnet;
 
 /// Why a field does not exist with this content.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

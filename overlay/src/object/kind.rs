@@ -7,7 +7,7 @@ use membership::id::Label;
 use membership::record::Key;
 
 pub use super::table::Kind;
-use crate::near;
+use crate::types::suggest;
 
 /// The text names no kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -60,7 +60,7 @@ impl FromStr for Kind {
         let words = Self::ALL.into_iter().flat_map(|kind| [kind.as_str(), kind.plural()]);
         called(&typed).ok_or_else(|| UnknownKind {
             given: text.to_owned(),
-            nearest: near::nearest(&typed, words).and_then(|word| called(&word.to_ascii_lowercase())),
+            nearest: suggest::nearest(&typed, words).and_then(|word| called(&word.to_ascii_lowercase())),
         })
     }
 }

@@ -2,31 +2,32 @@
 //! is of a type that can only exist valid); rules between objects are [`crate::admission`]'s.
 
 pub mod age;
-mod allowed;
 pub mod body;
 pub mod definition;
-pub mod domain;
-pub mod endpoint;
 pub mod error;
 pub mod kind;
-mod labels;
-pub mod network;
-pub mod policy;
+pub(crate) mod kinds;
 mod present;
-pub mod router;
 mod table;
+
+// Released paths.
+pub use self::kinds::domain;
+pub use self::kinds::endpoint;
+pub use self::kinds::network;
+pub use self::kinds::policy;
+pub use self::kinds::router;
 
 use membership::id::{Label, Scope};
 use membership::record::Key;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
-pub use domain::DomainSpec;
-pub use endpoint::EndpointSpec;
+pub use self::kinds::domain::DomainSpec;
+pub use self::kinds::endpoint::EndpointSpec;
+pub use self::kinds::network::NetworkSpec;
+pub use self::kinds::policy::SecurityPolicySpec;
+pub use self::kinds::router::RouterSpec;
 pub use error::SpecError;
-pub use network::NetworkSpec;
-pub use policy::SecurityPolicySpec;
-pub use router::RouterSpec;
 pub(crate) use table::kind_table;
 pub use table::{Info, Kind, Spec};
 

@@ -16,15 +16,15 @@ use membership::record::Body;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::domain::{DefaultPolicy, Description, Encapsulation};
-use super::endpoint::{AllowedAddresses, Source};
-use super::network::UnknownUnicast;
+use self::policy::PolicyV1;
+use self::router::RouterV1;
+use super::kinds::domain::{DefaultPolicy, Description, Encapsulation};
+use super::kinds::endpoint::{AllowedAddresses, Source};
+use super::kinds::network::UnknownUnicast;
 use super::{DomainSpec, EndpointSpec, Kind, NetworkSpec, Spec, SpecError};
-use crate::name::{Mac, Mtu, ValueError, Vni};
-use crate::prefix::Prefix;
-use crate::subnet::Subnet;
-use policy::PolicyV1;
-use router::RouterV1;
+use crate::types::name::{Mac, Mtu, ValueError, Vni};
+use crate::types::prefix::Prefix;
+use crate::types::subnet::Subnet;
 
 /// The version of [`KeptV3`].
 const KEPT: u16 = 3;

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{BodyError, PrefixV1, prefix, wire};
-use crate::name::ValueError;
 use crate::object::SpecError;
-use crate::object::endpoint::LabelValue;
-use crate::object::policy::{
+use crate::object::kinds::endpoint::LabelValue;
+use crate::object::kinds::policy::{
     Action, Peer, PolicyError, PortRange, Ports, Requirement, Rule, Rules, SecurityPolicySpec, Selector, Test, Traffic,
     Values,
 };
-use crate::prefix::Prefix;
+use crate::types::name::ValueError;
+use crate::types::prefix::Prefix;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct PolicyV1 {

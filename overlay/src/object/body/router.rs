@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BodyError, PrefixV1, prefix, wire};
 use crate::object::SpecError;
-use crate::object::router::{RouterSpec, StaticRoute, Target};
+use crate::object::kinds::router::{RouterSpec, StaticRoute, Target};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct RouterV1 {

@@ -1,0 +1,9 @@
+//! One module per kind, and the field types that they share.
+
+pub(crate) mod allowed_addresses;
+pub mod domain;
+pub mod endpoint;
+pub(crate) mod labels;
+pub mod network;
+pub mod policy;
+pub mod router;

@@ -1,0 +1,262 @@
+//! What all views share: tunnel endpoints, node names and VNI owners.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use membership::claim::Claim;
+use membership::hlc::Stamp;
+use membership::id::{Label, NodeId, Scope};
+use membership::record::{Fact, Intent};
+use membership::replica::Replica;
+
+use super::fact::{Content, TUNNEL_CLAIM_KIND, TunnelClaim, Vtep};
+use super::vni::{Owner, Owners};
+use crate::object::age::since;
+use crate::object::{Kind, Spec};
+use crate::types::address::tunnel_key;
+use crate::types::name::Vni;
+
+/// The cluster as the views of its domains need it.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Cluster {
+    /// Tunnel ends, each address at one host only.
+    pub hosts: BTreeMap<NodeId, Vtep>,
+    /// Hosts that say they have a tunnel address which is another host's: they have no tunnel end.
+    pub clashes: BTreeMap<NodeId, (IpAddr, NodeId)>,
+    /// What the nodes are called.
+    pub names: BTreeMap<NodeId, Label>,
+    /// Who has which VNI.
+    pub vnis: Owners,
+}
+
+impl Cluster {
+    /// Reads the facts of the system scope and the shown networks of all domains. Several domains' views can be made
+    /// from one value; a change of a Network, of a [`Vtep`], of a [`TunnelClaim`] or of the members makes it stale for
+    /// every domain. `verify` says whether a claim has its witnesses.
+    pub fn of<'a>(
+        names: BTreeMap<NodeId, Label>,
+        system: impl IntoIterator<Item = &'a Fact>,
+        intents: impl IntoIterator<Item = &'a Intent>,
+        verify: &dyn Fn(&Claim) -> Option<u64>,
+    ) -> Self {
+        let (hosts, clashes) = tunnel_ends(system, verify);
+        let vnis = Owners::of(intents.into_iter().filter_map(owner));
+        Self {
+            hosts,
+            clashes,
+            names,
+            vnis,
+        }
+    }
+
+    /// The same, from the replica. `names` are the members' (what a node is called, membership knows).
+    #[must_use]
+    pub fn from_replica(
+        replica: &Replica,
+        names: BTreeMap<NodeId, Label>,
+        verify: &dyn Fn(&Claim) -> Option<u64>,
+    ) -> Self {
+        let scopes: Vec<&Scope> = replica.scopes().collect();
+        let shown = scopes
+            .iter()
+            .flat_map(|scope| replica.intents(scope))
+            .map(|(_, siblings)| siblings.shown());
+        Self::of(names, replica.facts(&Scope::System), shown, verify)
+    }
+}
+
+/// One tunnel address at two hosts would let either speak for the other. Who claimed it has it; only among hosts that did
+/// not does the one have it that said it first, for each sets its own clock.
+fn tunnel_ends<'a>(
+    system: impl IntoIterator<Item = &'a Fact>,
+    verify: &dyn Fn(&Claim) -> Option<u64>,
+) -> (BTreeMap<NodeId, Vtep>, BTreeMap<NodeId, (IpAddr, NodeId)>) {
+    let facts: Vec<&Fact> = system.into_iter().filter(|fact| fact.scope == Scope::System).collect();
+    let mut said: Vec<(Stamp, NodeId, Vtep)> = facts.iter().filter_map(|fact| vtep(fact)).collect();
+    said.sort_by_key(|(stamp, node, _)| (*stamp, *node));
+    let (mut hosts, mut clashes) = (BTreeMap::new(), BTreeMap::new());
+    let mut holders = claimed(&facts, &said, verify);
+    for (_, node, vtep) in said {
+        let holder = |address: IpAddr| holders.get(&address).copied().filter(|holder| *holder != node);
+        let clash = vtep.addresses().find_map(|address| Some((address, holder(address)?)));
+        match clash {
+            Some(clash) => {
+                clashes.insert(node, clash);
+            }
+            None => {
+                holders.extend(vtep.addresses().map(|address| (address, node)));
+                hosts.insert(node, vtep);
+            }
+        }
+    }
+    (hosts, clashes)
+}
+
+/// Who claimed which address, of those that say they have it: what a host has left is free before the anchors know it.
+/// Of two proofs, one of which is of a host that gave the address back, that of the later list of anchors counts, then the
+/// older, then the lower id.
+fn claimed(
+    facts: &[&Fact],
+    said: &[(Stamp, NodeId, Vtep)],
+    verify: &dyn Fn(&Claim) -> Option<u64>,
+) -> BTreeMap<IpAddr, NodeId> {
+    let ends = said
+        .iter()
+        .flat_map(|(_, node, vtep)| vtep.addresses().map(|address| (*node, address)));
+    let ends: BTreeSet<(NodeId, IpAddr)> = ends.collect();
+    let proven = facts.iter().filter_map(|fact| {
+        let said = claim(fact).filter(|said| ends.contains(&(fact.origin, said.address)))?;
+        let list = verify(&said.claim)?;
+        Some((Reverse(list), fact.stamp, fact.origin, said.address))
+    });
+    let mut proven: Vec<(Reverse<u64>, Stamp, NodeId, IpAddr)> = proven.collect();
+    proven.sort_unstable();
+    let mut holders = BTreeMap::new();
+    for (_, _, node, address) in proven {
+        holders.entry(address).or_insert(node);
+    }
+    holders
+}
+
+/// A claim that is for what the fact says, and its origin's.
+fn claim(fact: &Fact) -> Option<TunnelClaim> {
+    if &*fact.key.kind != TUNNEL_CLAIM_KIND {
+        return None;
+    }
+    let said = TunnelClaim::decode(fact.body.as_ref()?).ok()?;
+    let claim = &said.claim;
+    let consistent = fact.key == said.key()
+        && claim.holder == fact.origin
+        && claim.scope == Scope::System
+        && *claim.key == *tunnel_key(said.address);
+    consistent.then_some(said)
+}
+
+fn vtep(fact: &Fact) -> Option<(Stamp, NodeId, Vtep)> {
+    if fact.key != Vtep::key() {
+        return None;
+    }
+    Some((fact.stamp, fact.origin, Vtep::decode(fact.body.as_ref()?).ok()?))
+}
+
+fn owner(intent: &Intent) -> Option<(Vni, Owner)> {
+    let Scope::Domain(domain) = &intent.scope else {
+        return None;
+    };
+    let (Kind::Network, network) = Kind::of_key(&intent.key)? else {
+        return None;
+    };
+    let Ok(Spec::Network(spec)) = Spec::decode(Kind::Network, intent.body.as_ref()?) else {
+        return None;
+    };
+    Some((
+        spec.vni?,
+        Owner {
+            stamp: since(intent),
+            domain: domain.clone(),
+            network,
+        },
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use membership::record::{Digest, Key};
+
+    use super::*;
+
+    fn host(number: u8) -> NodeId {
+        NodeId::of_key(&[number; 32])
+    }
+
+    fn fact(origin: NodeId, millis: u64, key: Key, said: &impl Content) -> Fact {
+        Fact {
+            origin,
+            scope: Scope::System,
+            epoch: 1,
+            seq: 1,
+            previous: Digest::default(),
+            key,
+            stamp: Stamp { millis, logical: 0 },
+            body: Some(said.encode().unwrap()),
+        }
+    }
+
+    /// A host says that its tunnels end here.
+    fn end(origin: NodeId, millis: u64, address: &str, underlay_mtu: u16) -> Fact {
+        let said = Vtep {
+            ipv4: Some(address.parse().unwrap()),
+            ipv6: None,
+            port: 4789,
+            underlay_mtu,
+        };
+        fact(origin, millis, Vtep::key(), &said)
+    }
+
+    /// A host says that `holder` claimed an address.
+    fn claimed(origin: NodeId, millis: u64, address: &str, holder: NodeId) -> Fact {
+        let address = address.parse().unwrap();
+        let claim = Claim {
+            scope: Scope::System,
+            key: tunnel_key(address).into(),
+            holder,
+            witnesses: Vec::new(),
+        };
+        let said = TunnelClaim { address, claim };
+        fact(origin, millis, said.key(), &said)
+    }
+
+    /// Who has a tunnel end, and who is said to clash with whom; only `proven` has its witnesses.
+    fn ends(facts: &[Fact], proven: &[NodeId]) -> (Vec<NodeId>, Vec<(NodeId, NodeId)>) {
+        let verify = |claim: &Claim| proven.contains(&claim.holder).then_some(1);
+        let cluster = Cluster::of(BTreeMap::new(), facts, [], &verify);
+        let reversed = Cluster::of(BTreeMap::new(), facts.iter().rev(), [], &verify);
+        assert_eq!(cluster, reversed, "in whatever order it is read");
+        let clashes = cluster.clashes.iter().map(|(node, (_, holder))| (*node, *holder));
+        (cluster.hosts.keys().copied().collect(), clashes.collect())
+    }
+
+    const ADDRESS: &str = "192.0.2.1";
+
+    #[test]
+    fn a_forged_early_stamp_takes_no_claimed_tunnel_address() {
+        let (victim, hostile) = (host(1), host(2));
+        let mut facts = vec![
+            end(victim, 1000, ADDRESS, 1500),
+            claimed(victim, 1001, ADDRESS, victim),
+            end(hostile, 0, ADDRESS, 1500),
+        ];
+        assert_eq!(ends(&facts, &[victim]), (vec![victim], vec![(hostile, victim)]));
+        // Nor does a claim that is somebody else's, or that nobody witnessed.
+        facts.push(claimed(hostile, 0, ADDRESS, victim));
+        assert_eq!(ends(&facts, &[victim]), (vec![victim], vec![(hostile, victim)]));
+        facts.pop();
+        facts.push(claimed(hostile, 0, ADDRESS, hostile));
+        assert_eq!(ends(&facts, &[victim]), (vec![victim], vec![(hostile, victim)]));
+    }
+
+    #[test]
+    fn who_says_his_claimed_address_again_keeps_it() {
+        let (right, misconfigured) = (host(1), host(2));
+        let again = [
+            end(misconfigured, 5, ADDRESS, 1500),
+            end(right, 9, ADDRESS, 9000),
+            claimed(right, 2, ADDRESS, right),
+        ];
+        assert_eq!(ends(&again, &[right]), (vec![right], vec![(misconfigured, right)]));
+    }
+
+    #[test]
+    fn without_claims_the_first_has_it_and_an_address_that_was_left_is_free() {
+        let (first, second) = (host(1), host(2));
+        let mut facts = vec![end(second, 5, ADDRESS, 1500), end(first, 2, ADDRESS, 1500)];
+        assert_eq!(ends(&facts, &[]), (vec![first], vec![(second, first)]));
+        // The first got another address; its claim is not given back yet.
+        facts[1] = end(first, 7, "192.0.2.9", 1500);
+        facts.push(claimed(first, 3, ADDRESS, first));
+        let mut both = vec![first, second];
+        both.sort();
+        assert_eq!(ends(&facts, &[first]), (both, Vec::new()));
+    }
+}
