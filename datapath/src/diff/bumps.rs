@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 
 use datapath_common::{Segment, slot};
 
-use super::{Change, Entry, Key, Operation};
-use crate::covering::Covering;
-use crate::tables::{Tables, vni_of};
+use super::Change;
+use super::covering::Covering;
+use crate::table::registry::{Entry, Key, Operation, Tables};
+use crate::table::tables::vni_of;
 
 /// The slots that these operations concern.
 pub(super) fn of(change: &Change<'_>, operations: &[Operation]) -> BTreeSet<u32> {

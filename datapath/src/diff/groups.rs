@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 
 use datapath_common::{Domain, Groups, Station, StationKey};
 
-use super::{Change, Entry, Operation};
+use super::Change;
 use crate::lower::{and, looked_at, or, without};
-use crate::tables::Tables;
+use crate::table::registry::{Entry, Operation, Tables};
 
 /// How the groups of a domain's entries change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,7 +102,7 @@ impl Policy {
         let domain = tables.domains.get(&number).copied();
         let mut rules = Tables::default();
         for set in domain.iter().flat_map(|domain| [domain.egress, domain.ingress]) {
-            rules.rules.extend(crate::tables::members(&tables.rules, set));
+            rules.rules.extend(crate::table::tables::members(&tables.rules, set));
         }
         Self {
             domain,

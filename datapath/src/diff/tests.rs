@@ -1,9 +1,12 @@
 //! The order of operations, and what they lead to.
 
-use datapath_common::{PEER_RESOLVED, ROUTE_CONNECTED, slot};
+pub(crate) mod generators;
+pub(crate) mod intermediate_states;
+
+use datapath_common::{Address, FloodTarget, Hop, MemberKey, PEER_RESOLVED, Peer, ROUTE_CONNECTED, Rule, slot};
 
 use super::*;
-use crate::tables::{family, trie_length};
+use crate::table::tables::{family, trie_length};
 
 const MAC: [u8; 6] = [2, 0, 0, 0, 0, 1];
 const STATION: StationKey = StationKey {
@@ -51,7 +54,7 @@ fn prefix_key(vni: u32) -> Prefix<PrefixKey> {
     let data = PrefixKey {
         vni: vni.to_be_bytes(),
         family: family(ip),
-        address: crate::tables::address(ip),
+        address: crate::table::tables::address(ip),
     };
     Prefix {
         data,
@@ -334,7 +337,7 @@ fn whoever_loses_or_gains_an_address_is_told() {
     installed.prefixes = [(prefix_key(10), wide)].into();
     let inside = NeighbourKey {
         vni: 10,
-        address: crate::tables::address([10, 1, 1, 1].into()),
+        address: crate::table::tables::address([10, 1, 1, 1].into()),
     };
     let mut wanted = installed.clone();
     wanted.neighbours.insert(inside, OWNER);
@@ -344,7 +347,7 @@ fn whoever_loses_or_gains_an_address_is_told() {
 
     let outside = NeighbourKey {
         vni: 10,
-        address: crate::tables::address([11, 1, 1, 1].into()),
+        address: crate::table::tables::address([11, 1, 1, 1].into()),
     };
     wanted.neighbours.remove(&inside);
     wanted.neighbours.insert(outside, OWNER);

@@ -6,7 +6,7 @@ use overlay::forwarding::{Forwarding, Segment};
 
 use super::Ground;
 use super::groups::Bits;
-use crate::tables::Tables;
+use crate::table::registry::Tables;
 
 /// Adds the set of a segment, under the number that it has if it is installed; the number and how many members it has.
 pub(super) fn lower(
@@ -71,7 +71,7 @@ mod tests {
     use membership::id::NodeId;
 
     use super::*;
-    use crate::lower::fixture::{forwarding, label, on, there, to_port};
+    use crate::lower::sim::{forwarding, label, on, there, to_port};
 
     #[test]
     fn group_frames_go_to_ports_and_to_member_hosts_with_a_tunnel() {

@@ -11,9 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use datapath_common::{Groups, ROUTER};
 use overlay::forwarding::{Direction, Forwarding, Group, Peer};
 
-use super::Ground;
-use super::rules;
-use crate::tables::Tables;
+use super::{Ground, rules};
+use crate::table::registry::Tables;
 
 /// How many bits there are.
 const BITS: u16 = 256;

@@ -9,7 +9,8 @@ use overlay::forwarding::{Forwarding, Route, Router};
 use overlay::name::{NetworkName, RouterName};
 
 use super::Ground;
-use crate::tables::{Prefix, Tables, address, family, trie_length};
+use crate::table::registry::{Prefix, Tables};
+use crate::table::tables::{address, family, trie_length};
 
 /// The numbers of the routers of a domain.
 pub(super) type Routers<'a> = BTreeMap<&'a RouterName, u32>;
@@ -106,7 +107,9 @@ fn keep(number: u32, installed: &Tables, tables: &mut Tables) {
     for (key, route) in installed.routes_of(number) {
         tables.routes.insert(*key, *route);
         if route.kind == map::ROUTE_VIA {
-            tables.hops.extend(crate::tables::members(&installed.hops, route.set));
+            tables
+                .hops
+                .extend(crate::table::tables::members(&installed.hops, route.set));
         }
     }
 }

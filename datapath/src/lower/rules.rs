@@ -7,7 +7,8 @@ use overlay::object::domain::DefaultPolicy;
 
 use super::Ground;
 use super::groups::Bits;
-use crate::tables::{PREFIX_HEAD, Tables, address, trie_length};
+use crate::table::registry::Tables;
+use crate::table::tables::{PREFIX_HEAD, address, trie_length};
 
 /// Protocol numbers (IANA).
 const TCP: u16 = 6;

@@ -7,7 +7,8 @@ use overlay::forwarding::{Forwarding, Place, Station};
 
 use super::groups::Bits;
 use super::{Ground, NOWHERE, port_flags};
-use crate::tables::{Prefix, Tables, address, family, trie_length};
+use crate::table::registry::{Prefix, Tables};
+use crate::table::tables::{address, family, trie_length};
 
 /// Adds all stations. One without an interface has addresses and is nowhere.
 pub(super) fn lower(wanted: &Forwarding, ground: &Ground<'_>, bits: &Bits, tables: &mut Tables) {

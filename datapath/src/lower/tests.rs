@@ -1,16 +1,19 @@
 //! Whole domains and the tables that they become.
 
+pub(crate) mod incremental;
+
 use std::collections::BTreeSet;
 
 use overlay::forwarding::{Direction, Peer};
 use overlay::object::domain::DefaultPolicy;
 
-use super::fixture::{
+use super::*;
+use crate::lower::sim::{
     HERE_MAC, ROUTER_MAC, SEGMENT, THERE_MAC, flooding, forwarding, grouped, here, interfaces, ip, lowered, mac,
     neighbour, on, peer, routed, rule, station, station_key, to_port, tunnels, vni,
 };
-use super::*;
-use crate::tables::{Prefix, family, trie_length};
+use crate::table::registry::Prefix;
+use crate::table::tables::{family, trie_length};
 
 #[test]
 fn a_domain_becomes_these_tables() {

@@ -7,7 +7,8 @@ use datapath_common as map;
 use membership::id::NodeId;
 use overlay::fact::Vtep;
 
-use crate::tables::{Tables, address};
+use crate::table::registry::Tables;
+use crate::table::tables::address;
 
 /// The hosts of a domain that can be reached at all, each with the number of its tunnel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -25,7 +26,7 @@ pub(crate) struct Local {
     pub(crate) ipv6: Option<Ipv6Addr>,
     pub(crate) port: u16,
     pub(crate) geneve_port: u16,
-    /// See [`crate::Config::strict_vxlan`].
+    /// See [`crate::config::Config::strict_vxlan`].
     pub(crate) strict_vxlan: bool,
 }
 
@@ -79,7 +80,7 @@ pub(crate) fn keep_tunnels_of(others: &BTreeSet<u32>, installed: &Tables, wanted
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lower::fixture::{ip, peer};
+    use crate::lower::sim::{ip, peer};
 
     #[test]
     fn the_tunnel_is_ipv4_if_both_have_it() {

@@ -1,4 +1,4 @@
-//! Frames by which daemons test whether tunnelled TCP arrives whole (`datapath/src/streams.rs`). They go into the kernel's
+//! Frames by which daemons test whether tunnelled TCP arrives whole (`datapath/src/monitor/offload_test/mod.rs`). They go into the kernel's
 //! tunnel device and come out of it, since the kernel has to treat them as a workload's. They are for a MAC address that
 //! nobody has: where they pass, the daemon's packet socket sees them, and the host's stack leaves them alone.
 

@@ -36,7 +36,7 @@ const ELSEWHERE: [Row; 9] = [
     (
         Reason::DeviceReceive,
         "no program says it: it is read from the counters of interfaces",
-        include_str!("../../../src/lost.rs"),
+        include_str!("../../../src/monitor/link_drops.rs"),
         "losses_are_added_up_over_interfaces_that_come_and_go",
     ),
     (

@@ -1,0 +1,33 @@
+//! Keys and values of the maps.
+
+mod conntrack;
+mod flow;
+mod output;
+mod policy;
+mod route;
+mod switch;
+
+pub use conntrack::{Bucket, Connection, ConnectionKey, FragmentKey, FragmentState, LimitKey};
+pub use flow::{
+    DOMAIN_SLOTS, FLOW_CHAIN_SHIFT, FLOW_ENCAPSULATE, FLOW_FLOOD, FLOW_GENEVE, FLOW_NAMESPACE, FLOW_REPLY, FLOW_ROUTED,
+    FLOW_TUNNEL, Flow, FlowKey, STATION_SLOTS, TELL, TICK_SHIFT,
+};
+pub use output::{Count, DropKey, KERNEL_DECAP_L3, KERNEL_STRICT, KERNEL_TRACE, PEER_RESOLVED, Peer, Settings, Trace};
+pub use policy::{
+    ACTION_ALLOW, ACTION_AUDIT, ACTION_DENY, ANY, DOMAIN_ALLOW, Domain, Function, Groups, ICMP_OF_FAMILY, MemberKey,
+    PREFIX4, PREFIX6, Rule,
+};
+pub use route::{Hop, ROUTE_BLACKHOLE, ROUTE_CONNECTED, ROUTE_VIA, Route, RouteKey};
+pub use switch::{
+    FLOOD_PEER, FLOOD_PORT, FloodTarget, HERE, NEIGHBOUR_ROUTER, Neighbour, NeighbourKey, PORT_NAMESPACE, Port,
+    PrefixKey, ROUTER, SEGMENT_FLOOD, SEGMENT_GENEVE, Segment, Station, StationKey,
+};
+
+/// An IPv6 address, or an IPv4 address mapped into one, in network order.
+pub type Address = [u8; 16];
+
+/// The address of an IPv4 address: `::ffff:a.b.c.d`.
+#[must_use]
+pub const fn mapped(v4: [u8; 4]) -> Address {
+    [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, v4[0], v4[1], v4[2], v4[3]]
+}

@@ -1,0 +1,132 @@
+//! Map keys and values of ports, the FDB and flooding.
+
+use super::{Address, Groups};
+
+layouts! {
+    /// Value of `PORTS` (key: ifindex): a workload's interface.
+    Port {
+        /// The domain's number on this host.
+        domain: u32,
+        /// The endpoint's number on this host.
+        endpoint: u32,
+        /// VNI of its segment.
+        vni: u32,
+        /// `PORT_*`.
+        flags: u32,
+        /// Its station's slot of `GENERATIONS`.
+        slot: u32,
+        /// The endpoint's MAC address.
+        mac: [u8; 6],
+        /// The MAC address of the host side of its interface, zero if it has none of its own (a tap).
+        host_mac: [u8; 6],
+    }
+
+    /// Key of `STATIONS`.
+    StationKey {
+        /// Segment.
+        vni: u32,
+        /// MAC address.
+        mac: [u8; 6],
+        /// Zero.
+        zero: [u8; 2],
+    }
+
+    /// Value of `STATIONS`: where a MAC address lives.
+    Station {
+        /// Number of the host it lives on, `HERE` for this one, `ROUTER` for the segment's router.
+        peer: u32,
+        /// Here: its interface; else 0.
+        ifindex: u32,
+        /// Here: the endpoint's number; else 0.
+        endpoint: u32,
+        /// `PORT_*` of the interface.
+        flags: u32,
+        /// Its slot of `GENERATIONS`.
+        slot: u32,
+        /// Zero.
+        zero: u32,
+        /// The selectors of the domain's rules that its endpoint matches, bit by bit.
+        groups: Groups,
+    }
+
+    /// Key of `NEIGHBOURS`.
+    NeighbourKey {
+        /// Segment.
+        vni: u32,
+        /// IP address.
+        address: Address,
+    }
+
+    /// Value of `NEIGHBOURS` and `PREFIXES`: whose an address is.
+    Neighbour {
+        /// Its MAC address.
+        mac: [u8; 6],
+        /// `NEIGHBOUR_*`.
+        flags: u16,
+    }
+
+    /// Key of `PREFIXES`, a trie: extra addresses and prefixes that a station may use as a source.
+    PrefixKey {
+        /// Segment, in network order.
+        vni: [u8; 4],
+        /// 4 or 6.
+        family: [u8; 4],
+        /// IP address.
+        address: Address,
+    }
+
+    /// Value of `SEGMENTS` (key: VNI).
+    Segment {
+        /// The domain's number on this host.
+        domain: u32,
+        /// `SEGMENT_*`.
+        flags: u32,
+        /// MTU of its interfaces: the largest IP packet, in bytes.
+        mtu: u32,
+        /// Number of its router; 0 if it has none.
+        router: u32,
+        /// MAC address of its router; zero if it has none.
+        router_mac: [u8; 6],
+        /// Zero.
+        zero: [u8; 2],
+        /// The router's IPv4 address in it, mapped: whom its ICMP errors come from; zero if it has none.
+        gateway4: Address,
+        /// The router's IPv6 address in it; zero if it has none.
+        gateway6: Address,
+        /// Set in `FLOODS` of who gets its group frames; 0 if nobody does.
+        flood: u32,
+        /// How many they are.
+        flood_targets: u32,
+    }
+
+    /// Value of `FLOODS` (key: `MemberKey`): one of those who get a segment's group frames. The sender is among them.
+    FloodTarget {
+        /// `FLOOD_PORT`, `FLOOD_PEER`.
+        kind: u32,
+        /// Of a port, its interface; of a peer, its number.
+        target: u32,
+        /// Of a port, its endpoint's number; else 0.
+        endpoint: u32,
+        /// Zero.
+        zero: u32,
+        /// Of a port, its endpoint's groups; else none.
+        groups: Groups,
+    }
+}
+
+/// `Station::peer` of a station on this host.
+pub const HERE: u32 = 0;
+/// The other end is in another namespace: `bpf_redirect_peer` may be used.
+pub const PORT_NAMESPACE: u32 = 1;
+/// `Station::peer` of the router of a segment.
+pub const ROUTER: u32 = u32::MAX;
+/// Tunnels of the segment are Geneve (RFC 8926), not VXLAN.
+pub const SEGMENT_GENEVE: u32 = 1;
+/// Frames for a MAC address that nobody has, and questions for such an address, go to all of the segment.
+pub const SEGMENT_FLOOD: u32 = 2;
+/// `FloodTarget::kind`: an interface of this host.
+pub const FLOOD_PORT: u32 = 1;
+/// `FloodTarget::kind`: another host.
+pub const FLOOD_PEER: u32 = 2;
+/// The address is one of the router's own.
+pub const NEIGHBOUR_ROUTER: u16 = 1;

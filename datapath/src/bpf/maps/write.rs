@@ -1,0 +1,123 @@
+//! Applies map operations in batches.
+
+use std::mem::discriminant;
+
+use super::{Maps, NO_PEER, counts, select};
+use crate::diff::installed::Installed;
+use crate::error::Error;
+use crate::sys::bpf_syscall::Stopped;
+use crate::table::registry::{Entry, Key, Operation};
+
+impl Maps {
+    /// Does the operations, also those behind one for which a map has no room: whatever is not there is not reached,
+    /// and nothing can be done for want of it. But where a set of rules or routes has no room, what was installed stays
+    /// in force, less what had to go. `installed` follows. Returns the first such error, any other at once.
+    pub(crate) fn obey(&mut self, operations: &[Operation], installed: &mut Installed) -> Result<(), Error> {
+        let mut full = Ok(());
+        for run in operations.chunk_by(|a, b| kind(a) == kind(b)) {
+            match self.all(run, installed) {
+                Err(error @ Error::Full { .. }) => full = full.and(Err(error)),
+                other => other?,
+            }
+            if full.is_err() && run.iter().any(|operation| member(operation).is_some()) {
+                self.give_up(operations, installed)?;
+                break;
+            }
+        }
+        full
+    }
+
+    /// Operations of one kind, also those behind one for which there is no room.
+    fn all(&mut self, run: &[Operation], installed: &mut Installed) -> Result<(), Error> {
+        let mut full = Ok(());
+        let mut left = run;
+        while !left.is_empty() {
+            // Where one found no room, few others do: each is tried by itself.
+            let (some, rest) = left.split_at(if full.is_ok() { left.len() } else { 1 });
+            match self.run(some, installed) {
+                Ok(()) => {
+                    some.iter().for_each(|operation| installed.note(operation));
+                    left = rest;
+                }
+                Err(Stopped { done, error }) => {
+                    let (did, undone) = left.split_at(done.min(left.len()));
+                    did.iter().for_each(|operation| installed.note(operation));
+                    if !matches!(error, Error::Full { .. }) {
+                        return Err(error);
+                    }
+                    full = full.and(Err(error));
+                    left = undone.get(1..).unwrap_or_default();
+                }
+            }
+        }
+        full
+    }
+
+    /// Removes what was written of sets that nothing refers to yet, and voids what was decided before.
+    fn give_up(&mut self, operations: &[Operation], installed: &mut Installed) -> Result<(), Error> {
+        let removals: Vec<_> = operations.iter().filter_map(member).map(Operation::Remove).collect();
+        let bumps = operations.iter().filter(|o| matches!(o, Operation::Bump(_))).copied();
+        let both: Vec<_> = removals.into_iter().chain(bumps).collect();
+        for run in both.chunk_by(|a, b| kind(a) == kind(b)) {
+            self.all(run, installed)?;
+        }
+        Ok(())
+    }
+
+    /// Operations of one kind.
+    fn run(&mut self, run: &[Operation], installed: &Installed) -> Result<(), Stopped> {
+        match run.first() {
+            Some(Operation::Bump(_)) => self.bump(run),
+            // Array slots cannot be deleted.
+            Some(Operation::Remove(Key::Peer(_))) => self.peers.put(&select(run, |operation| match operation {
+                Operation::Remove(Key::Peer(number)) => Some((number, NO_PEER)),
+                _ => None,
+            })),
+            Some(Operation::Remove(Key::Rule(_))) => {
+                self.write_desired(run)?;
+                // Set numbers are reused, so a rule's counters go with it.
+                let counted = select(run, |operation| match operation {
+                    Operation::Remove(Key::Rule(key)) if installed.tables().rules.get(&key).is_some_and(counts) => {
+                        Some(key)
+                    }
+                    _ => None,
+                });
+                self.forget_audits(counted).map_err(|error| Stopped { done: 0, error })
+            }
+            _ => self.write_desired(run),
+        }
+    }
+
+    fn bump(&mut self, run: &[Operation]) -> Result<(), Stopped> {
+        let mut counts = Vec::new();
+        for operation in run {
+            if let Operation::Bump(slot) = operation
+                && let Some(count) = self.counted.get_mut(*slot as usize)
+            {
+                *count = count.wrapping_add(1);
+                counts.push((*slot, *count));
+            }
+        }
+        self.generations.put(&counts)
+    }
+}
+
+/// Operations of the same kind are about the same map and do the same.
+fn kind(operation: &Operation) -> impl PartialEq + use<> {
+    match operation {
+        Operation::Put(entry) => (discriminant(operation), Some(discriminant(entry)), None),
+        Operation::Remove(key) => (discriminant(operation), None, Some(discriminant(key))),
+        Operation::Bump(_) => (discriminant(operation), None, None),
+    }
+}
+
+/// The member of a set that an operation writes. What refers to a set takes it for whole.
+fn member(operation: &Operation) -> Option<Key> {
+    match operation {
+        Operation::Put(Entry::Rule(key, _)) => Some(Key::Rule(*key)),
+        Operation::Put(Entry::Route(key, _)) => Some(Key::Route(*key)),
+        Operation::Put(Entry::Hop(key, _)) => Some(Key::Hop(*key)),
+        Operation::Put(Entry::Flood(key, _)) => Some(Key::Flood(*key)),
+        _ => None,
+    }
+}

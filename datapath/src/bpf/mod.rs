@@ -1,0 +1,12 @@
+//! Loading, pinning and attaching programs, and access to maps.
+
+pub(crate) mod attach;
+pub(crate) mod bpffs;
+pub(crate) mod clsact;
+pub(crate) mod features;
+pub(crate) mod load;
+pub(crate) mod maps;
+pub mod object;
+pub(crate) mod punt;
+pub(crate) mod rcu_expedite;
+pub(crate) mod tcx;

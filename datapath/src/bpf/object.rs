@@ -1,0 +1,88 @@
+//! The embedded eBPF objects.
+
+use std::io::ErrorKind;
+
+use aya::include_bytes_aligned;
+use aya::programs::{ProgramError, SchedClassifier};
+use nix::sys::signal::{SigSet, SigmaskHow};
+
+/// The ELF object of the programs, aligned for parsing.
+pub static OBJECT: &[u8] = include_bytes_aligned!(concat!(env!("OUT_DIR"), "/fabric"));
+
+macro_rules! functions {
+    ($($name:literal),+ $(,)?) => {
+        &[$(($name, include_bytes_aligned!(concat!(env!("OUT_DIR"), "/", $name)))),+]
+    };
+}
+
+/// Functions by name, those in C with `.o`: the least one, one that counts, and what tests need.
+pub static FUNCTIONS: &[(&str, &[u8])] = functions![
+    "pass",
+    "pass.o",
+    "count",
+    "count.o",
+    "drop",
+    "garbage",
+    "write.o",
+    "store.o",
+    "redirect.o",
+    "call.o",
+    "pin.o",
+    "large.o",
+];
+
+/// How often the kernel is asked to take a program.
+const ATTEMPTS: usize = 5;
+
+/// Loads a program.
+pub fn load(program: &mut SchedClassifier) -> Result<(), ProgramError> {
+    let gave_up = |error: &ProgramError| match error {
+        ProgramError::LoadError { io_error, .. } => io_error.kind() == ErrorKind::WouldBlock,
+        _ => false,
+    };
+    verified(|| program.load(), gave_up)
+}
+
+/// Has the kernel verify something. The verifier gives up where a signal is for this thread, and expects to be asked again
+/// (`EAGAIN`). Other threads take the signals meanwhile: where many children end, there was one for each attempt.
+pub(crate) fn verified<T, E>(mut ask: impl FnMut() -> Result<T, E>, gave_up: impl Fn(&E) -> bool) -> Result<T, E> {
+    let before = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK);
+    let mut result = ask();
+    for _ in 1..ATTEMPTS {
+        if !result.as_ref().is_err_and(&gave_up) {
+            break;
+        }
+        result = ask();
+    }
+    // Both fail for an invalid address only.
+    let _ = before.and_then(|before| before.thread_set_mask());
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::sys::signal::Signal;
+
+    use super::*;
+
+    #[test]
+    fn the_kernel_is_asked_again_and_not_disturbed() {
+        let before = SigSet::thread_get_mask();
+        for (refusals, taken) in [(0, true), (4, true), (5, false)] {
+            let mut asked = 0;
+            let ask = || {
+                assert!(SigSet::thread_get_mask().expect("it has one").contains(Signal::SIGCHLD));
+                asked += 1;
+                if asked > refusals { Ok(()) } else { Err("again") }
+            };
+            assert_eq!(verified(ask, |error| *error == "again").is_ok(), taken, "{refusals}");
+        }
+        let mut asked = 0;
+        let ask = || {
+            asked += 1;
+            Err::<(), _>("never")
+        };
+        assert_eq!(verified(ask, |error| *error == "again"), Err("never"));
+        assert_eq!((asked, SigSet::thread_get_mask()), (1, before));
+    }
+}

@@ -1,0 +1,310 @@
+//! Opens the datapath of this host and reports its state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use datapath_common::punt::PUNT_INTERFACE;
+use membership::id::NodeId;
+use overlay::fact::Binding;
+use overlay::forwarding::Forwarding;
+use overlay::name::{DomainName, EndpointName};
+use overlay::object::domain::{DefaultPolicy, Encapsulation};
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::incremental::Here;
+use super::refresh::Refresh;
+use super::status::{self, Counted, Status};
+use super::upgrade::Succession;
+use crate::bpf::attach::Stubs;
+use crate::bpf::bpffs::{self, Pins};
+use crate::bpf::features::Kernel;
+use crate::bpf::load::{Loaded, load};
+use crate::bpf::maps::set_others_aside;
+use crate::bpf::maps::state::MapState;
+use crate::bpf::punt::Punts;
+use crate::bpf::rcu_expedite::Hurry;
+use crate::config::Config;
+use crate::diff::diff;
+use crate::error::Error;
+use crate::function::Functions;
+use crate::lower::Local;
+use crate::monitor::audits::AuditCount;
+use crate::monitor::drops::{self, DropCount};
+use crate::monitor::poll::Monitors;
+use crate::port::binding::{Surroundings, Waiting};
+use crate::port::setup::Ports;
+use crate::sys::events::{LINKS, NEIGHBOURS, ROUTES};
+use crate::sys::links::{Owner, is_unfinished, owner_of};
+use crate::sys::netlink::{Link, Netlink};
+use crate::table::ids::Name;
+use crate::underlay::interfaces::{Underlay, UnderlayMtu};
+
+/// The programs and maps of this host, loaded and attached. Dropping it leaves all in force.
+#[derive(Debug)]
+pub struct Datapath {
+    pub(crate) node: NodeId,
+    pub(crate) local: Local,
+    kernel: Kernel,
+    pub(crate) stubs: Stubs,
+    pub(crate) state: MapState,
+    /// The hitless upgrade from another build.
+    pub(crate) succession: Succession,
+    pub(crate) functions: Functions,
+    pub(crate) ports: Ports,
+    /// The stations of this host, of every domain that is as it was applied last.
+    pub(crate) here: BTreeMap<DomainName, Here>,
+    pub(crate) netlink: Netlink,
+    /// Every interface, as it was seen last.
+    pub(crate) links: BTreeMap<u32, Link>,
+    pub(crate) underlay: Underlay,
+    pub(crate) monitors: Monitors,
+    counted: Counted,
+    pub(crate) refresh: Refresh,
+}
+
+impl Datapath {
+    /// Loads the programs (or takes over what is pinned), reads back what is installed, ends all decisions that were made
+    /// from it before, and attaches to the underlay interfaces. Call it, and all else, from a tokio runtime in the host's
+    /// network namespace. What a build with other layouts left stays in force: apply every domain, then
+    /// [`Datapath::take_over`].
+    pub async fn open(config: Config) -> Result<Self, Error> {
+        let kernel = Kernel::probe()?;
+        if bpffs::ensure_mounted(&config.bpffs)? {
+            info!(path = %config.bpffs.display(), "mounted a bpf file system");
+        }
+        let pins = Pins::new(&config.bpffs, config.node);
+        Hurry::end_former(&pins);
+        set_others_aside(&pins)?;
+        let local = Local {
+            ipv4: config.ipv4,
+            ipv6: config.ipv6,
+            port: config.port,
+            geneve_port: config.geneve_port,
+            strict_vxlan: config.strict_vxlan,
+        };
+        let Loaded { maps, ebpf, bank } = load(&pins, &kernel, local)?;
+        let succession = Succession::begin(&pins, bank)?;
+        let mut datapath = Self {
+            node: config.node,
+            local,
+            stubs: Stubs {
+                ebpf,
+                node: config.node,
+                pins,
+                mechanism: kernel.mechanism(),
+                programs: maps.programs_id,
+                attached: BTreeSet::new(),
+            },
+            kernel,
+            state: MapState::read(maps)?,
+            succession,
+            functions: Functions::default(),
+            ports: Ports::default(),
+            here: BTreeMap::new(),
+            netlink: Netlink::connect()?,
+            links: BTreeMap::new(),
+            underlay: Underlay::default(),
+            monitors: Monitors::default(),
+            counted: Counted::default(),
+            refresh: Refresh::subscribe()?,
+        };
+        datapath.tidy()?;
+        for unfinished in datapath.netlink.links().await?.values() {
+            if is_unfinished(unfinished, datapath.node) {
+                datapath.netlink.delete(unfinished).await?;
+            }
+        }
+        datapath.links = datapath.netlink.links().await?;
+        datapath.succeed()?;
+        datapath.device_setup().keep_devices(true).await?;
+        datapath.follow(LINKS | ROUTES | NEIGHBOURS).await?;
+        // Who opens it applies all domains.
+        datapath.refresh.changed = false;
+        Ok(datapath)
+    }
+
+    /// Removes all of a domain. Costs little if there is nothing: anybody can say something in ten thousand domains that there
+    /// are not.
+    pub async fn remove(&mut self, domain: &DomainName) -> Result<(), Error> {
+        if !self.may_have(domain) {
+            return Ok(());
+        }
+        let nothing = Forwarding {
+            domain: domain.clone(),
+            default_policy: DefaultPolicy::Deny,
+            encapsulation: Encapsulation::default(),
+            networks: BTreeMap::new(),
+            routers: BTreeMap::new(),
+            rules: Vec::new(),
+            ports: BTreeMap::new(),
+            stations: BTreeMap::new(),
+            hosts: BTreeMap::new(),
+            conditions: BTreeMap::new(),
+        };
+        self.apply(&nothing).await.map(|_| ())
+    }
+
+    /// Whether an endpoint's interface or namespace can be used at this moment, without touching it: nothing if it can,
+    /// or why not and what to do. What cannot would wait in `apply`. What comes back does not need the datapath: it can be
+    /// awaited beside it.
+    pub fn check(
+        &self,
+        domain: &DomainName,
+        endpoint: &EndpointName,
+        binding: &Binding,
+    ) -> impl Future<Output = Result<Option<String>, Error>> + Send + use<> {
+        let (node, underlay, binding) = (self.node, self.underlay.interfaces.clone(), binding.clone());
+        let name = Name {
+            domain: domain.clone(),
+            endpoint: Some(endpoint.clone()),
+        };
+        let own = self.state.numbers.number(&name);
+        let mut taken = self.taken(0);
+        taken.retain(|ifindex, _| {
+            let port = self.state.installed.tables().ports.get(ifindex);
+            port.map(|port| port.endpoint) != own
+        });
+        let (domain, endpoint) = (domain.clone(), endpoint.clone());
+        async move {
+            let netlink = Netlink::connect()?;
+            let surroundings = Surroundings {
+                links: &netlink.links().await?,
+                addresses: netlink.addresses().await?,
+                underlay: &underlay,
+                taken,
+            };
+            let owner = Owner {
+                node,
+                domain: &domain,
+                endpoint: &endpoint,
+            };
+            let checked = surroundings.check_inside(&netlink, owner, &binding).await;
+            Ok(checked.err().map(|Waiting(text)| text))
+        }
+    }
+
+    /// Whether something of a domain may be installed, or has an interface.
+    fn may_have(&self, domain: &DomainName) -> bool {
+        let name = Name {
+            domain: domain.clone(),
+            endpoint: None,
+        };
+        let mut owners = self.links.values().filter_map(|link| owner_of(link, self.node));
+        self.state.numbers.number(&name).is_some() || owners.any(|(of, _)| of == *domain)
+    }
+
+    /// Domains of which something is installed, or has an interface; by name.
+    #[must_use]
+    pub fn domains(&self) -> Vec<DomainName> {
+        let tables = self.state.installed.tables();
+        let segments = tables.segments.values().map(|segment| segment.domain);
+        let numbers: BTreeSet<u32> = segments.chain(tables.ports.values().map(|port| port.domain)).collect();
+        let installed = numbers.iter().filter_map(|number| self.state.numbers.name(*number));
+        let owners = self.links.values().filter_map(|link| owner_of(link, self.node));
+        let domains = installed.map(|name| name.domain.clone());
+        domains
+            .chain(owners.map(|(domain, _)| domain))
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect()
+    }
+
+    /// The way of packets to user space and back, until it is dropped.
+    pub fn punts(&mut self) -> Result<Punts, Error> {
+        Punts::open(&mut self.stubs.ebpf, PUNT_INTERFACE)
+    }
+
+    /// The drop counters, summed over CPUs; and what the kernel dropped on our interfaces, about a second old.
+    pub fn drops(&self) -> Result<Vec<DropCount>, Error> {
+        let counts = self.state.maps.drops()?;
+        Ok(counts
+            .into_iter()
+            .chain(self.monitors.lost.counts())
+            .map(|(key, count)| drops::named(key, count, &self.state.numbers))
+            .collect())
+    }
+
+    /// What the audit rules counted of the domains that were applied since `open`, summed over CPUs. The counters of a
+    /// domain's direction start from zero when its rules change.
+    pub fn audits(&self) -> Result<Vec<AuditCount>, Error> {
+        let counts = self.state.maps.audits()?;
+        Ok(self
+            .monitors
+            .audited
+            .named(&counts, &self.state.numbers, self.state.installed.tables()))
+    }
+
+    /// What the interfaces carry by which tunnels leave, or would if there were other hosts. [`Error::Address`] if no
+    /// interface has a tunnel address of ours.
+    pub fn underlay_mtu(&self) -> Result<UnderlayMtu, Error> {
+        self.underlay.carried.map_err(Error::Address)
+    }
+
+    /// What runs.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let hooks = status::hooks(&self.stubs.pins, &self.links)
+            .inspect_err(|error| warn!(error = error.words(), "cannot read what is attached"))
+            .unwrap_or_default();
+        let counts = self
+            .counted
+            .counts(&self.state.maps, Instant::now())
+            .inspect_err(|error| warn!(error = error.words(), "cannot count connections"))
+            .unwrap_or_default();
+        let underlay = self
+            .underlay
+            .interfaces
+            .iter()
+            .filter_map(|ifindex| self.links.get(ifindex));
+        Status {
+            kernel: self.kernel.release.clone(),
+            hooks,
+            fallbacks: self.kernel.fallbacks(),
+            underlay: underlay.map(|link| (link.name.clone(), link.mtu)).collect(),
+            devices: self.underlay.devices.status(),
+            self_test: self.monitors.streams.adds_to(self.monitors.tests.status()),
+            counts,
+            waits: self.waits(),
+        }
+    }
+
+    /// Removes what nothing refers to or nobody knows; and a daemon may have died between a change and its bump.
+    fn tidy(&mut self) -> Result<(), Error> {
+        let sound = self.state.installed.tables().sound(&self.state.numbers);
+        let operations = diff(self.state.installed.tables(), &sound);
+        self.state.obey(&operations)?;
+        self.state.maps.bump_all()?;
+        self.find_functions()?;
+        self.state
+            .maps
+            .forget_traffic(|domain| self.state.numbers.name(domain).is_none())?;
+        let sets: BTreeSet<u32> = sound.rules.keys().map(|key| key.set).collect();
+        self.state.maps.forget_audits_but(&sets)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A daemon awaits these on whatever thread its runtime has.
+    #[test]
+    fn a_datapath_can_be_used_from_a_task() {
+        fn sendable<T: Send>(_: fn(&'static mut Datapath, &'static Forwarding) -> T) {}
+        sendable(|datapath, wanted| datapath.apply(wanted));
+        sendable(|datapath, _| datapath.changed());
+        sendable(|datapath, wanted| datapath.remove(&wanted.domain));
+        sendable(|_, _| {
+            Datapath::open(Config {
+                bpffs: "/".into(),
+                node: NodeId::of_key(&[1; 32]),
+                ipv4: None,
+                ipv6: None,
+                port: 1,
+                geneve_port: 2,
+                strict_vxlan: false,
+            })
+        });
+        sendable(|_, _| crate::purge("/".as_ref(), NodeId::of_key(&[1; 32])));
+    }
+}

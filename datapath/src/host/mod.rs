@@ -1,0 +1,13 @@
+//! The `Datapath` type, which ties the other folders together.
+
+pub(crate) mod apply;
+pub(crate) mod datapath;
+pub(crate) mod drift;
+pub(crate) mod functions;
+pub(crate) mod incremental;
+pub(crate) mod map_writer;
+pub mod preflight;
+pub(crate) mod purge;
+pub(crate) mod refresh;
+pub(crate) mod status;
+pub(crate) mod upgrade;

@@ -1,0 +1,246 @@
+//! Handles kernel events and periodic checks between domain changes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use datapath_common::Peer;
+use tokio::time::{Instant, Interval, MissedTickBehavior};
+use tracing::warn;
+
+use super::datapath::Datapath;
+use super::drift::Verify;
+use crate::bpf::attach::Hook;
+use crate::error::Error;
+use crate::monitor::poll::Observed;
+use crate::sys::events::{Events, LINKS, NEIGHBOURS, ROUTES};
+use crate::sys::netlink::Netlink;
+use crate::table::registry::{Entry, Operation};
+use crate::table::tables::ip;
+use crate::underlay::device::DeviceSetup;
+use crate::underlay::interfaces;
+use crate::underlay::nexthop::{self, Ends};
+
+/// Between two rounds of following the kernel: many changes come in bursts.
+const SETTLE: Duration = Duration::from_millis(50);
+/// How often namespaces of ports and stubs on interfaces are looked at, for nothing tells when they change; and some of
+/// the connections.
+const LOOK: Duration = Duration::from_secs(1);
+/// Besides what events tell: it is time to look.
+const LOOKS: u8 = 8;
+
+/// Kernel events and timers that wait to be handled.
+#[derive(Debug)]
+pub(crate) struct Refresh {
+    events: Events,
+    /// Ticks for checking the namespaces of ports, the stubs and the connections.
+    looks: Interval,
+    /// Unhandled events; kept when `changed` is cancelled.
+    pending: u8,
+    /// When to handle them, since they come in bursts.
+    settled: Instant,
+    pub(crate) verify: Verify,
+    /// All domains must be applied again.
+    pub(crate) changed: bool,
+}
+
+impl Refresh {
+    pub(crate) fn subscribe() -> Result<Self, Error> {
+        let mut looks = tokio::time::interval(LOOK);
+        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Ok(Self {
+            events: Events::subscribe()?,
+            looks,
+            pending: 0,
+            settled: Instant::now(),
+            verify: Verify::default(),
+            changed: false,
+        })
+    }
+}
+
+impl Datapath {
+    /// Resolves when an interface or a namespace that a port hangs on came, went or changed, or
+    /// [`Datapath::underlay_mtu`] did: `apply` all domains then. Meanwhile it follows routes, next hops and underlay interfaces by itself and sweeps connections that are
+    /// over, so it should always be awaited somewhere. Cancel-safe.
+    pub async fn changed(&mut self) {
+        loop {
+            self.noticed().await;
+            if self.follow_up().await {
+                return;
+            }
+        }
+    }
+
+    /// Resolves when there is something to follow up. Cancel-safe, and quick to come where it was cancelled.
+    pub async fn noticed(&mut self) {
+        while !self.refresh.changed {
+            self.refresh.pending |= self.refresh.events.take();
+            if self.refresh.pending != 0 {
+                return tokio::time::sleep_until(self.refresh.settled).await;
+            }
+            self.wait().await;
+        }
+    }
+
+    /// Follows what was noticed; whether to `apply` all domains, as [`Datapath::changed`] says. What is cancelled here is
+    /// done again from its beginning: who often has something else to do lets it end.
+    pub async fn follow_up(&mut self) -> bool {
+        let pending = self.refresh.pending;
+        if pending != 0 {
+            let rest = match self.follow(pending).await {
+                Ok(()) => {
+                    self.refresh.pending = 0;
+                    SETTLE
+                }
+                Err(error) => {
+                    let error = error.words();
+                    warn!(error, "cannot follow the kernel's interfaces and routes: trying again");
+                    LOOK
+                }
+            };
+            self.refresh.settled = Instant::now() + rest;
+        }
+        std::mem::take(&mut self.refresh.changed)
+    }
+
+    /// Attaches to every underlay interface, and detaches from what is none any more.
+    pub(crate) async fn attach_underlay(&mut self, peers: &BTreeMap<u32, Peer>) -> Result<(), Error> {
+        let addresses = self.netlink.addresses().await?;
+        self.underlay.uplinks.retain(|number, _| peers.contains_key(number));
+        self.underlay.interfaces =
+            interfaces::interfaces(&self.local, &self.links, &addresses, peers, &self.underlay.uplinks);
+        let (local, links) = (&self.local, &self.links);
+        let carried = self
+            .netlink
+            .carried(local, links, &addresses, &self.underlay.uplinks)
+            .await?;
+        self.refresh.changed |= carried != self.underlay.carried;
+        self.underlay.carried = carried;
+        if self.succession.is_pending() {
+            // By which tunnels arrive that only the other build knows.
+            let attached = self.stubs.underlay()?.into_iter();
+            self.underlay
+                .interfaces
+                .extend(attached.filter(|ifindex| self.links.contains_key(ifindex)));
+        }
+        for link in self
+            .underlay
+            .interfaces
+            .iter()
+            .filter_map(|ifindex| self.links.get(ifindex))
+        {
+            self.stubs.attach(link, Hook::FromUnderlay)?;
+        }
+        self.stubs.sweep(&self.links, &self.underlay.interfaces)
+    }
+
+    /// Follows what happened: underlay interfaces, routes, next hops. The tables of the domains stay.
+    pub(crate) async fn follow(&mut self, happened: u8) -> Result<(), Error> {
+        self.reconnect()?;
+        self.recover()?;
+        if happened & LINKS != 0 {
+            self.links = self.netlink.links().await?;
+            self.refresh.changed |= self.ports.watch.differs(&self.links);
+            self.device_setup().keep_devices(false).await?;
+        }
+        if happened & LOOKS != 0 {
+            self.look().await;
+        }
+        if happened & (LINKS | ROUTES | NEIGHBOURS) == 0 {
+            return Ok(());
+        }
+        let installed = self.state.installed.tables().peers.clone();
+        let peers = if happened & (LINKS | ROUTES) != 0 {
+            let tunnels = installed.iter().map(|(n, peer)| (*n, self.ends(peer))).collect();
+            let (peers, uplinks) = nexthop::route_peers(&self.netlink, &self.links, &tunnels).await?;
+            self.underlay.uplinks = uplinks;
+            self.attach_underlay(&peers).await?;
+            if !self.succession.is_pending() {
+                nexthop::release_neighbours(&self.netlink, &peers).await?;
+            }
+            self.underlay.follows = true;
+            peers
+        } else {
+            nexthop::resolve_peers(&installed, &self.links, &self.netlink.neighbours().await?)
+        };
+        let changed = peers
+            .into_iter()
+            .filter(|(number, peer)| installed.get(number) != Some(peer));
+        let operations: Vec<_> = changed
+            .map(|(number, peer)| Operation::Put(Entry::Peer(number, peer)))
+            .collect();
+        self.state.obey(&operations)
+    }
+
+    /// Has [`Self::changed`] look at everything as soon as it can.
+    pub(crate) fn look_soon(&mut self) {
+        self.underlay.devices.look_soon();
+        self.refresh.pending |= LINKS | ROUTES | NEIGHBOURS | LOOKS;
+    }
+
+    async fn look(&mut self) {
+        self.stubs.repair(&self.netlink, &self.links).await;
+        if let Err(error) = self.device_setup().look_at_devices().await {
+            warn!(error = error.words(), "cannot keep the tunnel devices");
+        }
+        let host = Observed {
+            local: self.local,
+            pins: &self.stubs.pins,
+            state: &self.state,
+            netlink: &self.netlink,
+            links: &self.links,
+            devices: &self.underlay.devices,
+        };
+        self.monitors.poll(&host).await;
+        self.verify_sometimes();
+    }
+
+    /// Borrows what the tunnel devices need.
+    pub(crate) fn device_setup(&mut self) -> DeviceSetup<'_> {
+        DeviceSetup {
+            devices: &mut self.underlay.devices,
+            node: self.node,
+            local: self.local,
+            netlink: &self.netlink,
+            stubs: &mut self.stubs,
+            state: &mut self.state,
+            upgrading: self.succession.is_pending(),
+        }
+    }
+
+    /// Ends of an installed tunnel; ours as it is configured.
+    fn ends(&self, peer: &Peer) -> Ends {
+        let remote = ip(peer.remote);
+        let local = self.local.addresses().find(|local| local.is_ipv4() == remote.is_ipv4());
+        (local.unwrap_or_else(|| ip(peer.local)), remote)
+    }
+
+    /// Netlink connections do not live for ever: a message that cannot be decoded ends one.
+    pub(crate) fn reconnect(&mut self) -> Result<(), Error> {
+        if self.netlink.is_closed() {
+            self.netlink = Netlink::connect()?;
+        }
+        if self.refresh.events.is_over() {
+            self.refresh.events = Events::subscribe()?;
+            // What happened since is not followed yet.
+            self.underlay.follows = false;
+        }
+        Ok(())
+    }
+
+    async fn wait(&mut self) {
+        if self.stubs.attached.is_empty() && !self.ports.watch.has_namespaces() {
+            return self.refresh.events.wait().await;
+        }
+        // The ticks go on when this is cancelled, as by a daemon that does something else in between.
+        tokio::select! {
+            () = self.refresh.events.wait() => {}
+            _ = self.refresh.looks.tick() => {
+                self.refresh.pending |= LOOKS;
+                if self.ports.watch.namespace_differs() {
+                    self.refresh.pending |= LINKS;
+                }
+            }
+        }
+    }
+}

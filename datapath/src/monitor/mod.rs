@@ -1,0 +1,10 @@
+//! Path probes, self-tests, counters and conntrack garbage collection.
+
+pub(crate) mod audits;
+pub(crate) mod conntrack_gc;
+pub(crate) mod drops;
+pub(crate) mod link_drops;
+pub(crate) mod offload_test;
+pub(crate) mod poll;
+pub(crate) mod probe;
+pub(crate) mod selftest;

@@ -1,0 +1,8 @@
+//! Workload interfaces.
+
+pub(crate) mod binding;
+pub(crate) mod carrier;
+pub(crate) mod guest;
+pub(crate) mod setup;
+pub(crate) mod veth;
+pub(crate) mod watch;

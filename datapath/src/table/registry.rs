@@ -1,0 +1,210 @@
+//! The table of pinned maps. Pinning, read-back, writes and drift checks are generated from a map's row.
+
+use std::collections::BTreeMap;
+
+use aya::Pod;
+use aya::maps::lpm_trie::Key as TrieKey;
+use datapath_common as abi;
+
+use super::ids::Encoded;
+
+/// Passes the table to another macro.
+macro_rules! map_table {
+    ($generate:ident) => {
+        $generate! {
+            // Lowered from the domains: field of `Tables`, variant of `Key` and `Entry`, map name, key and value.
+            desired {
+                /// Interface index → sender.
+                ports Port "PORTS": u32 => abi::Port;
+                /// The FDB.
+                stations Station "STATIONS": abi::StationKey => abi::Station;
+                /// IP address → owner.
+                neighbours Neighbour "NEIGHBOURS": abi::NeighbourKey => abi::Neighbour;
+                /// Allowed source prefixes.
+                prefixes Prefix "PREFIXES": Prefix<abi::PrefixKey> => abi::Neighbour;
+                /// VNI → network.
+                segments Segment "SEGMENTS": u32 => abi::Segment;
+                /// Rule sets and function chains of each domain.
+                domains Domain "DOMAINS": u32 => abi::Domain;
+                /// Policy rules, by set.
+                rules Rule "RULES": abi::MemberKey => abi::Rule;
+                /// Routes, by router.
+                routes Route "ROUTES": Prefix<abi::RouteKey> => abi::Route;
+                /// Next hops, by set.
+                hops Hop "HOPS": abi::MemberKey => abi::Hop;
+                /// Recipients of BUM frames, by set.
+                floods Flood "FLOODS": abi::MemberKey => abi::FloodTarget;
+                /// Tunnels, shared by all domains.
+                peers Peer "PEERS": u32 => abi::Peer;
+                /// Accepted outer source addresses, shared by all domains.
+                vteps Vtep "VTEPS": abi::Address => u32;
+            }
+            // Read and written through a field of `Maps`.
+            state {
+                generations "GENERATIONS": u32 => u32, Layout;
+                settings "SETTINGS": u32 => abi::Settings, Layout;
+                connections "CONNECTIONS": abi::ConnectionKey => abi::Connection, Persistent;
+                half_open "HALF_OPEN": abi::ConnectionKey => abi::Connection, Persistent;
+                crowded "CROWDED": abi::ConnectionKey => abi::Connection, Persistent;
+                established "ESTABLISHED": u32 => u64, Persistent;
+                flows "FLOWS": abi::FlowKey => abi::Flow, Layout;
+                fragments "FRAGMENTS": abi::FragmentKey => abi::FragmentState, Persistent;
+                crowded_fragments "CROWDED_FRAGMENTS": abi::FragmentKey => abi::FragmentState, Layout;
+                functions "FUNCTIONS": u32 => abi::Function, Persistent;
+                chain "CHAIN": u32 => u32, Persistent;
+                entered "PROGRAMS": u32 => u32, Persistent;
+            }
+            // Only pinned; whoever needs one opens it.
+            pinned {
+                "SECRETS": u32 => abi::Factors, Layout;
+                "LIMITS": abi::LimitKey => abi::Bucket, Layout;
+                "AUDITS": abi::MemberKey => abi::Count, Layout;
+                "DROPS": abi::DropKey => abi::Count, Persistent;
+                "PROBES": abi::Address => abi::probe::Probed, Layout;
+                "NUMBERS": u32 => Encoded, Persistent;
+                "LOADS": u32 => u32, Persistent;
+            }
+        }
+    };
+}
+pub(crate) use map_table;
+
+/// How long a pinned map is kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lifetime {
+    /// Until the layout version changes.
+    Layout,
+    /// Across layout versions. Its values may only grow at the end, where zero must keep the earlier meaning.
+    Persistent,
+}
+
+/// A pinned map.
+#[derive(Debug)]
+pub(crate) struct Pinned {
+    pub(crate) name: &'static str,
+    pub(crate) key_size: usize,
+    pub(crate) value_size: usize,
+    pub(crate) lifetime: Lifetime,
+}
+
+impl Pinned {
+    const fn new<K: MapKey, V>(name: &'static str, lifetime: Lifetime) -> Self {
+        Self {
+            name,
+            key_size: size_of::<K::Raw>(),
+            value_size: size_of::<V>(),
+            lifetime,
+        }
+    }
+}
+
+/// The names of the maps that are kept across layout versions.
+pub(crate) fn persistent() -> impl Iterator<Item = &'static str> {
+    PINNED
+        .iter()
+        .filter(|map| map.lifetime == Lifetime::Persistent)
+        .map(|map| map.name)
+}
+
+/// One change of one map. Each is idempotent, but for a bump, of which one more does no harm.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Operation {
+    /// Insert or replace.
+    Put(Entry),
+    /// Remove, if it is there.
+    Remove(Key),
+    /// Count up a slot of `GENERATIONS`.
+    Bump(u32),
+}
+
+macro_rules! tables {
+    (
+        desired { $($(#[$doc:meta])+ $field:ident $variant:ident $name:literal: $key:ty => $value:ty;)+ }
+        $($group:ident { $($($handle:ident)? $other:literal: $other_key:ty => $other_value:ty, $lifetime:ident;)+ })+
+    ) => {
+        /// Every pinned map.
+        pub(crate) const PINNED: &[Pinned] = &[
+            $(Pinned::new::<$key, $value>($name, Lifetime::Layout),)+
+            $($(Pinned::new::<$other_key, $other_value>($other, Lifetime::$lifetime),)+)+
+        ];
+
+        /// The content of the desired-state maps.
+        #[derive(Debug, Clone, Default, PartialEq, Eq)]
+        pub(crate) struct Tables {
+            $($(#[$doc])+ pub(crate) $field: BTreeMap<$key, $value>,)+
+        }
+
+        /// A key of a map.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub(crate) enum Key {
+            $($variant($key),)+
+        }
+
+        /// A key of a map with its value.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub(crate) enum Entry {
+            $($variant($key, $value),)+
+        }
+
+        impl Tables {
+            /// Applies an operation and returns the entry that it replaced or removed.
+            pub(crate) fn update(&mut self, operation: Operation) -> Option<Entry> {
+                match operation {
+                    $(
+                        Operation::Put(Entry::$variant(k, v)) => Some(Entry::$variant(k, self.$field.insert(k, v)?)),
+                        Operation::Remove(Key::$variant(k)) => Some(Entry::$variant(k, self.$field.remove(&k)?)),
+                    )+
+                    Operation::Bump(_) => None,
+                }
+            }
+
+            /// The names of the maps whose content differs.
+            pub(crate) fn differing(&self, other: &Self) -> Vec<&'static str> {
+                [$((self.$field != other.$field).then_some($name)),+].into_iter().flatten().collect()
+            }
+        }
+    };
+}
+map_table!(tables);
+
+/// A key of a trie. Ordered by its data first, so that what shares the first field lies together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Prefix<K> {
+    pub(crate) data: K,
+    /// How many leading bits of `data` count.
+    pub(crate) length: u32,
+}
+
+/// Converts a key of [`Tables`] to and from the kernel's form.
+pub(crate) trait MapKey {
+    type Raw: Pod;
+    fn into_raw(self) -> Self::Raw;
+    fn from_raw(raw: Self::Raw) -> Self;
+}
+
+impl<K: Pod> MapKey for K {
+    type Raw = Self;
+
+    fn into_raw(self) -> Self {
+        self
+    }
+
+    fn from_raw(raw: Self) -> Self {
+        raw
+    }
+}
+
+impl<K: Pod> MapKey for Prefix<K> {
+    type Raw = TrieKey<K>;
+
+    fn into_raw(self) -> TrieKey<K> {
+        TrieKey::new(self.length, self.data)
+    }
+
+    fn from_raw(raw: TrieKey<K>) -> Self {
+        Self {
+            data: raw.data(),
+            length: raw.prefix_len(),
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Finds the underlay interfaces and their MTU.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use datapath_common::Peer;
+
+use super::device::Devices;
+use super::uplink::Uplinks;
+use crate::error::Error;
+use crate::lower::Local;
+use crate::sys::netlink::{Kind, Link, Netlink, Owned};
+
+/// The underlay as it was last seen.
+#[derive(Debug)]
+pub(crate) struct Underlay {
+    pub(crate) interfaces: BTreeSet<u32>,
+    /// The interfaces on which each tunnel may arrive.
+    pub(crate) uplinks: Uplinks,
+    pub(crate) carried: Carried,
+    pub(crate) devices: Devices,
+    /// The installed tunnels match the kernel's routes.
+    pub(crate) follows: bool,
+}
+
+impl Default for Underlay {
+    fn default() -> Self {
+        Self {
+            interfaces: BTreeSet::new(),
+            uplinks: Uplinks::new(),
+            carried: Ok(UnderlayMtu::Nowhere),
+            devices: Devices::default(),
+            follows: false,
+        }
+    }
+}
+
+/// The underlay interfaces.
+pub(crate) fn interfaces(
+    local: &Local,
+    links: &BTreeMap<u32, Link>,
+    addresses: &[Owned],
+    peers: &BTreeMap<u32, Peer>,
+    uplinks: &Uplinks,
+) -> BTreeSet<u32> {
+    carrying(local, addresses)
+        .chain(peers.values().map(|peer| peer.ifindex))
+        .chain(uplinks.values().flatten().copied())
+        .filter(|ifindex| links.get(ifindex).is_some_and(|link| link.kind != Kind::Loopback))
+        .collect()
+}
+
+/// What the underlay carries: the smallest MTU of its interfaces, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UnderlayMtu {
+    /// Of those by which tunnels to other hosts leave.
+    Known(u32),
+    /// While no other host is known: of those that carry our addresses, or else of those to which default routes lead.
+    Guessed(u32),
+    /// No way leads anywhere.
+    Nowhere,
+}
+
+/// That, or which tunnel address no interface has.
+pub(crate) type Carried = Result<UnderlayMtu, IpAddr>;
+
+impl Netlink {
+    /// Asks the kernel. Addresses on the loopback interface say nothing.
+    pub(crate) async fn carried(
+        &self,
+        local: &Local,
+        links: &BTreeMap<u32, Link>,
+        addresses: &[Owned],
+        uplinks: &Uplinks,
+    ) -> Result<Carried, Error> {
+        let carries = |ip: &IpAddr| addresses.iter().any(|owned| owned.ip == *ip);
+        if let Some(missing) = local.addresses().find(|ip| !carries(ip)) {
+            return Ok(Err(missing));
+        }
+        if let Some(known) = smallest(links, uplinks.values().flatten().copied()) {
+            return Ok(Ok(UnderlayMtu::Known(known)));
+        }
+        if let Some(guessed) = smallest(links, carrying(local, addresses)) {
+            return Ok(Ok(UnderlayMtu::Guessed(guessed)));
+        }
+        let mut defaults = BTreeSet::new();
+        for ip in local.addresses() {
+            defaults.extend(self.way((ip, elsewhere(ip)), links).await?.uplinks);
+        }
+        Ok(Ok(
+            smallest(links, defaults).map_or(UnderlayMtu::Nowhere, UnderlayMtu::Guessed)
+        ))
+    }
+}
+
+/// The interfaces with our addresses.
+fn carrying(local: &Local, addresses: &[Owned]) -> impl Iterator<Item = u32> {
+    let ours = addresses
+        .iter()
+        .filter(|owned| local.addresses().any(|ip| ip == owned.ip));
+    ours.map(|owned| owned.ifindex)
+}
+
+fn smallest(links: &BTreeMap<u32, Link>, interfaces: impl IntoIterator<Item = u32>) -> Option<u32> {
+    let links = interfaces.into_iter().filter_map(|ifindex| links.get(&ifindex));
+    links
+        .filter(|link| link.kind != Kind::Loopback)
+        .map(|link| link.mtu)
+        .min()
+}
+
+/// An address for documentation (RFC 5737, RFC 9637): only the default route leads there.
+fn elsewhere(local: IpAddr) -> IpAddr {
+    match local {
+        IpAddr::V4(_) => Ipv4Addr::new(203, 0, 113, 1).into(),
+        IpAddr::V6(_) => Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1).into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tunnels_arrive_where_our_address_is_and_where_they_leave() {
+        let link = |ifindex, kind| {
+            (
+                ifindex,
+                Link {
+                    ifindex,
+                    kind,
+                    ..Link::default()
+                },
+            )
+        };
+        let links = [
+            link(1, Kind::Loopback),
+            link(2, Kind::Other),
+            link(3, Kind::Other),
+            link(4, Kind::Other),
+            link(5, Kind::Other),
+        ]
+        .into();
+        let owned = |ifindex, ip: [u8; 4]| Owned {
+            ifindex,
+            ip: ip.into(),
+            prefix: 24,
+            ours: false,
+        };
+        let addresses = [
+            owned(1, [192, 0, 2, 1]),
+            owned(2, [192, 0, 2, 1]),
+            owned(4, [192, 0, 2, 9]),
+        ];
+        let peer = |ifindex| Peer {
+            local: [0; 16],
+            remote: [0; 16],
+            next_hop: [0; 16],
+            ifindex,
+            mtu: 1500,
+            flags: 0,
+            source_mac: [0; 6],
+            next_hop_mac: [0; 6],
+        };
+        let peers = [(1, peer(3)), (2, peer(0))].into();
+        let local = Local {
+            ipv4: Some([192, 0, 2, 1].into()),
+            ipv6: None,
+            port: 4789,
+            geneve_port: 6081,
+            strict_vxlan: false,
+        };
+        let uplinks = [(1, [1, 3, 5].into())].into();
+        assert_eq!(
+            interfaces(&local, &links, &addresses, &peers, &uplinks),
+            [2, 3, 5].into()
+        );
+    }
+}
