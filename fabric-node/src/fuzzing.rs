@@ -8,16 +8,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
 
-use crate::api::anchors::AnchorRequest;
-use crate::api::ca::CaRotate;
-use crate::api::changes::{Resolve, Rollback};
-use crate::api::moment::Moment;
+use crate::api::types::anchors::AnchorRequest;
+use crate::api::types::ca::CaRotate;
+use crate::api::types::changes::{Resolve, Rollback};
+use crate::api::types::moment::Moment;
+use crate::api::types::version::Precondition;
 use crate::api::types::{Apply, Attach, FunctionLoad, TokenRequest, UserRequest};
-use crate::api::version::Precondition;
-use crate::backup;
-use crate::config;
-use crate::daemon;
-use crate::discovery;
+use crate::reconcile::{quarantine, wire};
+use crate::{backup, config, discovery};
 
 /// A function of any bytes.
 pub type Target = fn(&[u8]);
@@ -53,7 +51,7 @@ pub fn api(bytes: &[u8]) {
 
 /// Calls of other nodes.
 pub fn call(bytes: &[u8]) {
-    daemon::read_call(bytes);
+    wire::read_call(bytes);
 }
 
 /// The configuration file, and what a node keeps beside its key: settings, and notes about domains that crashed it.
@@ -62,7 +60,7 @@ pub fn config(bytes: &[u8]) {
         let _read = config::Config::parse(Path::new("fuzz"), text);
         let _kept = config::Kept::parse(Path::new("fuzz"), text);
     }
-    daemon::read_notes(bytes);
+    quarantine::read_notes(bytes);
 }
 
 /// What stands in etcd, where anybody may write.
@@ -126,7 +124,7 @@ mod tests {
         let kept =
             b"version = 1\n[given]\nlisten = \"192.0.2.1:5\"\nadvertise = [\"[2001:db8::1]:9\"]\nsocket = \"/s\"\n";
         let config = config::COMMENTED_DEFAULT.as_bytes().to_vec();
-        [vec![config, kept.to_vec()], daemon::some_notes()].concat()
+        [vec![config, kept.to_vec()], quarantine::some_notes()].concat()
     }
 
     #[test]
@@ -134,7 +132,7 @@ mod tests {
         for (name, target) in TARGETS {
             let made = match *name {
                 "fabric-node-api" => bodies(),
-                "fabric-node-call" => vec![daemon::a_call()],
+                "fabric-node-call" => vec![wire::a_call()],
                 "fabric-node-moment" => ["15m", "2026-01-31T14:00:00Z", "none", "\"v0\"", "*"]
                     .map(|text| text.as_bytes().to_vec())
                     .to_vec(),

@@ -1,28 +1,28 @@
 //! The daemon `fabric-node` and its command line `fabricctl`: the only crate that knows all others, and nothing but
 //! the wiring between them.
 //!
-//! | module | what |
-//! |---|---|
-//! | [`config`] | what an operator may set; the file, flags over it, addresses derived from it |
-//! | [`node_args`] | the command line of `fabric-node` |
-//! | [`api`] | **start here**: the JSON shapes, the routes, the socket and TLS |
-//! | [`backup`] | backups as files, pure |
-//! | [`daemon`] | the running node behind the API, and its one-time commands |
-//! | `discovery` | members that moved, found by etcd |
-//! | [`ctl`] | `fabricctl` |
-//! | [`exit`] | exit codes of both programs |
-//! | `fuzzing` | what reads bytes from outside, for fuzzers |
-//! | `wallclock` | the clock, for shells only |
+//! Start at [`api`], then [`daemon`]. `deploy/guide/architecture.md` has the folder map.
 
 pub mod api;
 pub mod backup;
+mod cluster;
 pub mod config;
 pub mod ctl;
 pub mod daemon;
 mod discovery;
+mod display;
+mod endpoint;
 pub mod exit;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
-pub mod node_args;
-mod output;
+mod metrics;
+mod objects;
+mod reconcile;
+#[cfg(test)]
+mod sim;
+mod status;
 mod wallclock;
+mod write_lock;
+
+// Released paths.
+pub use self::config::args as node_args;

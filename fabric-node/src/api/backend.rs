@@ -6,19 +6,19 @@ use async_trait::async_trait;
 use membership::id::Label;
 use overlay::object::Kind;
 
-use super::anchors::Anchors;
-use super::ca::{Ca, CaRotate};
-use super::changes::{Conflicts, Diff, History, Resolved, RolledBack};
-use super::error::ApiError;
-use super::moment::Moment;
-use super::nodes::NodeRemoved;
-use super::quarantine::{Quarantined, Released};
+use super::types::anchors::Anchors;
+use super::types::ca::{Ca, CaRotate};
+use super::types::changes::{Conflicts, Diff, History, Resolved, RolledBack};
+use super::types::error::ApiError;
+use super::types::moment::Moment;
+use super::types::nodes::NodeRemoved;
+use super::types::quarantine::{Quarantined, Released};
+use super::types::upgrade::Upgrade;
+use super::types::version::{Precondition, Version};
 use super::types::{
     Applied, Apply, Attach, Attached, DeleteQuery, Deleted, Detached, Drop, Function, FunctionLoad, FunctionRemoved,
     Object, Peer, RemoveQuery, Status, Token, TokenRequest, UserCertificate, UserRequest,
 };
-use super::upgrade::Upgrade;
-use super::version::{Precondition, Version};
 
 /// Who asks. Shown as it is recorded with what is written.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,29 +3,26 @@
 //!
 //! Start with [`types`]: these shapes are the contract with scripts.
 
-pub mod anchors;
 pub mod backend;
-mod backup;
-pub mod ca;
-pub mod changes;
-mod conflicts;
-mod connections;
-pub mod error;
-mod functions;
-mod half_open;
-mod history;
-pub mod https;
-pub mod kinds;
-pub mod moment;
-pub mod nodes;
-pub mod openapi;
-pub mod quarantine;
-pub mod refusals;
 pub mod routes;
-pub mod serve;
+pub(crate) mod server;
 pub mod types;
-pub mod upgrade;
-pub mod version;
+
+// Released paths.
+pub use self::routes::openapi;
+pub use self::server::https;
+pub use self::server::refusals;
+pub use self::server::unix as serve;
+pub use self::types::anchors;
+pub use self::types::ca;
+pub use self::types::changes;
+pub use self::types::error;
+pub use self::types::kinds;
+pub use self::types::moment;
+pub use self::types::nodes;
+pub use self::types::quarantine;
+pub use self::types::upgrade;
+pub use self::types::version;
 
 /// Largest body of a request or of an answer that the other side accepts, in bytes.
 pub const BODY_MAX: usize = 8 * 1024 * 1024;

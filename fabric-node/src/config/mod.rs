@@ -2,9 +2,11 @@
 //! ([`Kept`]). Owns the keys, their defaults and the messages about wrong ones; refuses to look at the host (deriving addresses is [`resolve`]'s, with the host's answers as arguments).
 
 mod address;
+pub mod args;
 mod discovery;
 mod kept;
 mod keys;
+pub(crate) mod output;
 pub mod resolve;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -11,10 +11,10 @@ use serde::Serialize;
 
 use super::{Failure, begin, chain, host};
 use crate::config::Config;
+use crate::config::args::Settings;
 use crate::config::resolve::Addresses;
 use crate::ctl::args::Output;
 use crate::exit::Exit;
-use crate::node_args::Settings;
 use crate::wallclock;
 
 /// 2025-01-01 in seconds since the epoch. A clock before that was never set.
@@ -88,7 +88,7 @@ fn configuration(settings: Settings) -> Result<(Config, Addresses), Failure> {
     if membership::service::node_of(&config.node.data).is_err() {
         config.node_name(&host)?;
     }
-    if let Some(Err(error)) = config.api.group.as_deref().map(crate::api::serve::gid_of) {
+    if let Some(Err(error)) = config.api.group.as_deref().map(crate::api::server::unix::gid_of) {
         return invalid(format!("{error}: create it with groupadd"));
     }
     if let Err(error) = std::os::unix::net::SocketAddr::from_pathname(&config.api.socket) {

@@ -7,7 +7,7 @@ use membership::service::Membership;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::https::Credentials;
+use crate::api::server::https::Credentials;
 
 /// The credentials of the moment, from here on until `stop`.
 pub(super) fn follow(

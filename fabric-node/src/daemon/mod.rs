@@ -1,88 +1,22 @@
 //! `fabric-node`: the commands of the daemon, and the running node.
-//!
-//! | module | what |
-//! |---|---|
-//! | `run` | starts the stages, serves, stops |
-//! | `reconcile` | the one task that owns the datapath; `agenda` is what it has to do, `force` what it did |
-//! | `seen` | views read from the replica; `following` is what domains want, at the cost of what changed |
-//! | `moves`, `leaving` | what this host says of an endpoint that comes, and of one that goes |
-//! | `quarantine` | what crashes the task, and is left alone then |
-//! | `claims`, `tunnel_claims` | the task that gives back what this host claimed and does not use, and claims its tunnel addresses |
-//! | `paths` | the task that probes the paths to other hosts |
-//! | `metrics` | what is counted and measured, for Prometheus |
-//! | `version` | which version an object has, and whether a client saw it |
-//! | `turns` | whose turn it is to write |
-//! | `replicas` | waiting until a write is on other nodes' disks |
-//! | `programmed`, `wire` | waiting until a write is in force, here and on other hosts |
-//! | `node` | the API's backend, one file a request: `apply`, `delete`, `objects`, `attach`, `history`, `rollback`, `conflicts`, `backup`, `functions`, `quarantined`, `report`, `worst`, `unknown`, `upgrade`, `users` |
-//! | `setup` | `init`, `join`, `purge` |
 
-mod agenda;
-mod anchors;
-mod apply;
-mod attach;
-mod backup;
-mod binding;
-mod ca;
 mod check;
-mod claims;
-mod conflicts;
 mod credentials;
-mod delete;
-mod first;
-#[cfg(test)]
-mod fixture;
-mod following;
-mod force;
-mod functions;
-mod history;
 mod host;
-mod lacking;
-mod leaving;
 mod logs;
-mod metrics;
-mod moves;
 mod node;
 mod notify;
-mod objects;
-mod paths;
-mod programmed;
-mod quarantine;
-mod quarantined;
-mod reconcile;
-mod replicas;
-mod report;
-mod rollback;
 mod run;
-mod seen;
 mod setup;
-mod tunnel_claims;
-mod turns;
-mod unknown;
-mod upgrade;
-mod users;
-mod version;
-mod vtep;
-mod wire;
-mod worst;
-
-#[cfg(any(test, feature = "fuzzing"))]
-pub(crate) use quarantine::read_notes;
-#[cfg(test)]
-pub(crate) use quarantine::some_notes;
-#[cfg(test)]
-pub(crate) use wire::a_call;
-#[cfg(any(test, feature = "fuzzing"))]
-pub(crate) use wire::read_call;
 
 use std::io::{self, BufRead, Read, Write};
 
 use clap::CommandFactory as _;
 
+use crate::config::args::{Cli, Command, Settings};
 use crate::config::resolve::ResolveError;
 use crate::config::{COMMENTED_DEFAULT, Config, ConfigError, DiscoveryError, Kept};
 use crate::exit::Exit;
-use crate::node_args::{Cli, Command, Settings};
 
 /// Longest line that is read as a token, in bytes.
 const TOKEN_MAX: u64 = 64 * 1024;

@@ -5,95 +5,56 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use membership::id::{Label, NodeId};
-use membership::service::{Membership, TokenError};
+use membership::service::TokenError;
 use overlay::object::Kind;
-use tokio::sync::watch;
-use tokio::time::Instant;
 
-use super::metrics::{Said, Work};
-use super::paths::Paths;
-use super::programmed::Waiter;
-use super::quarantine::Quarantine;
-use super::reconcile::{AskError, Handle};
-use super::seen::Sight;
-use super::turns::Turns;
-use super::{
-    anchors, apply, attach, backup, ca, conflicts, delete, functions, history, objects, quarantined, report, rollback,
-    upgrade, users,
-};
-use crate::api::anchors::Anchors;
 use crate::api::backend::{Author, Backend, Chunks};
-use crate::api::ca::{Ca, CaRotate};
-use crate::api::changes::{Conflicts, Diff, History, Resolved, RolledBack};
-use crate::api::error::ApiError;
-use crate::api::moment::Moment;
-use crate::api::nodes::NodeRemoved;
-use crate::api::quarantine::{Quarantined, Released};
-use crate::api::refusals::Refusals;
+use crate::api::types::anchors::Anchors;
+use crate::api::types::ca::{Ca, CaRotate};
+use crate::api::types::changes::{Conflicts, Diff, History, Resolved, RolledBack};
+use crate::api::types::error::ApiError;
+use crate::api::types::moment::Moment;
+use crate::api::types::nodes::NodeRemoved;
+use crate::api::types::quarantine::{Quarantined, Released};
+use crate::api::types::upgrade::Upgrade;
+use crate::api::types::version::{Precondition, Version};
 use crate::api::types::{
-    Alarm, Applied, Apply, Attach, Attached, DeleteQuery, Deleted, Detached, Drop, Function, FunctionLoad,
-    FunctionRemoved, Object, Peer, RemoveQuery, Status, Token, TokenRequest, UserCertificate, UserRequest,
+    Applied, Apply, Attach, Attached, DeleteQuery, Deleted, Detached, Drop, Function, FunctionLoad, FunctionRemoved,
+    Object, Peer, RemoveQuery, Status, Token, TokenRequest, UserCertificate, UserRequest,
 };
-use crate::api::upgrade::Upgrade;
-use crate::api::version::{Precondition, Version};
-use crate::config::resolve::Addresses;
+use crate::cluster::{anchors, ca, upgrade, users};
+use crate::display::called;
+use crate::endpoint::attach;
+use crate::endpoint::local::LocalEndpoints;
+use crate::metrics::{Said, Work};
+use crate::objects::store::ObjectStore;
+use crate::objects::{apply, backup, conflicts, delete, functions, history, read, rollback};
+use crate::reconcile::Handle;
+use crate::reconcile::views::Sight;
+use crate::status::sources::StatusSources;
+use crate::status::{quarantined, report};
 
 /// The running node.
 #[derive(Debug)]
 pub(super) struct Node {
-    pub(super) membership: Membership,
     pub(super) sight: Sight,
     pub(super) reconcile: Handle,
-    pub(super) paths: Paths,
-    pub(super) addresses: Addresses,
-    pub(super) tunnel_port: u16,
-    /// Whom the API over TLS refused.
-    pub(super) refusals: Arc<Refusals>,
-    /// What is wrong with etcd.
-    pub(super) discovery: watch::Receiver<Vec<Alarm>>,
-    /// What bringing into force took.
+    pub(super) objects: ObjectStore,
+    pub(super) endpoints: Arc<LocalEndpoints>,
+    pub(super) status: StatusSources,
+    /// The reconciler's metrics.
     pub(super) work: Work,
-    /// What crashes here.
-    pub(super) quarantine: Quarantine,
-    pub(super) started: Instant,
-    /// Held while something is checked and written.
-    pub(super) writes: Turns,
-}
-
-impl Node {
-    /// Waits for what is in force.
-    pub(super) fn waiter(&self) -> Waiter {
-        Waiter {
-            membership: self.membership.clone(),
-            sight: self.sight.clone(),
-            reconcile: self.reconcile.clone(),
-        }
-    }
-
-    /// This node's name.
-    pub(super) fn name(&self) -> String {
-        let here = self.membership.id();
-        self.sight
-            .names()
-            .get(&here)
-            .map_or_else(|| here.to_string(), ToString::to_string)
-    }
-
-    /// Who is recorded as the author of a write.
-    pub(super) fn author(&self, author: &Author) -> String {
-        format!("{author}@{}", self.name())
-    }
 }
 
 #[async_trait]
 impl Backend for Node {
     async fn status(&self) -> Result<Status, ApiError> {
         let (datapath, audits) = (self.reconcile.status().await?, self.reconcile.audits().await?);
-        Ok(report::status(self, datapath, audits))
+        Ok(report::status(&self.status, datapath, audits))
     }
 
     async fn peers(&self) -> Result<Vec<Peer>, ApiError> {
-        Ok(report::all_peers(self))
+        Ok(report::all_peers(&self.status))
     }
 
     async fn drops(&self) -> Result<Vec<Drop>, ApiError> {
@@ -105,7 +66,7 @@ impl Backend for Node {
         let said = Said {
             status,
             drops,
-            peers: report::all_peers(self),
+            peers: report::all_peers(&self.status),
             records: self.sight.records(),
         };
         said.text(&self.work)
@@ -113,12 +74,12 @@ impl Backend for Node {
     }
 
     async fn functions(&self) -> Result<Vec<Function>, ApiError> {
-        functions::list(self).await
+        functions::list(&self.reconcile).await
     }
 
     async fn load_function(&self, author: &Author, load: FunctionLoad) -> Result<Function, ApiError> {
         tracing::info!(%author, domain = %load.domain, function = %load.name, path = %load.path.display(), "load");
-        functions::load(self, load).await
+        functions::load(&self.reconcile, load).await
     }
 
     async fn remove_function(
@@ -128,15 +89,15 @@ impl Backend for Node {
         name: &Label,
     ) -> Result<FunctionRemoved, ApiError> {
         tracing::info!(%author, %domain, function = %name, "remove");
-        functions::remove(self, domain, name).await
+        functions::remove(&self.reconcile, domain, name).await
     }
 
     async fn list(&self, kind: Kind, domain: Option<&Label>) -> Result<Vec<Object>, ApiError> {
-        objects::list(self, kind, domain)
+        read::list(&self.objects, kind, domain)
     }
 
     async fn describe(&self, kind: Kind, domain: &Label, name: &Label, programmed: bool) -> Result<Object, ApiError> {
-        objects::describe(self, kind, domain, name, programmed).await
+        read::describe(&self.objects, kind, domain, name, programmed).await
     }
 
     async fn apply(
@@ -146,7 +107,7 @@ impl Backend for Node {
         only_if: Option<Precondition>,
         replicas: usize,
     ) -> Result<Applied, ApiError> {
-        apply::apply(self, author, request, only_if, replicas).await
+        apply::apply(&self.objects, author, request, only_if, replicas).await
     }
 
     async fn delete(
@@ -157,7 +118,7 @@ impl Backend for Node {
         only_if: Option<Precondition>,
     ) -> Result<Deleted, ApiError> {
         let object = delete::Named { kind, domain, name };
-        delete::delete(self, author, &object, ask, only_if).await
+        delete::delete(&self.objects, author, &object, ask, only_if).await
     }
 
     async fn history(
@@ -167,11 +128,11 @@ impl Backend for Node {
         name: Option<&Label>,
         limit: usize,
     ) -> Result<History, ApiError> {
-        history::history(self, domain, (kind, name), limit).await
+        history::history(&self.sight, domain, (kind, name), limit).await
     }
 
     async fn diff(&self, domain: &Label, at: Moment) -> Result<Diff, ApiError> {
-        history::diff(self, domain, &at).await
+        history::diff(&self.sight, domain, &at).await
     }
 
     async fn rollback(
@@ -181,15 +142,15 @@ impl Backend for Node {
         to: Moment,
         dry_run: bool,
     ) -> Result<RolledBack, ApiError> {
-        rollback::rollback(self, author, domain, &to, dry_run).await
+        rollback::rollback(&self.objects, author, domain, &to, dry_run).await
     }
 
     async fn backup(&self) -> Result<Chunks, ApiError> {
-        backup::backup(self)
+        backup::backup(&self.sight)
     }
 
     async fn conflicts(&self, domain: Option<&Label>) -> Result<Conflicts, ApiError> {
-        conflicts::list(self, domain).await
+        conflicts::list(&self.objects, domain).await
     }
 
     async fn resolve(
@@ -199,91 +160,82 @@ impl Backend for Node {
         take: Version,
         only_if: Option<Precondition>,
     ) -> Result<Resolved, ApiError> {
-        conflicts::resolve(self, author, object, take, only_if).await
+        conflicts::resolve(&self.objects, author, object, take, only_if).await
     }
 
     async fn attach(&self, author: &Author, domain: &Label, name: &Label, how: Attach) -> Result<Attached, ApiError> {
         tracing::info!(author = %author, %domain, endpoint = %name, "attach");
-        attach::attach(self, domain, name, how).await
+        attach::attach(&self.endpoints, domain, name, how).await
     }
 
     async fn detach(&self, author: &Author, domain: &Label, name: &Label) -> Result<Detached, ApiError> {
         tracing::info!(author = %author, %domain, endpoint = %name, "detach");
-        attach::detach(self, domain, name).await
+        attach::detach(&self.endpoints, domain, name).await
     }
 
     async fn token(&self, author: &Author, request: TokenRequest) -> Result<Token, ApiError> {
         let ttl = std::time::Duration::from_secs(request.ttl_s);
         tracing::info!(author = %author, uses = request.uses, ttl_s = request.ttl_s, "a join token is made");
-        let made = self.membership.create_token(request.uses, ttl).await;
+        let made = self.sight.membership.create_token(request.uses, ttl).await;
         let token = made.map_err(|error| no_token(&error, &self.sight.names()))?;
         Ok(Token { token })
     }
 
     async fn anchors(&self) -> Result<Anchors, ApiError> {
-        Ok(anchors::list(self))
+        Ok(anchors::list(&self.sight))
     }
 
     async fn add_anchor(&self, author: &Author, node: &str) -> Result<Anchors, ApiError> {
         tracing::info!(%author, node, "add an anchor");
-        anchors::add(self, node).await
+        anchors::add(&self.sight, node).await
     }
 
     async fn drop_anchor(&self, author: &Author, node: &str) -> Result<Anchors, ApiError> {
         tracing::info!(%author, node, "remove an anchor");
-        anchors::remove(self, node).await
+        anchors::remove(&self.sight, node).await
     }
 
     async fn ca(&self) -> Result<Ca, ApiError> {
-        ca::show(self)
+        ca::show(&self.sight)
     }
 
     async fn rotate_ca(&self, author: &Author, asked: CaRotate) -> Result<Ca, ApiError> {
         tracing::info!(%author, step = ?asked.step, force = asked.force, "rotate the CA");
-        ca::rotate(self, &asked).await
+        ca::rotate(&self.sight, &asked).await
     }
 
     async fn remove_node(&self, author: &Author, node: &str, ask: RemoveQuery) -> Result<NodeRemoved, ApiError> {
         tracing::info!(%author, node, disown = ask.disown, "remove a node");
-        anchors::remove_node(self, node, ask).await
+        anchors::remove_node(&self.sight, node, ask).await
     }
 
     async fn leave(&self, author: &Author) -> Result<NodeRemoved, ApiError> {
         tracing::info!(%author, "leave the cluster");
-        anchors::leave(self).await
+        anchors::leave(&self.sight).await
     }
 
     async fn quarantine(&self) -> Result<Vec<Quarantined>, ApiError> {
-        Ok(quarantined::list(self))
+        Ok(quarantined::list(&self.status))
     }
 
     async fn release(&self, author: &Author, domain: &Label) -> Result<Released, ApiError> {
         tracing::info!(%author, %domain, "release from quarantine");
-        quarantined::release(self, domain)
+        quarantined::release(&self.status, domain)
     }
 
     async fn upgrade(&self) -> Result<Upgrade, ApiError> {
-        Ok(upgrade::show(self))
+        Ok(upgrade::show(&self.sight))
     }
 
     async fn finish_upgrade(&self, author: &Author) -> Result<Upgrade, ApiError> {
         tracing::info!(%author, "agree on the next wire version");
-        upgrade::finish(self).await
+        upgrade::finish(&self.sight).await
     }
 
     async fn user(&self, author: &Author, name: &Label, request: UserRequest) -> Result<UserCertificate, ApiError> {
-        let made = users::issue(self, name, &request)?;
+        let made = users::issue(&self.sight, name, &request)?;
         tracing::info!(%author, user = %name, until = %made.not_after, "a user's certificate was made");
         Ok(made)
-    }
-}
-
-impl From<AskError> for ApiError {
-    fn from(error: AskError) -> Self {
-        match error {
-            AskError::Busy => Self::try_again(error.to_string()),
-            AskError::Datapath(_) => Self::internal(error.to_string()),
-        }
     }
 }
 
@@ -297,12 +249,6 @@ fn no_token(error: &TokenError, names: &BTreeMap<NodeId, Label>) -> ApiError {
         TokenError::Store(_) => ApiError::internal(error.to_string()),
         TokenError::Invalid(_) => ApiError::bad_request(error.to_string()),
     }
-}
-
-/// The names of nodes; the id of one whose name is not known here.
-pub(super) fn called(nodes: &[NodeId], names: &BTreeMap<NodeId, Label>) -> Vec<String> {
-    let name = |node: &NodeId| names.get(node).map_or_else(|| node.to_string(), ToString::to_string);
-    nodes.iter().map(name).collect()
 }
 
 #[cfg(test)]

@@ -15,23 +15,27 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::metrics::Work;
 use super::node::Node;
-use super::programmed::Waiter;
-use super::quarantine::Quarantine;
-use super::reconcile::{Handle, Reconciler};
-use super::seen::Sight;
-use super::turns::Turns;
-use super::{Failure, claims, credentials, host, notify, paths, setup, wire};
-use crate::api::https::{self, Credentials};
-use crate::api::refusals::Refusals;
+use super::{Failure, credentials, host, notify, setup};
 use crate::api::routes::router;
-use crate::api::serve::{self, ServeError};
+use crate::api::server::https::{self, Credentials};
+use crate::api::server::refusals::Refusals;
+use crate::api::server::unix::{self, ServeError};
 use crate::api::types::Alarm;
 use crate::config::resolve::Addresses;
 use crate::config::{Config, Etcd};
 use crate::discovery;
+use crate::endpoint::address_release;
+use crate::endpoint::local::LocalEndpoints;
 use crate::exit::Exit;
+use crate::metrics::Work;
+use crate::objects::store::ObjectStore;
+use crate::reconcile::programmed::Waiter;
+use crate::reconcile::quarantine::Quarantine;
+use crate::reconcile::views::Sight;
+use crate::reconcile::{Handle, Reconciler, paths, wire};
+use crate::status::sources::StatusSources;
+use crate::write_lock::Turns;
 
 /// How long the start waits for what is on disk to be in force.
 const FIRST_PASS_MAX: Duration = Duration::from_secs(60);
@@ -42,7 +46,7 @@ pub(super) async fn run(config: Config) -> Result<(), Failure> {
     let signal = |kind| signal(kind).map_err(|error| Failure::new(Exit::Refused, error.to_string()));
     let mut signals = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     // The socket first: a second daemon must not touch anything.
-    let unix = serve::bind(&config.api.socket, config.api.group.as_deref()).await?;
+    let unix = unix::bind(&config.api.socket, config.api.group.as_deref()).await?;
     let started = tokio::select! {
         running = start(&config, etcd, unix) => running.map(Some),
         () = stop_signal(&mut signals) => Ok(None),
@@ -111,26 +115,46 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
     );
     let refusals: Arc<Refusals> = Arc::default();
     let discovery = discover(etcd, &membership, &addresses, stop_reconciler.clone());
-    let node = Node {
+    let waiter = waiter.get_or_init(|| Waiter {
         membership: membership.clone(),
+        sight: sight.clone(),
+        reconcile: reconcile.clone(),
+    });
+    let writes = Arc::new(Turns::default());
+    let node = Node {
+        objects: ObjectStore {
+            membership: membership.clone(),
+            sight: sight.clone(),
+            waiter: waiter.clone(),
+            writes: writes.clone(),
+        },
+        endpoints: Arc::new(LocalEndpoints {
+            membership: membership.clone(),
+            sight: sight.clone(),
+            waiter: waiter.clone(),
+            writes,
+            quarantine: quarantine.clone(),
+        }),
+        status: StatusSources {
+            membership: membership.clone(),
+            sight: sight.clone(),
+            reconcile: reconcile.clone(),
+            paths,
+            addresses,
+            tunnel_port: port,
+            refusals: refusals.clone(),
+            discovery,
+            quarantine,
+            started: Instant::now(),
+        },
         sight,
         reconcile: reconcile.clone(),
-        paths,
-        addresses,
-        tunnel_port: port,
-        refusals: refusals.clone(),
-        discovery,
         work,
-        quarantine,
-        started: Instant::now(),
-        writes: Turns::default(),
     };
-    // Set once: this function is the only one that does.
-    let _first = waiter.set(node.waiter());
     let reconciler = tokio::spawn(reconciler.run(stop_reconciler.clone()));
     first_pass(&reconcile).await;
     let node = Arc::new(node);
-    let claims = tokio::spawn(claims::run(node.clone(), stop_reconciler.clone()));
+    let claims = tokio::spawn(address_release::run(node.endpoints.clone(), stop_reconciler.clone()));
     let changes = TaskTracker::new();
     let router = router(node, changes.clone());
     let https = match tcp {
@@ -178,7 +202,7 @@ async fn serve_all(
     refusals: Arc<Refusals>,
     stop: CancellationToken,
 ) {
-    let local = serve::serve(unix, router.clone(), stop.clone().cancelled_owned());
+    let local = unix::serve(unix, router.clone(), stop.clone().cancelled_owned());
     match https {
         None => local.await,
         Some((tcp, credentials)) => {

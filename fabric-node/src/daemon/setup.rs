@@ -9,10 +9,11 @@ use membership::service::{self, Hold, Outcome, Restored, SetupError, StartError}
 use membership::token::{Token, TokenTextError};
 use overlay::object::{Kind, Spec};
 
-use super::{Failure, Told, host, quarantine};
+use super::{Failure, Told, host};
 use crate::backup::{self, Backup, Head, Saved};
 use crate::config::{Config, DEFAULT_FILE, Etcd, Kept};
 use crate::exit::Exit;
+use crate::reconcile::quarantine;
 use crate::{ctl, discovery};
 
 /// What a cluster is called unless it is told.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::PeerState;
-use crate::api::version::Version;
+use super::version::Version;
 
 /// An object with what is known of it. Without `status` it is a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -94,7 +94,7 @@ pub struct Apply {
     /// YAML or JSON texts with any number of documents each.
     pub manifests: Vec<Manifest>,
     /// Objects: `{kind, domain, name, spec}`, and `version` if it must be that.
-    #[schema(schema_with = crate::api::kinds::manifests_schema)]
+    #[schema(schema_with = super::kinds::manifests_schema)]
     pub objects: Vec<serde_json::Value>,
     /// Return when all reachable hosts have programmed it, after 30 s at most.
     pub wait: bool,

@@ -6,9 +6,9 @@ use clap::{Args, Subcommand};
 use membership::id::Label;
 use overlay::object::Kind;
 
-use crate::api::kinds;
-use crate::api::moment::Moment;
-use crate::api::version::{Precondition, Version};
+use crate::api::types::kinds;
+use crate::api::types::moment::Moment;
+use crate::api::types::version::{Precondition, Version};
 
 /// Arguments of `history`.
 #[derive(Debug, Args)]

@@ -1,0 +1,53 @@
+//! The routes for anchors.
+//!
+//! Who changes the list is to be a user of an anchor's host: an anchor holds the cluster's CA key.
+
+use axum::Json;
+use axum::extract::{ConnectInfo, State};
+
+use super::{Answer, Content, Daemon, Parts};
+use crate::api::backend::Author;
+use crate::api::types::anchors::{AnchorRequest, Anchors};
+use crate::api::types::error::{ApiError, Code};
+
+/// The anchors as the node that answers has them.
+#[utoipa::path(get, path = "/v1/anchors", responses((status = 200, body = Anchors)))]
+pub(crate) async fn list(State(daemon): Daemon) -> Answer<Anchors> {
+    daemon.anchors().await.map(Json)
+}
+
+/// Makes a node an anchor as well. A majority of the anchors must agree.
+#[utoipa::path(post, path = "/v1/anchors", request_body = AnchorRequest,
+    responses((status = 200, body = Anchors), (status = 403, body = ApiError), (status = 404, body = ApiError),
+        (status = 409, body = ApiError), (status = 503, body = ApiError, description = "too few anchors agreed")))]
+pub(crate) async fn add(
+    State(daemon): Daemon,
+    ConnectInfo(author): ConnectInfo<Author>,
+    body: Content,
+) -> Answer<Anchors> {
+    only_here(&author)?;
+    let AnchorRequest { node } = body.json()?;
+    daemon.add_anchor(&author, &node).await.map(Json)
+}
+
+/// Makes an anchor an ordinary node; it deletes the cluster's CA key. A majority of the anchors must agree.
+#[utoipa::path(delete, path = "/v1/anchors/{node}", params(("node" = String, Path, description = "name or id")),
+    responses((status = 200, body = Anchors), (status = 403, body = ApiError), (status = 404, body = ApiError),
+        (status = 409, body = ApiError), (status = 503, body = ApiError, description = "too few anchors agreed")))]
+pub(crate) async fn remove(
+    State(daemon): Daemon,
+    ConnectInfo(author): ConnectInfo<Author>,
+    Parts(node): Parts<String>,
+) -> Answer<Anchors> {
+    only_here(&author)?;
+    daemon.drop_anchor(&author, &node).await.map(Json)
+}
+
+pub(crate) fn only_here(author: &Author) -> Result<(), ApiError> {
+    if matches!(author, Author::Certified(_)) {
+        let message =
+            "who belongs to the cluster is decided over the unix socket of an anchor only: run it on that host";
+        return Err(ApiError::new(Code::Forbidden, message));
+    }
+    Ok(())
+}

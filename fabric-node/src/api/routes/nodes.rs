@@ -1,0 +1,39 @@
+//! The routes for node removal.
+//!
+//! The same rule as for anchors: over the socket of a host only.
+
+use axum::Json;
+use axum::extract::{ConnectInfo, State};
+use axum::http::Uri;
+
+use super::anchors::only_here;
+use super::{Answer, Daemon, Parts, query};
+use crate::api::backend::Author;
+use crate::api::types::RemoveQuery;
+use crate::api::types::error::ApiError;
+use crate::api::types::nodes::NodeRemoved;
+
+/// Removes a node for good: it is cut off, what it said of itself is forgotten, and what it wrote that no majority of the
+/// anchors had seen is void. A majority of the anchors must agree.
+#[utoipa::path(delete, path = "/v1/nodes/{node}", params(("node" = String, Path, description = "name or id"), RemoveQuery),
+    responses((status = 200, body = NodeRemoved), (status = 403, body = ApiError), (status = 404, body = ApiError),
+        (status = 409, body = ApiError), (status = 503, body = ApiError, description = "too few anchors agreed")))]
+pub(crate) async fn remove(
+    State(daemon): Daemon,
+    ConnectInfo(author): ConnectInfo<Author>,
+    Parts(node): Parts<String>,
+    uri: Uri,
+) -> Answer<NodeRemoved> {
+    only_here(&author)?;
+    let ask: RemoveQuery = query(&uri)?;
+    daemon.remove_node(&author, &node, ask).await.map(Json)
+}
+
+/// Removes the node that answers, by itself. Its daemon goes on until it is stopped.
+#[utoipa::path(post, path = "/v1/leave",
+    responses((status = 200, body = NodeRemoved), (status = 403, body = ApiError), (status = 409, body = ApiError),
+        (status = 503, body = ApiError, description = "too few anchors agreed, or none could be reached")))]
+pub(crate) async fn leave(State(daemon): Daemon, ConnectInfo(author): ConnectInfo<Author>) -> Answer<NodeRemoved> {
+    only_here(&author)?;
+    daemon.leave(&author).await.map(Json)
+}

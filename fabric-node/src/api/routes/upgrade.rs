@@ -1,0 +1,29 @@
+//! The routes for the cluster version.
+//!
+//! The same rule as for anchors: over the socket of a host only.
+
+use axum::Json;
+use axum::extract::{ConnectInfo, State};
+
+use super::anchors::only_here;
+use super::{Answer, Daemon};
+use crate::api::backend::Author;
+use crate::api::types::error::ApiError;
+use crate::api::types::upgrade::Upgrade;
+
+/// Who speaks which wire versions.
+#[utoipa::path(get, path = "/v1/cluster/upgrade", responses((status = 200, body = Upgrade)))]
+pub(crate) async fn show(State(daemon): Daemon) -> Answer<Upgrade> {
+    daemon.upgrade().await.map(Json)
+}
+
+/// Raises the cluster version to the newest one that every node speaks. Needs all nodes online and a quorum of anchors.
+/// Cannot be undone.
+#[utoipa::path(post, path = "/v1/cluster/upgrade/finish",
+    responses((status = 200, body = Upgrade), (status = 403, body = ApiError),
+        (status = 409, body = ApiError, description = "a node does not speak it or is not there, or there is nothing newer"),
+        (status = 503, body = ApiError, description = "too few anchors agreed")))]
+pub(crate) async fn finish(State(daemon): Daemon, ConnectInfo(author): ConnectInfo<Author>) -> Answer<Upgrade> {
+    only_here(&author)?;
+    daemon.finish_upgrade(&author).await.map(Json)
+}

@@ -1,0 +1,6 @@
+//! Cluster administration.
+
+pub(crate) mod anchors;
+pub(crate) mod ca;
+pub(crate) mod upgrade;
+pub(crate) mod users;

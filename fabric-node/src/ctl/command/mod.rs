@@ -1,0 +1,12 @@
+//! The commands of `fabricctl`.
+
+pub(crate) mod anchor;
+pub(crate) mod backup;
+pub(crate) mod ca;
+pub(crate) mod cluster;
+pub(crate) mod files;
+pub(crate) mod health;
+pub(crate) mod pages;
+pub(crate) mod run;
+pub(crate) mod user;
+pub(crate) mod watch;

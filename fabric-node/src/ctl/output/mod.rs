@@ -1,0 +1,8 @@
+//! Formatting of answers.
+
+pub(crate) mod changes;
+pub(crate) mod expiry;
+pub(crate) mod quarantine;
+pub(crate) mod show;
+pub(crate) mod specs;
+pub(crate) mod tables;

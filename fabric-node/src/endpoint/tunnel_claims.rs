@@ -1,0 +1,204 @@
+//! Claims this host's tunnel addresses and releases former ones.
+//!
+//! Tunnels wait for none of that: a host says where its tunnels end without asking anybody, and the claim follows when
+//! a majority of the anchors is there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use membership::claim::ClaimError;
+use membership::id::Scope;
+use membership::service::{FactWrite, Membership, WriteError};
+use overlay::address::tunnel_key;
+use overlay::fact::{Content as _, TUNNEL_CLAIM_KIND, TunnelClaim, Vtep};
+
+use super::address_release::is_obeyed;
+use super::local::LocalEndpoints;
+use crate::reconcile::views::Sight;
+
+/// One look: claims what this host has, and gives back what it has no more.
+pub(crate) async fn look(local: &LocalEndpoints) -> Result<(), WriteError> {
+    let membership = &local.membership;
+    let Some(own) = Own::read(membership) else {
+        return Ok(());
+    };
+    own.give_up(membership).await?;
+    own.claim(membership, &local.sight).await?;
+    free(local).await
+}
+
+/// What this host says of its tunnel addresses.
+#[derive(Debug)]
+struct Own {
+    /// Those that it has.
+    has: BTreeSet<IpAddr>,
+    /// Those that it says it claimed, by the key of the claim.
+    said: BTreeMap<String, TunnelClaim>,
+}
+
+impl Own {
+    /// None if it has not said yet where its tunnels end: then nothing is known to be left.
+    fn read(membership: &Membership) -> Option<Self> {
+        let here = membership.id();
+        membership.read(|replica| {
+            let vtep = replica.fact(&Scope::System, here, &Vtep::key())?;
+            let vtep = Vtep::decode(vtep.body.as_ref()?).ok()?;
+            let facts = replica.facts_from(&Scope::System, here);
+            let claims = facts.filter(|fact| &*fact.key.kind == TUNNEL_CLAIM_KIND);
+            let claims = claims.filter_map(|fact| TunnelClaim::decode(fact.body.as_ref()?).ok());
+            Some(Self {
+                has: vtep.addresses().collect(),
+                said: claims.map(|said| (tunnel_key(said.address), said)).collect(),
+            })
+        })
+    }
+
+    /// Gives up what this host claimed, or tried to, and does not have.
+    async fn give_up(&self, membership: &Membership) -> Result<(), WriteError> {
+        let has: BTreeSet<String> = self.has.iter().copied().map(tunnel_key).collect();
+        let held = membership.keys_held().await?.into_iter();
+        let held = held.filter_map(tunnel);
+        let known: BTreeSet<String> = held.chain(self.said.keys().cloned()).collect();
+        for key in known.difference(&has) {
+            if let Some(said) = self.said.get(key) {
+                let write = FactWrite {
+                    key: said.key(),
+                    body: None,
+                };
+                membership.write_facts(Scope::System, vec![write]).await?;
+            }
+            membership.give_up(&Scope::System, key).await?;
+            tracing::info!(key, "given up: this host does not have this tunnel address");
+        }
+        Ok(())
+    }
+
+    /// Claims what this host has, once a majority of the anchors is there: who asks anchors that are away waits for them. While
+    /// another host has one of its addresses it claims none: whoever was configured wrongly must not win by that.
+    async fn claim(&self, membership: &Membership, sight: &Sight) -> Result<(), WriteError> {
+        let has_tunnel_end = sight.tunnel_ends().hosts.contains_key(&membership.id());
+        if !has_tunnel_end || !membership.is_majority_there() {
+            return Ok(());
+        }
+        for &address in &self.has {
+            let key = tunnel_key(address);
+            let claim = match membership.claim(Scope::System, &key).await {
+                Ok(claim) => claim,
+                Err(error @ (ClaimError::Held { .. } | ClaimError::Key(_) | ClaimError::NoMajority { .. })) => {
+                    tracing::debug!(%address, %error, "this tunnel address is not claimed yet");
+                    continue;
+                }
+            };
+            let said = TunnelClaim { address, claim };
+            if self.said.get(&key) == Some(&said) {
+                continue;
+            }
+            match said.encode() {
+                Ok(body) => {
+                    let write = FactWrite {
+                        key: said.key(),
+                        body: Some(body),
+                    };
+                    membership.write_facts(Scope::System, vec![write]).await?;
+                    tracing::info!(%address, "this host's tunnel address is claimed");
+                }
+                Err(error) => tracing::error!(%address, %error, "the claim of a tunnel address cannot be said"),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The key, if it is a tunnel address's.
+fn tunnel((scope, key): (Scope, String)) -> Option<String> {
+    let address = key.rsplit('/').next()?.parse::<IpAddr>().ok()?;
+    (scope == Scope::System && key == tunnel_key(address)).then_some(key)
+}
+
+/// Has the anchors free what was given up, once every member has heard that this host does not say it has it.
+async fn free(local: &LocalEndpoints) -> Result<(), WriteError> {
+    let given_up = local.membership.keys_given_up().await?.into_iter();
+    let keys: Vec<String> = given_up.filter_map(tunnel).collect();
+    if keys.is_empty() || !is_obeyed(local, &Scope::System).await {
+        return Ok(());
+    }
+    for key in keys {
+        local.membership.free(&Scope::System, &key).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use membership::service::{Config, init};
+
+    use membership::claim::Claim;
+
+    use super::*;
+
+    /// A node that is its cluster's only anchor.
+    async fn alone(dir: &tempfile::TempDir) -> Membership {
+        let config = Config {
+            data: dir.path().join("data"),
+            listen: "127.0.0.1:0".parse().expect("an address"),
+            advertise: Vec::new(),
+            certificate_life: membership::pki::LEAF_LIFE,
+            wire: membership::wire::Versions::OWN,
+            intent: true,
+        };
+        let label = |text: &str| text.parse().expect("a name");
+        init(&config, label("h1"), label("lab")).await.expect("made");
+        let nobody = |_, _| -> futures::future::BoxFuture<'static, _> { Box::pin(async { Err("no".to_owned()) }) };
+        Membership::start(config, Arc::new(nobody)).await.expect("started")
+    }
+
+    async fn ends_at(membership: &Membership, address: &str) {
+        let vtep = Vtep {
+            ipv4: Some(address.parse().expect("an address")),
+            ipv6: None,
+            port: 4789,
+            underlay_mtu: 1500,
+        };
+        let write = FactWrite {
+            key: Vtep::key(),
+            body: Some(vtep.encode().expect("small")),
+        };
+        membership.write_facts(Scope::System, vec![write]).await.expect("said");
+    }
+
+    /// What the node says it claimed, with a proof that counts.
+    fn proven(membership: &Membership) -> Vec<String> {
+        let (own, cluster) = (Own::read(membership).expect("it said its end"), membership.cluster());
+        membership.read(|replica| {
+            let said = own.said.values();
+            let proof = |claim: &Claim| claim.verify(&cluster.anchors, replica.keyring(), cluster.id);
+            let good = said.filter(|said| proof(&said.claim).is_some());
+            good.map(|said| said.address.to_string()).collect()
+        })
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_cluster_of_one_anchor_claims_its_address_and_gives_the_former_one_back() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let membership = alone(&dir).await;
+        let sight = Sight::new(membership.clone());
+        assert!(
+            Own::read(&membership).is_none(),
+            "it has not said where its tunnels end"
+        );
+        for address in ["192.0.2.1", "192.0.2.2"] {
+            ends_at(&membership, address).await;
+            let own = Own::read(&membership).expect("said");
+            own.give_up(&membership).await.expect("written");
+            assert_eq!(proven(&membership), [""; 0], "the former one is not its own");
+            own.claim(&membership, &sight).await.expect("written");
+            assert_eq!(proven(&membership), [address]);
+            assert!(sight.tunnel_ends().hosts.contains_key(&membership.id()));
+        }
+        let given_up = membership.keys_given_up().await.expect("read");
+        assert_eq!(given_up, [(Scope::System, "tunnel/192.0.2.1".to_owned())]);
+        membership.shutdown().await;
+    }
+}

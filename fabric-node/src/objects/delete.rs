@@ -1,0 +1,153 @@
+//! Deletes an object and, with `cascade`, its dependants.
+
+use membership::id::{Label, Scope};
+use membership::record::BATCH_RECORDS_MAX;
+use membership::service::IntentWrite;
+use overlay::admission::{self, DeleteError};
+use overlay::object::Kind;
+
+use super::store::ObjectStore;
+use super::version::{self, Guarded};
+use super::{read, replicas};
+use crate::api::backend::Author;
+use crate::api::types::error::{ApiError, Code, Detail};
+use crate::api::types::version::Precondition;
+use crate::api::types::{Attachment, DeleteQuery, Deleted};
+use crate::display::title;
+
+/// Names one object.
+pub(crate) struct Named<'a> {
+    pub(crate) kind: Kind,
+    pub(crate) domain: &'a Label,
+    pub(crate) name: &'a Label,
+}
+
+/// Deletes an object, if it is as asked; answers when so many other nodes as asked for have that on disk.
+pub(crate) async fn delete(
+    store: &ObjectStore,
+    author: &Author,
+    &Named { kind, domain, name }: &Named<'_>,
+    ask: DeleteQuery,
+    only_if: Option<Precondition>,
+) -> Result<Deleted, ApiError> {
+    replicas::check(&store.sight, ask.replicas)?;
+    let turn = store.writes.lock().await;
+    let gone = store
+        .sight
+        .with_catalogue(|catalogue| admission::delete(catalogue, domain, kind, name, ask.cascade))
+        .map_err(|error| refusal(&error, domain))?;
+    let (author, scope) = (store.sight.author(author), Scope::Domain(domain.clone()));
+    let guarded: Vec<Guarded> = only_if
+        .map(|asked| Guarded {
+            scope: scope.clone(),
+            key: kind.key(name),
+            asked,
+            place: Detail {
+                object: Some(title(kind, domain, name)),
+                ..Detail::default()
+            },
+        })
+        .into_iter()
+        .collect();
+    let saw = version::check(store, &guarded)?;
+    let deleted = gone.iter().map(|(kind, name)| title(*kind, domain, name)).collect();
+    if ask.dry_run {
+        return Ok(Deleted {
+            deleted,
+            ..Deleted::default()
+        });
+    }
+    let endpoints = gone.iter().filter(|(kind, _)| *kind == Kind::Endpoint);
+    let endpoints: Vec<&Label> = endpoints.map(|(_, name)| name).collect();
+    let cut_off = read::attachments(store, domain, &endpoints);
+    let mut marks = Vec::new();
+    // What depends on others goes first, so that each batch leaves a consistent domain.
+    for batch in gone.chunks(BATCH_RECORDS_MAX) {
+        let writes = batch
+            .iter()
+            .map(|(kind, name)| IntentWrite {
+                key: kind.key(name),
+                body: None,
+            })
+            .collect();
+        // The object itself is in the last batch; it is looked at before each.
+        let written = store
+            .membership
+            .write_intent_if(scope.clone(), &author, writes, saw.clone())
+            .await;
+        marks.push(written.map_err(|error| version::unwritten(store, error, &guarded))?);
+    }
+    drop(turn);
+    tracing::info!(%author, %domain, %kind, %name, objects = gone.len(), "deleted");
+    Ok(Deleted {
+        replicated: replicas::wait(&store.sight, &marks, ask.replicas).await,
+        deleted,
+        warnings: cut_off.iter().map(|(name, at)| warning(domain, name, at)).collect(),
+    })
+}
+
+fn warning(domain: &Label, name: &Label, at: &Attachment) -> String {
+    let endpoint = title(Kind::Endpoint, domain, name);
+    format!(
+        "{endpoint} was attached on {} ({}): its workload is cut off",
+        at.name, at.binding
+    )
+}
+
+fn refusal(error: &DeleteError, domain: &Label) -> ApiError {
+    match error {
+        DeleteError::NotFound { kind, name, .. } => {
+            ApiError::not_found(format!("there is no {}", title(*kind, domain, name)))
+        }
+        DeleteError::Needed { kind, name, dependants } => {
+            let detail = |(kind, name): &(Kind, Label)| Detail {
+                message: title(*kind, domain, name),
+                ..Detail::default()
+            };
+            let what = title(*kind, domain, name);
+            ApiError {
+                code: Code::Refused,
+                message: format!("{what} is not deleted: these depend on it; delete them first or give --cascade"),
+                details: dependants.iter().map(detail).collect(),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nobody_is_told_to_create_what_is_to_be_deleted() {
+        let label = |text: &str| text.parse::<Label>().expect("a label");
+        for (kind, name, said) in [
+            (Kind::Domain, "red", "there is no Domain red"),
+            (Kind::Endpoint, "web-1", "there is no Endpoint red/web-1"),
+        ] {
+            let absent = DeleteError::NotFound {
+                domain: label("red"),
+                kind,
+                name: label(name),
+            };
+            let error = refusal(&absent, &label("red"));
+            assert_eq!((error.code, error.message.as_str()), (Code::NotFound, said));
+        }
+    }
+
+    #[test]
+    fn a_refusal_lists_what_depends() {
+        let label = |text: &str| text.parse::<Label>().expect("a label");
+        let dependants = vec![(Kind::Endpoint, label("web-1")), (Kind::Network, label("lan"))];
+        let needed = DeleteError::Needed {
+            kind: Kind::Domain,
+            name: label("red"),
+            dependants,
+        };
+        let error = refusal(&needed, &label("red"));
+        assert_eq!(error.code, Code::Refused);
+        let listed: Vec<_> = error.details.iter().map(|detail| detail.message.as_str()).collect();
+        assert_eq!(listed, ["Endpoint red/web-1", "Network red/lan"]);
+        assert!(error.message.starts_with("Domain red is not deleted"), "{error}");
+    }
+}

@@ -1,0 +1,13 @@
+//! Reading and writing objects, their history and their backups.
+
+pub(crate) mod apply;
+pub(crate) mod backup;
+pub(crate) mod conflicts;
+pub(crate) mod delete;
+pub(crate) mod functions;
+pub(crate) mod history;
+pub(crate) mod read;
+pub(crate) mod replicas;
+pub(crate) mod rollback;
+pub(crate) mod store;
+pub(crate) mod version;

@@ -1,0 +1,70 @@
+//! Waits until other nodes have stored a write.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use membership::id::{Label, NodeId};
+use membership::service::{Keepers, Mark};
+
+use crate::api::types::Replicated;
+use crate::api::types::error::ApiError;
+use crate::display::called;
+use crate::reconcile::views::Sight;
+
+/// How long the others are waited for. With `wait` before it, that is still less than a request may take.
+const WAIT_MAX: Duration = Duration::from_secs(20);
+
+/// Refuses, before anything is written, to wait for more nodes than could ever say that they have it.
+pub(crate) fn check(sight: &Sight, wanted: usize) -> Result<(), ApiError> {
+    if wanted == 0 {
+        return Ok(());
+    }
+    possible(&sight.membership.keepers(), &sight.names(), wanted)
+}
+
+fn possible(keepers: &Keepers, names: &BTreeMap<NodeId, Label>, wanted: usize) -> Result<(), ApiError> {
+    let Keepers { able, too_old } = keepers;
+    if wanted <= able.len() {
+        return Ok(());
+    }
+    let why = match too_old.is_empty() {
+        true => format!("the cluster has only {}", able.len()),
+        false => format!(
+            "only {} can say that they have it; wire version 1 is all that is spoken with {}: upgrade (`fabricctl cluster upgrade`)",
+            able.len(),
+            called(too_old, names).join(", ")
+        ),
+    };
+    Err(ApiError::refused(format!(
+        "it cannot be on the disks of {wanted} other nodes: {why}; nothing was changed"
+    )))
+}
+
+/// Waits, for a time, until so many other nodes have on disk what the marks name. `None` if nobody asked.
+pub(crate) async fn wait(sight: &Sight, marks: &[Mark], wanted: usize) -> Option<Replicated> {
+    if wanted == 0 {
+        return None;
+    }
+    let have = sight.membership.replicated(marks, wanted, WAIT_MAX).await;
+    Some(Replicated { wanted, have })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_replicas_than_there_can_be_are_refused_with_the_reason() {
+        let [new, old] = [1, 2].map(|key| NodeId::of_key(&[key; 32]));
+        let names = [(old, "h2".parse().expect("a label"))].into();
+        let said = |too_old: Vec<NodeId>, wanted| {
+            let able = vec![new];
+            possible(&Keepers { able, too_old }, &names, wanted).map_err(|error| error.message)
+        };
+        assert_eq!(said(vec![old], 1), Ok(()));
+        let few = said(vec![], 2).expect_err("one other node");
+        assert!(few.contains("of 2 other nodes: the cluster has only 1;"), "{few}");
+        let early = said(vec![old], 2).expect_err("one of two");
+        assert!(early.contains("version 1 is all that is spoken with h2"), "{early}");
+    }
+}

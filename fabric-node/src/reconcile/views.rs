@@ -1,0 +1,366 @@
+//! Reads views and the catalogue from the replica.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use membership::claim::Claim;
+use membership::id::{ClusterId, Label, NodeId, Scope};
+use membership::node::Anchors;
+use membership::record::{Digest, Dot, Key};
+use membership::replica::Replica;
+use membership::service::{Mark, Membership};
+use overlay::catalogue::Catalogue;
+use overlay::cluster::Cluster;
+use overlay::follow::Holdings;
+use overlay::name::DomainName;
+use overlay::object::{Kind, Spec};
+use overlay::view::View;
+
+use super::incremental::{Entry, Ground, Look, What};
+use super::withdraw::{Outdated, Own};
+use crate::api::backend::Author;
+
+/// Claims whose signatures were checked are remembered up to this many, good ones and others apart.
+const VERDICTS_MAX: usize = 65_536;
+
+/// What checking claims came to, by digests of (version of the anchors, claim).
+#[derive(Debug, Default)]
+struct Verdicts {
+    /// The latest list of anchors that proves it.
+    good: BTreeMap<Digest, u64>,
+    /// How many nodes were known then: a further one may be a witness.
+    bad: BTreeMap<Digest, usize>,
+}
+
+fn remember<T>(verdicts: &mut BTreeMap<Digest, T>, claim: Digest, verdict: T) {
+    if verdicts.len() >= VERDICTS_MAX {
+        verdicts.clear();
+    }
+    verdicts.insert(claim, verdict);
+}
+
+/// A domain at one moment.
+#[derive(Debug, Clone)]
+pub(crate) struct Seen {
+    /// None if the domain does not exist.
+    pub(crate) view: Option<View>,
+    /// Digest of the domain's records that this was made from.
+    pub(crate) root: Digest,
+}
+
+/// Looks at the replica. Clones share what was verified.
+#[derive(Debug, Clone)]
+pub(crate) struct Sight {
+    pub(crate) membership: Membership,
+    verdicts: Arc<Mutex<Verdicts>>,
+    shared: Arc<Mutex<Option<Shared>>>,
+    book: Arc<Mutex<Book>>,
+}
+
+/// All objects, as they were when they were looked at last. A node that takes no writes has none.
+#[derive(Debug, Default)]
+struct Book {
+    /// Version of the anchors by whom claims were witnessed.
+    anchors: u64,
+    /// Up to which change of each domain.
+    moments: BTreeMap<DomainName, u64>,
+    catalogue: Catalogue,
+}
+
+impl Book {
+    /// Reads what changed since.
+    fn follow(&mut self, replica: &Replica, anchors: u64, verify: &dyn Fn(&Claim) -> Option<u64>) {
+        let there: BTreeMap<DomainName, u64> = replica
+            .scopes()
+            .filter_map(|scope| match scope {
+                Scope::System => None,
+                Scope::Domain(domain) => Some((domain.clone(), replica.moment(scope))),
+            })
+            .collect();
+        if self.anchors != anchors || self.moments.keys().any(|known| !there.contains_key(known)) {
+            *self = Self {
+                anchors,
+                ..Self::default()
+            };
+        }
+        for (domain, moment) in &there {
+            let known = self.moments.get(domain);
+            if known == Some(moment) {
+                continue;
+            }
+            let touched = known.and_then(|known| replica.touched(&Scope::Domain(domain.clone()), *known));
+            if !touched.is_some_and(|touched| self.catalogue.follow(replica, domain, &touched)) {
+                self.catalogue.read(replica, domain, verify);
+            }
+        }
+        self.moments = there;
+    }
+}
+
+/// What the views of all domains share, and which state it was made from.
+#[derive(Debug)]
+struct Shared {
+    /// Up to which change of all scopes.
+    moment: u64,
+    /// Up to which change of each scope.
+    moments: BTreeMap<Scope, u64>,
+    names: BTreeMap<NodeId, Label>,
+    /// Version of the anchors by whom claims were witnessed.
+    anchors: u64,
+    cluster: Arc<Cluster>,
+}
+
+impl Shared {
+    /// Takes note of changes that change nothing of this; whether there were no others.
+    fn follow(&mut self, replica: &Replica) -> bool {
+        if self.moment == replica.moment_of_all() {
+            return true;
+        }
+        let mut newer = Vec::new();
+        for scope in replica.scopes() {
+            let (moment, known) = (
+                replica.moment(scope),
+                self.moments.get(scope).copied().unwrap_or_default(),
+            );
+            if moment == known {
+                continue;
+            }
+            let network = Kind::Network.as_str();
+            let same = replica
+                .touched(scope, known)
+                .is_some_and(|keys| *scope != Scope::System && keys.iter().all(|key| &*key.kind != network));
+            if !same {
+                return false;
+            }
+            newer.push((scope.clone(), moment));
+        }
+        self.moments.extend(newer);
+        self.moment = replica.moment_of_all();
+        true
+    }
+}
+
+impl Sight {
+    pub(crate) fn new(membership: Membership) -> Self {
+        Self {
+            membership,
+            verdicts: Arc::default(),
+            shared: Arc::default(),
+            book: Arc::default(),
+        }
+    }
+
+    /// A domain as the replica has it at this moment.
+    pub(crate) fn read(&self, domain: &DomainName) -> Seen {
+        let (names, cluster) = (self.names(), self.membership.cluster());
+        self.membership.read(|replica| {
+            let verify = |claim: &Claim| self.proof(claim, &cluster.anchors, cluster.id, replica);
+            let shared = self.shared(replica, names, cluster.anchors.version, &verify);
+            let view = View::from_replica(replica, domain, &shared, &verify);
+            Seen {
+                view,
+                root: replica.root(&Scope::Domain(domain.clone())),
+            }
+        })
+    }
+
+    /// What of a domain is to be compiled: all of it, or, if it is followed, what changed since.
+    pub(crate) fn look(&self, domain: &DomainName, followed: Option<&Entry>) -> Look {
+        let (names, cluster, scope) = (self.names(), self.membership.cluster(), Scope::Domain(domain.clone()));
+        self.membership.read(|replica| {
+            let verify = |claim: &Claim| self.proof(claim, &cluster.anchors, cluster.id, replica);
+            let ground = Ground {
+                cluster: self.shared(replica, names, cluster.anchors.version, &verify),
+                anchors: cluster.anchors.version,
+            };
+            let records = (replica, &scope);
+            let part = followed.filter(|entry| entry.ground == ground).and_then(|entry| {
+                let touched = replica.touched(&scope, entry.moment)?;
+                entry.followed.gather(&touched, &records, &ground.cluster, &verify)
+            });
+            let whole = || {
+                let view = View::from_replica(replica, domain, &ground.cluster, &verify)?;
+                Some(What::Whole(Box::new((view, Holdings::of(&records)))))
+            };
+            let what = match part {
+                Some(part) => What::Part(Box::new(part)),
+                None => whole().unwrap_or(What::Nothing),
+            };
+            Look {
+                root: replica.root(&scope),
+                moment: replica.moment(&scope),
+                outdated: self.outdated(replica, &scope, &what),
+                undecodable: undecodable(replica, domain, &what),
+                ground,
+                what,
+            }
+        })
+    }
+
+    /// What the views of all domains share, at this moment.
+    pub(crate) fn cluster(&self) -> Arc<Cluster> {
+        let (names, cluster) = (self.names(), self.membership.cluster());
+        self.membership.read(|replica| {
+            let verify = |claim: &Claim| self.proof(claim, &cluster.anchors, cluster.id, replica);
+            self.shared(replica, names, cluster.anchors.version, &verify)
+        })
+    }
+
+    /// Where tunnels end, and who disagrees on that. No domain's records are looked at.
+    pub(crate) fn tunnel_ends(&self) -> Cluster {
+        let cluster = self.membership.cluster();
+        self.membership.read(|replica| {
+            let verify = |claim: &Claim| self.proof(claim, &cluster.anchors, cluster.id, replica);
+            Cluster::of(BTreeMap::new(), replica.facts(&Scope::System), [], &verify)
+        })
+    }
+
+    /// Made anew only when a network, a name, a record of the hosts or the anchors changed: it takes all networks of all
+    /// domains to make.
+    fn shared(
+        &self,
+        replica: &Replica,
+        names: BTreeMap<NodeId, Label>,
+        anchors: u64,
+        verify: &dyn Fn(&Claim) -> Option<u64>,
+    ) -> Arc<Cluster> {
+        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = &mut *shared
+            && known.names == names
+            && known.anchors == anchors
+            && known.follow(replica)
+        {
+            return known.cluster.clone();
+        }
+        let cluster = Arc::new(Cluster::from_replica(replica, names.clone(), verify));
+        let moments = replica.scopes().map(|scope| (scope.clone(), replica.moment(scope)));
+        *shared = Some(Shared {
+            moment: replica.moment_of_all(),
+            moments: moments.collect(),
+            names,
+            anchors,
+            cluster: cluster.clone(),
+        });
+        cluster
+    }
+
+    /// Every domain of which there is a record, deleted ones included.
+    pub(crate) fn domains(&self) -> BTreeSet<DomainName> {
+        self.membership.read(|replica| {
+            let domain = |scope: &Scope| match scope {
+                Scope::System => None,
+                Scope::Domain(domain) => Some(domain.clone()),
+            };
+            replica.scopes().filter_map(domain).collect()
+        })
+    }
+
+    /// How many objects (deleted ones that are remembered included) and facts each scope has.
+    pub(crate) fn records(&self) -> BTreeMap<Scope, (usize, usize)> {
+        self.membership.read(|replica| {
+            let count = |scope: &Scope| (replica.intents(scope).count(), replica.facts(scope).count());
+            replica.scopes().map(|scope| (scope.clone(), count(scope))).collect()
+        })
+    }
+
+    /// Looks at all objects, for the rules between them.
+    pub(crate) fn with_catalogue<T>(&self, look: impl FnOnce(&Catalogue) -> T) -> T {
+        let cluster = self.membership.cluster();
+        let mut book = self.book.lock().unwrap_or_else(PoisonError::into_inner);
+        self.membership.read(|replica| {
+            let verify = |claim: &Claim| self.proof(claim, &cluster.anchors, cluster.id, replica);
+            book.follow(replica, cluster.anchors.version, &verify);
+        });
+        look(&book.catalogue)
+    }
+
+    /// Digest of a scope's records.
+    pub(crate) fn root(&self, scope: &Scope) -> Digest {
+        self.membership.read(|replica| replica.root(scope))
+    }
+
+    /// Names the versions of objects as they are here.
+    pub(crate) fn versions(&self, scope: &Scope, keys: impl IntoIterator<Item = Key>) -> Mark {
+        let versions = self.membership.read(|replica| {
+            let of = |key: Key| {
+                let dots: Vec<Dot> = replica.intent(scope, &key)?.all().map(|version| version.dot).collect();
+                Some(dots.into_iter().map(move |dot| (key.clone(), dot)))
+            };
+            keys.into_iter().filter_map(of).flatten().collect()
+        });
+        Mark::Intents {
+            scope: scope.clone(),
+            versions,
+        }
+    }
+
+    /// This node's name.
+    pub(crate) fn name(&self) -> String {
+        let here = self.membership.id();
+        self.names()
+            .get(&here)
+            .map_or_else(|| here.to_string(), ToString::to_string)
+    }
+
+    /// Who is recorded as the author of a write.
+    pub(crate) fn author(&self, author: &Author) -> String {
+        format!("{author}@{}", self.name())
+    }
+
+    /// What the nodes are called.
+    pub(crate) fn names(&self) -> BTreeMap<NodeId, Label> {
+        self.membership
+            .members()
+            .into_iter()
+            .map(|member| (member.id, member.record.name))
+            .collect()
+    }
+
+    fn outdated(&self, replica: &Replica, scope: &Scope, what: &What) -> Vec<Outdated> {
+        let (view, names) = match what {
+            What::Nothing => (None, None),
+            What::Part(part) => (Some(part.view()), Some(part.names())),
+            What::Whole(whole) => (Some(&whole.0), None),
+        };
+        let here = self.membership.id();
+        Own { replica, scope, here }.outdated(view, names)
+    }
+
+    /// The latest list of anchors that proves a claim.
+    fn proof(&self, claim: &Claim, anchors: &Anchors, cluster: ClusterId, replica: &Replica) -> Option<u64> {
+        let known_as = Digest::of(&[&postcard::to_stdvec(&(anchors.version, claim)).ok()?]);
+        let verdicts = || self.verdicts.lock().unwrap_or_else(PoisonError::into_inner);
+        let nodes = replica.keyring().size();
+        {
+            let known = verdicts();
+            if let Some(list) = known.good.get(&known_as) {
+                return Some(*list);
+            }
+            if known.bad.get(&known_as) == Some(&nodes) {
+                return None;
+            }
+        }
+        let proof = claim.verify(anchors, replica.keyring(), cluster);
+        match proof {
+            Some(list) => remember(&mut verdicts().good, known_as, list),
+            None => remember(&mut verdicts().bad, known_as, nodes),
+        }
+        proof
+    }
+}
+
+/// The first object that this build cannot decode, with the reason.
+fn undecodable(replica: &Replica, domain: &DomainName, what: &What) -> Option<String> {
+    let view = match what {
+        What::Part(part) => part.view(),
+        What::Whole(whole) => &whole.0,
+        // An undecodable Domain has no view, like a deleted one.
+        What::Nothing => {
+            let record = replica.intent(&Scope::Domain(domain.clone()), &Kind::Domain.key(domain))?;
+            let error = Spec::decode(Kind::Domain, record.shown().body.as_ref()?).err()?;
+            return Some(format!("Domain {domain} ({error})"));
+        }
+    };
+    let ((kind, name), error) = view.unreadable.first_key_value()?;
+    Some(format!("{kind} {name} ({error})"))
+}

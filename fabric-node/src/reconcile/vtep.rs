@@ -1,0 +1,135 @@
+//! Publishes this host's tunnel endpoint.
+
+use std::time::Duration;
+
+use datapath::{Datapath, UnderlayMtu};
+use membership::hlc::Stamp;
+use membership::id::Scope;
+use membership::service::{FactWrite, Membership, WriteError};
+use overlay::fact::{Content, FactError, TUNNEL_CLAIM_KIND, Vtep};
+
+use super::views::Sight;
+use crate::config::resolve::Addresses;
+
+/// What is said of the underlay before it is known by which interfaces tunnels leave: Ethernet's MTU.
+const USUAL_MTU: u16 = 1500;
+/// How long a host's word stands before it says a larger MTU: the networks of the whole cluster follow the smallest one, and
+/// routes may come and go.
+const HOLD: Duration = Duration::from_secs(60);
+
+/// Why the word cannot be given.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum VtepError {
+    /// No interface has the address.
+    #[error("{0}")]
+    Underlay(#[from] datapath::Error),
+    /// Not sayable.
+    #[error("{0}")]
+    Content(#[from] FactError),
+    /// Not written.
+    #[error("{0}")]
+    Write(#[from] WriteError),
+}
+
+/// Says where this host's tunnel ends, if that is not what it says already. Returns after which time to look again, if its
+/// MTU is not to be raised yet.
+pub(crate) async fn publish(
+    membership: &Membership,
+    sight: &Sight,
+    datapath: &Datapath,
+    addresses: &Addresses,
+    port: u16,
+) -> Result<Option<Duration>, VtepError> {
+    let here = membership.id();
+    let said = membership.read(|replica| {
+        let mut facts = replica
+            .facts(&Scope::System)
+            .filter(|fact| fact.origin == here && fact.key == Vtep::key());
+        facts.find_map(|fact| Some((Vtep::decode(fact.body.as_ref()?).ok()?, fact.stamp)))
+    });
+    let (said, since) = said.unzip();
+    let known = mtu(datapath.underlay_mtu()?, said.as_ref());
+    let held = said.as_ref().zip(since).and_then(|(said, since)| {
+        let held = hold(since, membership.stamp()).filter(|_| known > said.underlay_mtu)?;
+        Some((held, said.underlay_mtu))
+    });
+    let vtep = Vtep {
+        ipv4: addresses.ipv4,
+        ipv6: addresses.ipv6,
+        port,
+        underlay_mtu: held.map_or(known, |(_, said)| said),
+    };
+    let again = held.map(|(rest, _)| rest);
+    if said.as_ref() == Some(&vtep) {
+        return Ok(again);
+    }
+    if said.is_some_and(|said| said.addresses().eq(vtep.addresses())) && is_contested(membership, sight) {
+        tracing::warn!(
+            "another host says that it has this host's tunnel address: the MTU of the tunnels is said when that is over"
+        );
+        return Ok(Some(HOLD));
+    }
+    tracing::info!(ipv4 = ?vtep.ipv4, ipv6 = ?vtep.ipv6, port = vtep.port, mtu = vtep.underlay_mtu, "this host's tunnel end");
+    let write = FactWrite {
+        key: Vtep::key(),
+        body: Some(vtep.encode()?),
+    };
+    membership.write_facts(Scope::System, vec![write]).await?;
+    Ok(again)
+}
+
+/// Whether another host says it has an address that this one said before and has not claimed: a new word would lose it.
+fn is_contested(membership: &Membership, sight: &Sight) -> bool {
+    let here = membership.id();
+    let is_claimed = membership.read(|replica| {
+        let mut facts = replica.facts_from(&Scope::System, here);
+        facts.any(|fact| &*fact.key.kind == TUNNEL_CLAIM_KIND && fact.body.is_some())
+    });
+    !is_claimed && sight.tunnel_ends().clashes.values().any(|(_, holder)| *holder == here)
+}
+
+/// What is not known for certain, as after a start or while a host is cut off, does not change what was said.
+fn mtu(carried: UnderlayMtu, said: Option<&Vtep>) -> u16 {
+    let said = said.map(|said| said.underlay_mtu);
+    let bounded = |mtu| u16::try_from(mtu).unwrap_or(u16::MAX);
+    match carried {
+        UnderlayMtu::Known(mtu) => bounded(mtu),
+        UnderlayMtu::Guessed(mtu) => said.unwrap_or(bounded(mtu)),
+        UnderlayMtu::Nowhere => said.unwrap_or(USUAL_MTU),
+    }
+}
+
+/// For how long a word of that time still stands.
+fn hold(since: Stamp, now: Stamp) -> Option<Duration> {
+    let age = Duration::from_millis(now.millis.saturating_sub(since.millis));
+    HOLD.checked_sub(age).filter(|rest| !rest.is_zero())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_not_certain_does_not_change_what_was_said() {
+        let said = Vtep {
+            ipv4: Some([192, 0, 2, 1].into()),
+            ipv6: None,
+            port: 4789,
+            underlay_mtu: 9000,
+        };
+        assert_eq!(mtu(UnderlayMtu::Nowhere, None), 1500);
+        assert_eq!(mtu(UnderlayMtu::Nowhere, Some(&said)), 9000);
+        assert_eq!(mtu(UnderlayMtu::Guessed(1400), None), 1400);
+        assert_eq!(mtu(UnderlayMtu::Guessed(1400), Some(&said)), 9000);
+        assert_eq!(mtu(UnderlayMtu::Known(1400), Some(&said)), 1400);
+        assert_eq!(mtu(UnderlayMtu::Known(70_000), None), 65_535);
+    }
+
+    #[test]
+    fn a_word_stands_for_a_minute() {
+        let at = |millis| Stamp { millis, logical: 0 };
+        assert_eq!(hold(at(5_000), at(25_000)), Some(Duration::from_secs(40)));
+        assert_eq!(hold(at(5_000), at(65_000)), None);
+        assert_eq!(hold(at(5_000), at(1_000)), Some(HOLD));
+    }
+}

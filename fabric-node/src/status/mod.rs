@@ -1,0 +1,7 @@
+//! The status report and its alarms.
+
+pub(crate) mod path_ranking;
+pub(crate) mod quarantined;
+pub(crate) mod report;
+pub(crate) mod sources;
+pub(crate) mod unknown;

@@ -1,0 +1,60 @@
+//! Ranks paths, worst first.
+
+use std::cmp::Reverse;
+
+use crate::api::types::{Path, Peer};
+
+/// How many `status` shows.
+const SHOWN: usize = 10;
+
+/// The peers with the worst paths, worst first: what is down, what loses most, what takes longest. Of a path that is not
+/// probed nothing bad is known.
+pub(crate) fn worst(peers: &[Peer]) -> Vec<Peer> {
+    let mut order: Vec<&Peer> = peers.iter().collect();
+    order.sort_by_key(|peer| {
+        let path = match peer.path {
+            Path::Down => 0,
+            Path::Up => 1,
+            Path::Unknown => 2,
+        };
+        (path, Reverse(peer.loss_percent), Reverse(peer.rtt_us))
+    });
+    order.into_iter().take(SHOWN).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::types::PeerState;
+
+    fn peer(name: &str, path: Path, loss_percent: Option<u8>, rtt_us: Option<u64>) -> Peer {
+        Peer {
+            id: name.to_owned(),
+            name: name.to_owned(),
+            state: PeerState::Live,
+            addresses: Vec::new(),
+            rtt_us,
+            path,
+            loss_percent,
+            path_mtu: None,
+            certificate_left_s: None,
+        }
+    }
+
+    #[test]
+    fn the_worst_come_first_and_the_best_are_left_out() {
+        let mut peers: Vec<Peer> = (0..SHOWN)
+            .map(|number| peer(&format!("good-{number}"), Path::Up, Some(0), Some(100)))
+            .collect();
+        peers.extend([
+            peer("unknown", Path::Unknown, None, Some(9_000)),
+            peer("slow", Path::Up, Some(0), Some(5_000)),
+            peer("lossy", Path::Up, Some(3), Some(90)),
+            peer("down", Path::Down, Some(100), None),
+        ]);
+        let names: Vec<String> = worst(&peers).into_iter().map(|peer| peer.name).collect();
+        assert_eq!(names[..4], ["down", "lossy", "slow", "good-0"]);
+        assert_eq!(names.len(), SHOWN);
+        assert!(!names.iter().any(|name| name == "unknown"));
+    }
+}

@@ -1,0 +1,32 @@
+//! The sources of the status report.
+
+use std::sync::Arc;
+
+use membership::service::Membership;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::api::server::refusals::Refusals;
+use crate::api::types::Alarm;
+use crate::config::resolve::Addresses;
+use crate::reconcile::Handle;
+use crate::reconcile::paths::Paths;
+use crate::reconcile::quarantine::Quarantine;
+use crate::reconcile::views::Sight;
+
+/// The sources of the status report.
+#[derive(Debug)]
+pub(crate) struct StatusSources {
+    pub(crate) membership: Membership,
+    pub(crate) sight: Sight,
+    pub(crate) reconcile: Handle,
+    pub(crate) paths: Paths,
+    pub(crate) addresses: Addresses,
+    pub(crate) tunnel_port: u16,
+    /// Clients that the TLS API refused.
+    pub(crate) refusals: Arc<Refusals>,
+    /// Problems with etcd.
+    pub(crate) discovery: watch::Receiver<Vec<Alarm>>,
+    pub(crate) quarantine: Quarantine,
+    pub(crate) started: Instant,
+}

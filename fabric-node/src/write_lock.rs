@@ -1,0 +1,167 @@
+//! The write lock, which keeps what admission checked true until it is written.
+//!
+//! Applies that do not touch each other are written beside each other, so that they share a sync of the disk; whatever
+//! else is written has a turn of its own.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use overlay::admission::{Outcome, Verdicts, admit};
+use overlay::catalogue::Catalogue;
+use overlay::name::{DomainName, EndpointName};
+use overlay::object::Object;
+use tokio::sync::{OwnedMutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+/// The turns of one node.
+#[derive(Debug, Default)]
+pub(crate) struct Turns {
+    gate: RwLock<()>,
+    /// What applies are writing, until the catalogue has it.
+    ahead: Mutex<Ahead>,
+    attaches: Mutex<BTreeMap<(DomainName, EndpointName), Attaching>>,
+}
+
+type Attaching = Arc<tokio::sync::Mutex<()>>;
+
+#[derive(Debug, Default)]
+struct Ahead {
+    last: u64,
+    objects: BTreeMap<u64, Vec<Object>>,
+}
+
+/// Objects that are being written beside others.
+#[derive(Debug)]
+pub(crate) struct Beside<'a> {
+    turns: &'a Turns,
+    number: u64,
+    _gate: RwLockReadGuard<'a, ()>,
+}
+
+impl Turns {
+    /// A turn of its own: nothing else is written as long as it lasts.
+    pub(crate) async fn lock(&self) -> RwLockWriteGuard<'_, ()> {
+        self.gate.write().await
+    }
+
+    /// A turn beside other applies, and what is to be said of the objects; `None` if that depends on what is being written
+    /// at the moment. `look` shows the catalogue.
+    pub(crate) async fn beside(
+        &self,
+        objects: &[Object],
+        look: impl FnOnce(&dyn Fn(&Catalogue) -> Option<Verdicts>) -> Option<Verdicts>,
+    ) -> Option<(Beside<'_>, Verdicts)> {
+        let gate = self.gate.read().await;
+        let mut ahead = self.ahead();
+        let others: Vec<Object> = ahead.objects.values().flatten().cloned().collect();
+        let verdicts = look(&|catalogue| independent(catalogue, &others, objects))?;
+        ahead.last += 1;
+        let number = ahead.last;
+        ahead.objects.insert(number, written(&verdicts));
+        drop(ahead);
+        let beside = Beside {
+            turns: self,
+            number,
+            _gate: gate,
+        };
+        Some((beside, verdicts))
+    }
+
+    /// Has attaches of one endpoint come one after the other: one that fails takes back what the next one would rely on.
+    pub(crate) async fn attach(&self, domain: &DomainName, endpoint: &EndpointName) -> OwnedMutexGuard<()> {
+        let turn = {
+            let mut attaches = self.attaches.lock().unwrap_or_else(PoisonError::into_inner);
+            // Those that nobody has or waits for.
+            attaches.retain(|_, turn| Arc::strong_count(turn) > 1);
+            attaches.entry((domain.clone(), endpoint.clone())).or_default().clone()
+        };
+        turn.lock_owned().await
+    }
+
+    fn ahead(&self) -> MutexGuard<'_, Ahead> {
+        self.ahead.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Beside<'_> {
+    fn drop(&mut self) {
+        self.turns.ahead().objects.remove(&self.number);
+    }
+}
+
+/// The verdicts on objects, if they are the same whether the others are written before, after or not at all.
+fn independent(catalogue: &Catalogue, others: &[Object], objects: &[Object]) -> Option<Verdicts> {
+    let verdicts = admit(catalogue, objects);
+    if others.is_empty() {
+        return Some(verdicts);
+    }
+    let good = |verdicts: &Verdicts| verdicts.values().all(Result::is_ok);
+    let both = || [others, &written(&verdicts)].concat();
+    (good(&verdicts) && good(&admit(catalogue, &both()))).then_some(verdicts)
+}
+
+/// The objects that change, with the values that were chosen for them.
+fn written(verdicts: &Verdicts) -> Vec<Object> {
+    let changes = verdicts.values().flatten().flatten();
+    let changed = changes.filter(|change| change.outcome != Outcome::Unchanged);
+    changed.map(|change| change.object.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use membership::hlc::Stamp;
+    use overlay::manifest;
+
+    use super::*;
+
+    fn objects(text: &str) -> Vec<Object> {
+        let documents = manifest::parse("test", text).expect("good");
+        documents.into_iter().map(|document| document.object).collect()
+    }
+
+    fn network(name: &str, subnet: &str) -> Vec<Object> {
+        objects(&format!(
+            "{{kind: Network, domain: red, name: {name}, spec: {{subnets: [{subnet}]}}}}"
+        ))
+    }
+
+    async fn beside<'a>(turns: &'a Turns, catalogue: &Catalogue, objects: &[Object]) -> Option<(Beside<'a>, Verdicts)> {
+        turns.beside(objects, |look| look(catalogue)).await
+    }
+
+    #[tokio::test]
+    async fn only_what_others_do_not_touch_is_written_beside_them() {
+        let mut catalogue = Catalogue::default();
+        let red = objects("{kind: Domain, name: red}").remove(0);
+        catalogue.insert(red, Stamp::default());
+        let turns = Turns::default();
+        let first = beside(&turns, &catalogue, &network("one", "10.0.1.0/24")).await;
+        let second = beside(&turns, &catalogue, &network("two", "10.0.2.0/24")).await;
+        assert!(first.is_some() && second.is_some());
+        let port = objects("{kind: Endpoint, domain: red, name: web, spec: {network: one}}");
+        for (dependent, why) in [
+            (&network("one", "10.0.3.0/24"), "the same object"),
+            (&network("three", "10.0.2.0/25"), "overlaps"),
+            (&port, "its network is only being written"),
+        ] {
+            assert!(beside(&turns, &catalogue, dependent).await.is_none(), "{why}");
+        }
+        let mut alone = std::pin::pin!(turns.lock());
+        assert!(futures::poll!(&mut alone).is_pending(), "two are writing");
+        drop((first, second));
+        drop(alone.await);
+        let (_turn, refused) = beside(&turns, &catalogue, &port).await.expect("nobody else writes");
+        assert!(refused.values().all(Result::is_err), "there is no such network");
+    }
+
+    #[tokio::test]
+    async fn attaches_of_one_endpoint_come_one_after_the_other() {
+        let name = |text: &str| text.parse().expect("a name");
+        let (turns, red, web) = (Turns::default(), name("red"), name("web"));
+        let first = turns.attach(&red, &web).await;
+        let _other = turns.attach(&red, &name("db")).await;
+        let mut second = std::pin::pin!(turns.attach(&red, &web));
+        assert!(futures::poll!(&mut second).is_pending());
+        drop(first);
+        let _second = second.await;
+    }
+}
