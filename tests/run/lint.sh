@@ -36,7 +36,7 @@ unsafe_only_in_datapath() {
 }
 
 run_structure() {
-    dependency_order && unsafe_only_in_datapath
+    dependency_order && unsafe_only_in_datapath && tests/layers.py
 }
 
 run_dependencies() {
