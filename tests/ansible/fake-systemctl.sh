@@ -1,0 +1,40 @@
+#!/usr/bin/env bash
+# Replaces systemctl on the hosts of hosts.sh, for fabric-node only. guests.sh tests the unit under the real systemd.
+set -eu
+
+# The daemon holds the lock until it has exited.
+running() {
+    ! flock --nonblock /run/daemon.lock true
+}
+
+start() {
+    ! running || return 0
+    exec 9>/run/daemon.lock
+    flock 9
+    setsid fabric-node run </dev/null >>/run/daemon.log 2>&1 &
+    echo $! >/run/daemon.pid
+    exec 9>&-
+    until fabricctl status >/dev/null 2>&1; do
+        if ! running || ((SECONDS > 180)); then
+            tail /run/daemon.log >&2
+            exit 1
+        fi
+        sleep 0.1
+    done
+}
+
+stop() {
+    ! running || kill "$(</run/daemon.pid)"
+    flock --timeout 60 /run/daemon.lock true
+}
+
+case $1 in
+    show) printf 'LoadState=loaded\nActiveState=%s\n' "$(running && echo active || echo inactive)" ;;
+    is-enabled) cat /run/daemon.enabled ;;
+    enable) echo enabled >/run/daemon.enabled ;;
+    disable) rm /run/daemon.enabled ;;
+    start | stop) "$1" ;;
+    restart) stop && start ;;
+    daemon-reload) ;;
+    *) echo "fake systemctl: unsupported: $*" >&2 && exit 1 ;;
+esac

@@ -1,0 +1,137 @@
+#!/usr/bin/env bash
+# Tests the Debian package and its unit on two Debian 12 guests in QEMU (no KVM), over SSH. Needs root and FABRIC_BIN.
+# The guest image is cached in target/guests; delete that directory to rebuild it.
+set -euo pipefail
+# shellcheck source=tests/ansible/harness.sh
+source "$(dirname "${BASH_SOURCE[0]}")/harness.sh"
+
+cache=${CARGO_TARGET_DIR:-$repo/target}/guests
+deadline=900
+
+prepare() {
+    "$repo/deploy/setup.sh" --for long
+    say "building two revisions of the package"
+    SOURCE_DATE_EPOCH=$(date -d yesterday +%s) "$repo/deploy/package.sh" --fast --out "$work/old"
+    SOURCE_DATE_EPOCH=$(date +%s) "$repo/deploy/package.sh" --fast --out "$work/new"
+    lintian --allow-root --fail-on error "$work"/new/fabric-node_*.deb
+    [[ -e $cache/disk ]] || build_image
+}
+
+build_image() {
+    local root=$work/root
+    say "building the guest image"
+    quietly "$work/output" unshare --mount mmdebstrap --variant=minbase \
+        --include=linux-image-cloud-amd64,systemd-sysv,udev,dbus,openssh-server,python3,iproute2,iputils-ping,procps bookworm "$root"
+    rm -rf "$cache"
+    mkdir -p "$cache"
+    ssh-keygen -q -t ed25519 -N '' -f "$cache/key"
+    install -D -m 600 "$cache/key.pub" "$root/root/.ssh/authorized_keys"
+    rm -f "$root"/etc/{hostname,resolv.conf}
+    install /dev/stdin "$root/etc/rc.local" <<'SCRIPT'
+#!/bin/sh
+ip address add "$ADDRESS" dev eth0 && ip link set eth0 up
+SCRIPT
+    cp -L "$root"/{vmlinuz,initrd.img} "$cache"
+    mke2fs -q -t ext4 -d "$root" "$cache/disk.new" 3G
+    mv "$cache/disk.new" "$cache/disk"
+}
+
+on() {
+    timeout "$deadline" ssh -n -F "$work/ssh_config" "root@192.0.2.$1" "$2"
+}
+
+# Emulation is slow: skip the work that the test does not need, and allow more time for the rest.
+KERNEL_OPTIONS=(root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 no_timer_check mitigations=off cryptomgr.notests fsck.mode=skip
+    systemd.default_timeout_start_sec=600 systemd.mask={timers,getty}.target systemd.mask={systemd-udev-trigger,e2scrub_reap}.service)
+
+boot() {
+    local n
+    printf '%s\n' "IdentityFile $cache/key" 'IdentitiesOnly yes' 'StrictHostKeyChecking no' 'UserKnownHostsFile /dev/null' \
+        'BatchMode yes' 'LogLevel ERROR' 'ConnectTimeout 60' >"$work/ssh_config"
+    inventory 2 "fabric_package=$work/old/fabric-node.deb" "ansible_ssh_common_args=-F $work/ssh_config" ansible_ssh_timeout=120
+    ip address add 192.0.2.254/24 dev br0
+    for n in 1 2; do
+        ip tuntap add "guest$n" mode tap
+        ip link set "guest$n" master br0 up
+        TMPDIR=$work qemu-system-x86_64 -machine q35 -accel tcg -cpu qemu64,+rdrand -m 2048 -display none -serial "file:$work/console$n" \
+            -drive "file=$cache/disk,format=raw,if=virtio,snapshot=on" -kernel "$cache/vmlinuz" -initrd "$cache/initrd.img" \
+            -nic "tap,ifname=guest$n,script=no,downscript=no,model=virtio-net-pci,mac=02:00:00:00:00:0$n" \
+            -append "${KERNEL_OPTIONS[*]} systemd.setenv=ADDRESS=192.0.2.$n/24" &
+    done
+    for n in 1 2; do
+        within 900 on "$n" true 2>/dev/null || die "guest $n did not boot: $(tail -n 30 "$work/console$n")"
+    done
+}
+
+package_to_ping() {
+    play site
+    play workloads
+    pings 1 2
+    play site
+    unchanged
+}
+
+sandbox() {
+    # Like the namespace of workloads.yml, these are created after the daemon started.
+    expect 2 'ip tuntap add tap0 mode tap && ip link set tap0 up'
+    eventually 2 'fabricctl endpoint attach blue/web-2 --interface tap0'
+    expect 2 'grep 1 /proc/sys/net/ipv6/conf/tap0/disable_ipv6'
+    expect 1 'systemd-run --unit container -p Type=exec -p PrivateNetwork=yes -p User=nobody sleep infinity'
+    local netns
+    netns=/proc/$(on 1 'systemctl show -P MainPID container')/ns/net
+    eventually 1 "fabricctl endpoint attach blue/web-1 --netns $netns"
+    # Reads the tap, as a virtual machine would, until the container's ping arrives.
+    on 1 "nsenter --net=$netns ping -w 300 -p c0ffee 10.0.0.12 >/dev/null 2>&1 &"
+    expect 2 "timeout 300 python3 -c '
+import fcntl, os, struct
+TUNSETIFF, IFF_TAP = 0x400454CA, 2
+tap = os.open(\"/dev/net/tun\", os.O_RDWR)
+fcntl.ioctl(tap, TUNSETIFF, struct.pack(\"16sH22x\", b\"tap0\", IFF_TAP))
+while bytes.fromhex(\"c0ffee\" * 4) not in os.read(tap, 2048): pass'"
+    expect 1 'fabricctl endpoint detach blue/web-1'
+    expect 2 'fabricctl endpoint detach blue/web-2'
+    expect 1 '! journalctl -u fabric-node | grep -Ei "read-only|not permitted|permission denied"'
+    on 1 'systemd-analyze security --threshold 40 fabric-node' | tail -n 1
+}
+
+reboot_restores_forwarding() {
+    expect 2 'systemd-run --on-active 1 --timer-property AccuracySec=1 systemctl reboot'
+    eventually 2 'test ! -e /run/netns && systemctl is-active fabric-node'
+    expect 2 'ip netns add web'
+    pings 1 2
+}
+
+upgrade() {
+    local before
+    before=$(on 2 'systemctl show -P InvocationID fabric-node')
+    without_loss play upgrade -e "fabric_package=$work/new/fabric-node.deb"
+    expect 2 "dpkg-query -W fabric-node | grep -F $(dpkg-deb -f "$work/new/fabric-node.deb" Version)"
+    expect 2 "systemctl show -P InvocationID fabric-node | grep -v $before"
+    printed 'restart the daemon\] \** ok: \[Host2' # The package restarted it, so the role did not have to.
+}
+
+configuration_error() {
+    expect 2 'echo nonsense >>/etc/fabric/fabric-node.toml && ! systemctl restart fabric-node'
+    eventually 2 'systemctl is-failed fabric-node'
+    expect 2 'systemctl show -P NRestarts fabric-node | grep -x 0'
+    pings 1 2
+    expect 2 'sed -i /nonsense/d /etc/fabric/fabric-node.toml && systemctl start fabric-node'
+    # A crash, in contrast, restarts the daemon.
+    expect 2 'systemctl kill --kill-who main --signal KILL fabric-node'
+    eventually 2 'systemctl show -P NRestarts fabric-node | grep -x 1 && systemctl is-active fabric-node'
+}
+
+remove_and_purge() {
+    expect 2 'dpkg --remove fabric-node && ! systemctl is-active fabric-node && ! ls -d /sys/fs/bpf/fabric/*/'
+    expect 2 'test -s /var/lib/fabric/node.key && test -s /var/lib/fabric/store.redb'
+    expect 2 'dpkg --install /var/cache/fabric/fabric-node.deb'
+    pings 1 2
+    expect 2 'dpkg --purge fabric-node && test ! -e /var/lib/fabric && test ! -e /etc/fabric'
+}
+
+isolate
+for scenario in boot package_to_ping sandbox reboot_restores_forwarding upgrade configuration_error remove_and_purge; do
+    say "$scenario"
+    "$scenario"
+done
+say "all scenarios passed"
