@@ -60,14 +60,15 @@ pub fn elsewhere(vni: u32, mac: MacWords) -> bool {
 }
 
 /// Who answers for an IP address of a segment.
-#[inline(never)]
+// Inlined so that the compiler knows the alignment of the address and copies it in words.
+#[inline(always)]
 pub fn neighbour(vni: u32, address: &Address) -> Option<&'static Neighbour> {
     let key = NeighbourKey { vni, address: *address };
     entry::neighbour(key)
 }
 
 /// Who may use an IP address of a segment without answering for it.
-#[inline(never)]
+#[inline(always)]
 pub fn prefix(vni: u32, address: &Address, v4: bool) -> Option<&'static Neighbour> {
     let data = PrefixKey {
         vni: vni.to_be_bytes(),

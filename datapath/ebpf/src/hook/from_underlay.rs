@@ -5,8 +5,9 @@ use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::{FLOW_CHAIN_SHIFT, FLOW_GENEVE, FLOW_TUNNEL, Reason, Settings};
 
+use crate::base::address;
 use crate::base::fields::{Inner, Owner};
-use crate::base::headers::{ETHERNET, Ethernet};
+use crate::base::headers::{ETHERNET, Ethernet, Ipv4, Ipv6};
 use crate::base::maps::SETTINGS;
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_UNSPEC, Verdict};
@@ -41,6 +42,32 @@ fn fast(packet: &mut Packet, outer: &Outer, settings: &Settings) -> Option<i32> 
     if outer.fragment || !outer.sound {
         return None;
     }
+    // One copy of the fast path per family, so that all header offsets are constants. A sound header has no options.
+    if outer.v4 {
+        let source = address::mapped(address::words(&outer.source)[3]);
+        plain(
+            packet,
+            &Outer {
+                udp: ETHERNET + size_of::<Ipv4>(),
+                source,
+                ..*outer
+            },
+            settings,
+        )
+    } else {
+        plain(
+            packet,
+            &Outer {
+                udp: ETHERNET + size_of::<Ipv6>(),
+                ..*outer
+            },
+            settings,
+        )
+    }
+}
+
+#[inline(always)]
+fn plain(packet: &mut Packet, outer: &Outer, settings: &Settings) -> Option<i32> {
     let (vni, start) = tunnel::plain(packet, outer)?;
     known(packet, outer, vni, start, settings)
 }

@@ -19,7 +19,7 @@ use crate::parse::transport;
 const WHOLE: u32 = 32 + 32 + 128;
 
 /// The longest match for an address among a router's routes.
-#[inline(never)]
+#[inline(always)]
 pub fn lookup(router: u32, address: &Address, v4: bool) -> Option<&'static Route> {
     let data = RouteKey {
         router: router.to_be_bytes(),
