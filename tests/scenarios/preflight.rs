@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::lab::tested;
-use fabric_tests::netns::{Netns, inside};
+use fabric_tests::netns::{Netns, command, inside};
 use fabric_tests::peer::Peer;
 use fabric_tests::scenario::{on, step};
 use serde_json::Value;
@@ -18,6 +18,7 @@ pub(crate) fn main() -> ExitCode {
         vec![
             step("check_names_each_problem_and_changes_nothing", |()| problems()),
             step("check_and_wait_follow_the_daemon", |()| daemon()),
+            step("systemd_retries_a_start_without_a_default_route", |()| late_route()),
             step("dry_runs_write_nothing", |()| dry_runs()),
         ],
     )
@@ -118,5 +119,18 @@ fn dry_runs() -> Result<()> {
         node.json(&["get", "domains"])? == before,
         "a dry run changed the domain"
     );
+    Ok(())
+}
+
+fn late_route() -> Result<()> {
+    let (host, node) = new_host()?;
+    node.node(&["init"])?;
+    let mut run = command(&host.name, &tested()?.join("fabric-node").display().to_string());
+    run.args(["run", "--listen", "0.0.0.0", "--config"])
+        .arg(node.folder().join("config.toml"));
+    let by_hand = run.env_remove("NOTIFY_SOCKET").output()?;
+    let by_systemd = run.env("NOTIFY_SOCKET", node.folder().join("notify")).output()?;
+    ensure!(by_hand.status.code() == Some(2), "{by_hand:?}");
+    ensure!(by_systemd.status.code() == Some(75), "{by_systemd:?}");
     Ok(())
 }

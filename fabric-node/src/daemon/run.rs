@@ -22,7 +22,7 @@ use crate::api::server::https::{self, Credentials};
 use crate::api::server::refusals::Refusals;
 use crate::api::server::unix::{self, ServeError};
 use crate::api::types::Alarm;
-use crate::config::resolve::Addresses;
+use crate::config::resolve::{Addresses, ResolveError};
 use crate::config::{Config, Etcd};
 use crate::discovery;
 use crate::endpoint::address_release;
@@ -86,7 +86,13 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         None => None,
     };
     let host = host::read();
-    let addresses = config.addresses(&host)?;
+    let addresses = config.addresses(&host).map_err(|error| match error {
+        // At boot the default route may come late, and systemd does not restart after a configuration error.
+        ResolveError::NoAdvertise if std::env::var_os("NOTIFY_SOCKET").is_some() => {
+            Failure::new(Exit::TryAgain, error.to_string())
+        }
+        error => error.into(),
+    })?;
     let waiter: Arc<OnceLock<Waiter>> = Arc::default();
     let membership = Membership::start(setup::membership_config(config, &host)?, handler(waiter.clone())).await?;
     let kernel = datapath::Config {
