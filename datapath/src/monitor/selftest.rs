@@ -3,7 +3,7 @@
 //! Asked of each device and tunnel address at the start, when there is another device, and every minute; never waits
 //! for anything, and no workload's packet depends on it.
 //!
-//! Not tested here: what leaves this host. `streams` tells whether super-packets of TCP reach other hosts, path probes
+//! Not tested here: what leaves this host. `offload_test` tells whether super-packets of TCP reach other hosts, path probes
 //! whether single packets do and come back.
 
 use std::collections::BTreeMap;

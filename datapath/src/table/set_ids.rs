@@ -1,4 +1,6 @@
 //! Allocates IDs for sets and routers, never one that is still installed.
+//!
+//! A packet that has read an ID therefore finds the set that it stood for, or nothing.
 
 /// Gives out numbers in ascending order, so that one that was given up is not soon met again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

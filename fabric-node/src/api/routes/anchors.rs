@@ -12,7 +12,7 @@ use crate::api::types::error::{ApiError, Code};
 
 /// The anchors as the node that answers has them.
 #[utoipa::path(get, path = "/v1/anchors", responses((status = 200, body = Anchors)))]
-pub(crate) async fn list(State(daemon): Daemon) -> Answer<Anchors> {
+pub(super) async fn list(State(daemon): Daemon) -> Answer<Anchors> {
     daemon.anchors().await.map(Json)
 }
 
@@ -20,7 +20,7 @@ pub(crate) async fn list(State(daemon): Daemon) -> Answer<Anchors> {
 #[utoipa::path(post, path = "/v1/anchors", request_body = AnchorRequest,
     responses((status = 200, body = Anchors), (status = 403, body = ApiError), (status = 404, body = ApiError),
         (status = 409, body = ApiError), (status = 503, body = ApiError, description = "too few anchors agreed")))]
-pub(crate) async fn add(
+pub(super) async fn add(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
     body: Content,
@@ -34,7 +34,7 @@ pub(crate) async fn add(
 #[utoipa::path(delete, path = "/v1/anchors/{node}", params(("node" = String, Path, description = "name or id")),
     responses((status = 200, body = Anchors), (status = 403, body = ApiError), (status = 404, body = ApiError),
         (status = 409, body = ApiError), (status = 503, body = ApiError, description = "too few anchors agreed")))]
-pub(crate) async fn remove(
+pub(super) async fn remove(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
     Parts(node): Parts<String>,
@@ -43,7 +43,7 @@ pub(crate) async fn remove(
     daemon.drop_anchor(&author, &node).await.map(Json)
 }
 
-pub(crate) fn only_here(author: &Author) -> Result<(), ApiError> {
+pub(super) fn only_here(author: &Author) -> Result<(), ApiError> {
     if matches!(author, Author::Certified(_)) {
         let message =
             "who belongs to the cluster is decided over the unix socket of an anchor only: run it on that host";

@@ -15,7 +15,7 @@ use crate::api::types::error::ApiError;
 /// The last line has the digest of those before it; without it the answer was cut off.
 #[utoipa::path(get, path = "/v1/backup",
     responses((status = 200, body = String, content_type = "application/jsonl"), (status = 503, body = ApiError)))]
-pub(crate) async fn backup(State(daemon): Daemon) -> Result<Response, ApiError> {
+pub(super) async fn backup(State(daemon): Daemon) -> Result<Response, ApiError> {
     let chunks = daemon.backup().await?;
     let body = Body::from_stream(stream::iter(
         chunks.map(|chunk| Ok::<_, Infallible>(Bytes::from(chunk))),

@@ -13,7 +13,7 @@ use crate::api::types::error::ApiError;
 
 /// The roots as the node that answers has them, and who has a certificate of which.
 #[utoipa::path(get, path = "/v1/ca", responses((status = 200, body = Ca)))]
-pub(crate) async fn show(State(daemon): Daemon) -> Answer<Ca> {
+pub(super) async fn show(State(daemon): Daemon) -> Answer<Ca> {
     daemon.ca().await.map(Json)
 }
 
@@ -22,7 +22,7 @@ pub(crate) async fn show(State(daemon): Daemon) -> Answer<Ca> {
     responses((status = 200, body = Ca), (status = 403, body = ApiError),
         (status = 409, body = ApiError, description = "nodes would be left behind; `message` names them"),
         (status = 503, body = ApiError, description = "too few anchors agreed")))]
-pub(crate) async fn rotate(
+pub(super) async fn rotate(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
     body: Content,

@@ -12,7 +12,7 @@ use crate::api::types::version::Precondition;
 
 /// Objects that were written on several nodes at once and not settled since, and writes of removed nodes that count nowhere.
 #[utoipa::path(get, path = "/v1/conflicts", params(ConflictsQuery), responses((status = 200, body = Conflicts)))]
-pub(crate) async fn list(State(daemon): Daemon, uri: Uri) -> Answer<Conflicts> {
+pub(super) async fn list(State(daemon): Daemon, uri: Uri) -> Answer<Conflicts> {
     let ask: ConflictsQuery = query(&uri)?;
     let domain = ask.domain.as_deref().map(label).transpose()?;
     daemon.conflicts(domain.as_ref()).await.map(Json)
@@ -25,7 +25,7 @@ pub(crate) async fn list(State(daemon): Daemon, uri: Uri) -> Answer<Conflicts> {
     responses((status = 200, body = Resolved), (status = 404, body = ApiError),
         (status = 409, body = ApiError, description = "there is no conflict, or the version cannot be taken"),
         (status = 412, body = ApiError, description = "the object has another version")))]
-pub(crate) async fn resolve(
+pub(super) async fn resolve(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
     Parts((domain, kind, name)): Parts<(String, String, String)>,

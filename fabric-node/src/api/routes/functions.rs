@@ -11,7 +11,7 @@ use crate::api::types::{Function, FunctionLoad, FunctionRemoved};
 
 /// The functions on this host. Provisional.
 #[utoipa::path(get, path = "/v1/functions", responses((status = 200, body = [Function])))]
-pub(crate) async fn list(State(daemon): Daemon) -> Answer<Vec<Function>> {
+pub(super) async fn list(State(daemon): Daemon) -> Answer<Vec<Function>> {
     daemon.functions().await.map(Json)
 }
 
@@ -19,7 +19,7 @@ pub(crate) async fn list(State(daemon): Daemon) -> Answer<Vec<Function>> {
 #[utoipa::path(post, path = "/v1/functions", request_body = FunctionLoad,
     responses((status = 200, body = Function), (status = 403, body = ApiError),
         (status = 409, body = ApiError, description = "the file is no function, or the domain has no room for it")))]
-pub(crate) async fn load(
+pub(super) async fn load(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
     body: Content,
@@ -32,7 +32,7 @@ pub(crate) async fn load(
 #[utoipa::path(delete, path = "/v1/functions/{domain}/{name}",
     params(("domain" = String, Path), ("name" = String, Path)),
     responses((status = 200, body = FunctionRemoved), (status = 403, body = ApiError), (status = 404, body = ApiError)))]
-pub(crate) async fn remove(
+pub(super) async fn remove(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
     Parts((domain, name)): Parts<(String, String)>,

@@ -13,7 +13,7 @@ use crate::api::types::moment::NotAMoment;
 /// The versions of a domain's objects that this node merged and still remembers, newest first.
 #[utoipa::path(get, path = "/v1/domains/{domain}/history", params(("domain" = String, Path), HistoryQuery),
     responses((status = 200, body = History), (status = 404, body = ApiError)))]
-pub(crate) async fn history(State(daemon): Daemon, Parts(domain): Parts<String>, uri: Uri) -> Answer<History> {
+pub(super) async fn history(State(daemon): Daemon, Parts(domain): Parts<String>, uri: Uri) -> Answer<History> {
     let ask: HistoryQuery = query(&uri)?;
     if !(1..=HISTORY_LIMIT_MAX).contains(&ask.limit) {
         return Err(ApiError::bad_request(format!("limit is 1 to {HISTORY_LIMIT_MAX}")));
@@ -29,7 +29,7 @@ pub(crate) async fn history(State(daemon): Daemon, Parts(domain): Parts<String>,
 /// What a domain was at a moment, where that differs from what it is.
 #[utoipa::path(get, path = "/v1/domains/{domain}/diff", params(("domain" = String, Path), DiffQuery),
     responses((status = 200, body = Diff), (status = 404, body = ApiError)))]
-pub(crate) async fn diff(State(daemon): Daemon, Parts(domain): Parts<String>, uri: Uri) -> Answer<Diff> {
+pub(super) async fn diff(State(daemon): Daemon, Parts(domain): Parts<String>, uri: Uri) -> Answer<Diff> {
     let ask: DiffQuery = query(&uri)?;
     let at = match ask.at.as_str() {
         "" => "0s",
@@ -45,7 +45,7 @@ pub(crate) async fn diff(State(daemon): Daemon, Parts(domain): Parts<String>, ur
 #[utoipa::path(post, path = "/v1/domains/{domain}/rollback", request_body = Rollback, params(("domain" = String, Path)),
     responses((status = 200, body = RolledBack), (status = 404, body = ApiError),
         (status = 409, body = ApiError, description = "`details` lists what stands in its way")))]
-pub(crate) async fn rollback(
+pub(super) async fn rollback(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
     Parts(domain): Parts<String>,

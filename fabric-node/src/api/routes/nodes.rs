@@ -18,7 +18,7 @@ use crate::api::types::nodes::NodeRemoved;
 #[utoipa::path(delete, path = "/v1/nodes/{node}", params(("node" = String, Path, description = "name or id"), RemoveQuery),
     responses((status = 200, body = NodeRemoved), (status = 403, body = ApiError), (status = 404, body = ApiError),
         (status = 409, body = ApiError), (status = 503, body = ApiError, description = "too few anchors agreed")))]
-pub(crate) async fn remove(
+pub(super) async fn remove(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
     Parts(node): Parts<String>,
@@ -33,7 +33,7 @@ pub(crate) async fn remove(
 #[utoipa::path(post, path = "/v1/leave",
     responses((status = 200, body = NodeRemoved), (status = 403, body = ApiError), (status = 409, body = ApiError),
         (status = 503, body = ApiError, description = "too few anchors agreed, or none could be reached")))]
-pub(crate) async fn leave(State(daemon): Daemon, ConnectInfo(author): ConnectInfo<Author>) -> Answer<NodeRemoved> {
+pub(super) async fn leave(State(daemon): Daemon, ConnectInfo(author): ConnectInfo<Author>) -> Answer<NodeRemoved> {
     only_here(&author)?;
     daemon.leave(&author).await.map(Json)
 }

@@ -10,14 +10,14 @@ use crate::api::types::quarantine::{Quarantined, Released};
 
 /// Domains that are left alone on the host that answers, by name.
 #[utoipa::path(get, path = "/v1/quarantine", responses((status = 200, body = Vec<Quarantined>)))]
-pub(crate) async fn list(State(daemon): Daemon) -> Answer<Vec<Quarantined>> {
+pub(super) async fn list(State(daemon): Daemon) -> Answer<Vec<Quarantined>> {
     daemon.quarantine().await.map(Json)
 }
 
 /// Has a domain handled again on the host that answers.
 #[utoipa::path(delete, path = "/v1/quarantine/{domain}", params(("domain" = String, Path)),
     responses((status = 200, body = Released), (status = 404, body = ApiError, description = "it is not in quarantine")))]
-pub(crate) async fn release(
+pub(super) async fn release(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
     Parts(domain): Parts<String>,

@@ -13,7 +13,7 @@ use crate::api::types::upgrade::Upgrade;
 
 /// Who speaks which wire versions.
 #[utoipa::path(get, path = "/v1/cluster/upgrade", responses((status = 200, body = Upgrade)))]
-pub(crate) async fn show(State(daemon): Daemon) -> Answer<Upgrade> {
+pub(super) async fn show(State(daemon): Daemon) -> Answer<Upgrade> {
     daemon.upgrade().await.map(Json)
 }
 
@@ -23,7 +23,7 @@ pub(crate) async fn show(State(daemon): Daemon) -> Answer<Upgrade> {
     responses((status = 200, body = Upgrade), (status = 403, body = ApiError),
         (status = 409, body = ApiError, description = "a node does not speak it or is not there, or there is nothing newer"),
         (status = 503, body = ApiError, description = "too few anchors agreed")))]
-pub(crate) async fn finish(State(daemon): Daemon, ConnectInfo(author): ConnectInfo<Author>) -> Answer<Upgrade> {
+pub(super) async fn finish(State(daemon): Daemon, ConnectInfo(author): ConnectInfo<Author>) -> Answer<Upgrade> {
     only_here(&author)?;
     daemon.finish_upgrade(&author).await.map(Json)
 }

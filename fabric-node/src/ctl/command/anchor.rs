@@ -7,7 +7,7 @@ use crate::ctl::error::Problem;
 use crate::ctl::output::tables::{grid, state};
 
 /// Does it; the list as it is then.
-pub(crate) async fn ask(client: &Client, command: AnchorCommand) -> Result<Anchors, Problem> {
+pub(super) async fn ask(client: &Client, command: AnchorCommand) -> Result<Anchors, Problem> {
     match command {
         AnchorCommand::List => client.get("/v1/anchors").await,
         AnchorCommand::Add { node } => client.post("/v1/anchors", &AnchorRequest { node }).await,
@@ -16,7 +16,7 @@ pub(crate) async fn ask(client: &Client, command: AnchorCommand) -> Result<Ancho
 }
 
 /// For people.
-pub(crate) fn table(anchors: &Anchors) -> String {
+pub(super) fn table(anchors: &Anchors) -> String {
     let rows = anchors.anchors.iter().map(|anchor| {
         vec![
             anchor.name.clone(),
@@ -35,7 +35,7 @@ pub(crate) fn table(anchors: &Anchors) -> String {
 
 /// What stands in a path (RFC 3986 section 3.3): neither names nor ids have anything else, and what is wrong is for the
 /// node to say.
-pub(crate) fn segment(text: &str) -> String {
+pub(super) fn segment(text: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || c == '-';
     text.chars().map(|c| if plain(c) { c } else { '_' }).collect()
 }

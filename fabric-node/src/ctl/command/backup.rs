@@ -42,7 +42,7 @@ impl Made {
 }
 
 /// Makes a backup.
-pub(crate) async fn make(client: &Client, args: &BackupArgs) -> Result<Made, Problem> {
+pub(super) async fn make(client: &Client, args: &BackupArgs) -> Result<Made, Problem> {
     let wrong = |message: String| Problem::File {
         path: args.file.clone(),
         message,

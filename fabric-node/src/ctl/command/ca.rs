@@ -13,12 +13,12 @@ use crate::ctl::error::Problem;
 use crate::ctl::output::tables::grid;
 
 /// The roots as the node has them.
-pub(crate) async fn show(client: &Client) -> Result<Ca, Problem> {
+pub(super) async fn show(client: &Client) -> Result<Ca, Problem> {
     client.get("/v1/ca").await
 }
 
 /// Begins, finishes or gives up a rotation; the roots as they are then.
-pub(crate) async fn rotate(client: &Client, args: &RotateArgs) -> Result<Ca, Problem> {
+pub(super) async fn rotate(client: &Client, args: &RotateArgs) -> Result<Ca, Problem> {
     let step = match (args.finish, args.cancel) {
         (true, _) => CaStep::Finish,
         (false, true) => CaStep::Cancel,
@@ -48,7 +48,7 @@ impl Exported {
 }
 
 /// Writes the roots to a file that everybody may read.
-pub(crate) async fn export(client: &Client, args: &ExportArgs) -> Result<Exported, Problem> {
+pub(super) async fn export(client: &Client, args: &ExportArgs) -> Result<Exported, Problem> {
     let ca = show(client).await?;
     let parts: Vec<&str> = ca.roots.iter().map(|root| &*root.pem).collect();
     let written = write(&args.file, &parts, args.force)
@@ -61,7 +61,7 @@ pub(crate) async fn export(client: &Client, args: &ExportArgs) -> Result<Exporte
 }
 
 /// For people.
-pub(crate) fn table(ca: &Ca) -> String {
+pub(super) fn table(ca: &Ca) -> String {
     let rows = ca.roots.iter().map(|root| {
         let key = if root.key_here { "here" } else { "-" };
         let use_ = if root.issues { "issues" } else { "trusted" };

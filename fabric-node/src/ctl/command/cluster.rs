@@ -7,7 +7,7 @@ use crate::ctl::error::Problem;
 use crate::ctl::output::tables::{grid, state};
 
 /// Does it; how it is then.
-pub(crate) async fn ask(client: &Client, command: ClusterCommand) -> Result<Upgrade, Problem> {
+pub(super) async fn ask(client: &Client, command: ClusterCommand) -> Result<Upgrade, Problem> {
     let ClusterCommand::Upgrade { finish } = command;
     match finish {
         false => client.get("/v1/cluster/upgrade").await,
@@ -16,7 +16,7 @@ pub(crate) async fn ask(client: &Client, command: ClusterCommand) -> Result<Upgr
 }
 
 /// For people.
-pub(crate) fn table(upgrade: &Upgrade) -> String {
+pub(super) fn table(upgrade: &Upgrade) -> String {
     let rows = upgrade.nodes.iter().map(|node| {
         vec![
             node.name.clone(),

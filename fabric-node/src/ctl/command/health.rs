@@ -22,7 +22,7 @@ const BLOCKING_ALARMS: [&str; 8] = [
 ];
 
 /// The first healthy status, or the last problem seen before the timeout.
-pub(crate) async fn wait(client: &Client, timeout: Duration) -> Result<Status, Problem> {
+pub(super) async fn wait(client: &Client, timeout: Duration) -> Result<Status, Problem> {
     let mut last = Problem::Silent("timed out".to_owned());
     let poll = async {
         loop {

@@ -33,7 +33,7 @@ impl Created {
 }
 
 /// Makes an identity.
-pub(crate) async fn create(client: &Client, args: &UserArgs) -> Result<Created, Problem> {
+pub(super) async fn create(client: &Client, args: &UserArgs) -> Result<Created, Problem> {
     if !args.force && args.out.symlink_metadata().is_ok() {
         return Err(unusable(&args.out, io::ErrorKind::AlreadyExists.into()));
     }

@@ -19,7 +19,7 @@ use crate::ctl::output::tables;
 const EVERY: Duration = Duration::from_secs(1);
 
 /// Shows the counters, then each second what was added, until interrupted or until nobody reads on.
-pub(crate) async fn drops(client: &Client, output: Output, out: &mut impl Write) -> Result<(), Problem> {
+pub(super) async fn drops(client: &Client, output: Output, out: &mut impl Write) -> Result<(), Problem> {
     // Made once, before the first look: an interrupt during a look counts as well.
     let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
