@@ -2,9 +2,7 @@
 //! which is the same to them. A program of its own does that (`clock.c`), because user space could only replace the
 //! entries, and in an LRU map every replacement makes an entry the youngest or pushes another one out.
 
-use std::fs;
 use std::mem::offset_of;
-use std::path::PathBuf;
 
 use aya::programs::{SchedClassifier, TestRun as _, TestRunOptions};
 use aya::{Ebpf, EbpfLoader, include_bytes_aligned};
@@ -13,7 +11,7 @@ use datapath_common::{Bucket, Connection, ConnectionKey, Flow, FlowKey, LimitKey
 use nix::time::{ClockId, clock_getres};
 
 use crate::bench::{Bench, CONTEXT, CONTEXT_MARK};
-use crate::namespace::unique;
+use crate::namespace::Bpffs;
 
 static PROGRAM: &[u8] = include_bytes_aligned!(concat!(env!("OUT_DIR"), "/clock.o"));
 const MAPS: [&str; 5] = ["CONNECTIONS", "HALF_OPEN", "CROWDED", "FLOWS", "LIMITS"];
@@ -32,17 +30,15 @@ pub(crate) struct Clock(Ebpf);
 impl Clock {
     /// Of these maps.
     pub(crate) fn of(bench: &Bench) -> Self {
-        let folder = PathBuf::from("/sys/fs/bpf").join(unique("clock"));
-        fs::create_dir(&folder).expect("a bpf file system is mounted");
+        let bpffs = Bpffs::mount();
         let mut loader = EbpfLoader::new();
         for name in MAPS {
-            let pin = folder.join(name);
+            let pin = bpffs.path().join(name);
             let map = bench.loaded().map(name).expect("the map exists");
             map.pin(&pin).expect("root may pin it");
             loader.map_pin_path(name, pin);
         }
         let loaded = loader.load(PROGRAM);
-        fs::remove_dir_all(&folder).expect("nobody else's");
         let mut ebpf = loaded.expect("the object loads");
         let program: &mut SchedClassifier = ebpf
             .program_mut("pass_time")

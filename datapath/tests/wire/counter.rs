@@ -4,13 +4,13 @@
 use std::ffi::CString;
 use std::io;
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use aya::programs::LinkOrder;
 use aya::programs::tc::{NlOptions, SchedClassifier, TcAttachOptions, TcAttachType, qdisc_add_clsact};
 use nix::libc;
 
-use crate::namespace::{Namespace, unique};
+use crate::namespace::{Bpffs, Namespace};
 
 const MAP_CREATE: i64 = 0;
 const MAP_LOOKUP: i64 = 1;
@@ -34,7 +34,6 @@ pub(crate) enum Place {
 #[derive(Debug)]
 pub(crate) struct Counter {
     map: OwnedFd,
-    pin: PathBuf,
     /// Holds the link.
     _program: SchedClassifier,
 }
@@ -44,7 +43,8 @@ impl Counter {
     pub(crate) fn attached(namespace: &Namespace, interface: &str, place: Place) -> Self {
         let map = array();
         let program = counting(&map);
-        let pin = PathBuf::from("/sys/fs/bpf").join(unique("counter"));
+        let bpffs = Bpffs::mount();
+        let pin = bpffs.path().join("counter");
         pinned(&program, &pin);
         let mut program = SchedClassifier::from_pin(&pin).expect("it was pinned");
         namespace.run(|| {
@@ -62,11 +62,7 @@ impl Counter {
                 .attach_with_options(interface, TcAttachType::Ingress, options)
                 .unwrap_or_else(|error| panic!("{interface} {place:?}: {error:?}"));
         });
-        Self {
-            map,
-            pin,
-            _program: program,
-        }
+        Self { map, _program: program }
     }
 
     /// How many packets it saw.
@@ -81,12 +77,6 @@ impl Counter {
         };
         bpf(MAP_LOOKUP, &attributes).expect("the entry is there");
         value
-    }
-}
-
-impl Drop for Counter {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.pin);
     }
 }
 

@@ -119,9 +119,11 @@ fn read(line: &str) -> Dissected {
     let error = severity
         .split(',')
         .any(|level| level.parse().is_ok_and(|level: u32| level >= ERROR));
+    // Linux writes a computed checksum of zero as 0xffff, its equal in one's complement. Wireshark calls that bad for TCP.
+    let negative_zero = words.contains("0xffff instead of 0x0000");
     let mut wrong = if error { words } else { String::new() };
     for name in &FIELDS[3..] {
-        if next().split(',').any(|status| status == BAD) {
+        if next().split(',').any(|status| status == BAD) && !(negative_zero && name.starts_with("tcp.")) {
             wrong.push_str(name);
         }
     }
@@ -140,4 +142,16 @@ fn pcap(frames: &[Vec<u8>]) -> Vec<u8> {
         file.extend(frame);
     }
     file
+}
+
+#[test]
+fn a_tcp_checksum_of_negative_zero_is_valid() {
+    let valid = b"\x02\xaa\0\0\0\x01\x02\xaa\0\0\0\x09\x08\0\
+        \x45\0\0\x34\xc0\xbc\x40\0\x40\x06\x65\xfe\x0a\0\0\x09\x0a\0\0\x01\
+        \x6a\xf9\x6c\xea\x21\xae\x52\x8c\x77\x73\xb5\x19\x80\x10\0\x49\xff\xff\0\0\
+        \x01\x01\x08\x0a\x95\xd3\x44\x87\x70\xf5\x9e\x6f";
+    let mut corrupt = valid.to_vec();
+    corrupt[65] ^= 1;
+    let read = dissect(&[valid.to_vec(), corrupt]);
+    assert!(!read[0].is_wrong() && read[1].is_wrong(), "{read:?}");
 }
