@@ -42,12 +42,13 @@ apply <<<'{kind: Endpoint, domain: red, name: vm, spec: {network: lan, labels: {
 fabricctl endpoint attach red/vm --interface port0
 fabricctl delete endpoint db-1 -d blue
 
+# The state of a deletion changes when its tombstone is garbage-collected.
 {
     get /v1/kinds | jq -r '"/v1/objects/" + .[].plural'
     get /v1/domains | jq -r '"/v1/domains/" + .[].name + "/history"'
 } | while read -r path; do
     get "$path" | jq --arg path "$path" '{($path): .}'
-done | jq -cs add >"$out/responses.json"
+done | jq -cs 'add | del(.. | objects | select(.action == "deleted").state)' >"$out/responses.json"
 # Text for people may be reworded, and a free-form object may gain a schema.
 get /v1/openapi.json | jq -c '{paths, components} | del(.. | objects |
     (.description, .summary, .operationId | strings), .tags, .propertyNames, (.additionalProperties | select(. == {})))' >"$out/openapi.json"

@@ -197,8 +197,8 @@ fn what_is_cut_damaged_longer_or_newer_is_refused() {
             bytes: [&body.bytes[..], &[0]].concat().into(),
         };
         assert_eq!(Spec::decode(spec.kind(), &longer), Err(BodyError::Trailing(1)));
-        let newer = Body { version: 4, ..body };
-        assert_eq!(Spec::decode(spec.kind(), &newer), Err(BodyError::Version(4)));
+        let newer = Body { version: 5, ..body };
+        assert_eq!(Spec::decode(spec.kind(), &newer), Err(BodyError::Version(5)));
     }
 }
 
