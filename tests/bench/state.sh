@@ -134,13 +134,13 @@ core_test() {
 
 measure_full() {
     say "pulling 100,000 endpoints"
-    core_test sync::bench::joiner::full |
+    core_test sync::tests::bench::joiner::full |
         jq -r '"full_s \(.simulated_s + .worked_s)", "full_bytes \(.resident_bytes)"' >>"$samples"
 }
 
 measure_cores() {
     say "simulating 100, 200 and 800 peers"
-    core_test sync::bench::state >"$samples.cores"
+    core_test sync::tests::bench::state >"$samples.cores"
     jq -r '(select(.peers == 800) | "spread_800_ms \(.write_to_all_p99_ms)", "copies_800 \(.copies_per_write_and_peer)"),
            (select(.peers == 200) | "heal_200_s \(.split_healed_s)", "exchange_bytes \(.idle_exchange_bytes)"),
            "repair_\(.peers) \(.idle_repair_bytes_per_second_and_peer)"' "$samples.cores" >>"$samples"
@@ -149,13 +149,13 @@ measure_cores() {
 measure_gossip() {
     local peers
     say "simulating gossip of 50 members"
-    FABRIC_PEERS=50 core_test gossip::simulation::measured | jq -r '"dead_50_ms \(.death_seen_by_all_ms)"' >>"$samples"
+    FABRIC_PEERS=50 core_test liveness::gossip::tests::simulation::measured | jq -r '"dead_50_ms \(.death_seen_by_all_ms)"' >>"$samples"
     say "simulating gossip of 200 members for 10,000 pair-hours at 10 % loss"
-    FABRIC_PEERS=200 FABRIC_LOSS=0.1 FABRIC_SECONDS=910 core_test gossip::simulation::measured |
+    FABRIC_PEERS=200 FABRIC_LOSS=0.1 FABRIC_SECONDS=910 core_test liveness::gossip::tests::simulation::measured |
         jq -r '"dead_200_ms \(.death_seen_by_all_ms)", "false_alarms \(.false_alarms)"' >>"$samples"
     for peers in 100 200 800; do
         say "simulating gossip of $peers members"
-        FABRIC_PEERS=$peers FABRIC_SECONDS=30 core_test gossip::simulation::measured |
+        FABRIC_PEERS=$peers FABRIC_SECONDS=30 core_test liveness::gossip::tests::simulation::measured |
             jq -r '"gossip_\(.peers) \(.bytes_per_second_and_peer)"' >>"$samples"
     done
 }

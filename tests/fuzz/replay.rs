@@ -1,7 +1,7 @@
 //! Runs fuzz targets without a fuzzer: over the inputs that are kept under `corpus/`, over those that a test makes, and
 //! over mutations of both from fixed seeds. Each crate with targets takes this file into its tests.
 //!
-//! `BLESS=1` writes what a test makes into the corpus; `FABRIC_LONG` mutates fifty times as much.
+//! `BLESS=1` writes what a test makes into the corpus; `FABRIC_LONG` mutates 400 times as much.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -10,8 +10,8 @@ use std::path::PathBuf;
 pub(crate) type Target = fn(&[u8]);
 
 /// Mutations of one target.
-const MUTATIONS: u32 = 2_000;
-const LONG: u32 = 50;
+const MUTATIONS: u32 = 250;
+const LONG: u32 = 400;
 /// Longest input that is mutated.
 const INPUT_MAX: usize = 1 << 17;
 

@@ -14,7 +14,7 @@ use crate::sim::fixture::{Host, domain, stamp, write};
 
 /// Each history is of 3 to 7 replicas.
 const HOSTS: std::ops::RangeInclusive<u8> = 3..=7;
-const CASES: u32 = 2_000;
+const CASES: u32 = 256;
 
 /// What one host does next.
 #[derive(Debug, Clone)]

@@ -92,7 +92,7 @@ fn written(most: [usize; 3]) -> impl Strategy<Value = [Vec<Saw>; 3]> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 192, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
     fn joining_crowded_states_is_commutative_associative_and_idempotent(

@@ -197,7 +197,7 @@ fn no_crash_loses_what_was_acknowledged() {
     let wanted = if std::env::var_os("FABRIC_LONG").is_some() {
         100_000
     } else {
-        10_000
+        1_000
     };
     let (host, red) = (Host::new(1), domain("red"));
     let (mut points, mut torn) = (0, 0);

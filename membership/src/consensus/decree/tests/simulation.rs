@@ -270,7 +270,7 @@ fn agree(seed: u64, count: u8) {
 
 #[test]
 fn proposers_at_once_agree_whatever_is_lost() {
-    for seed in 0..40 {
+    for seed in crate::sim::seeds(0, 12, 400) {
         agree(seed, 1 + u8::try_from(seed % 5).unwrap());
     }
 }

@@ -323,7 +323,7 @@ async fn a_split_longer_than_the_grace_heals() {
 }
 
 /// `FABRIC_PEERS=200 FABRIC_LOSS=0.1 FABRIC_SECONDS=900 cargo test --release -p membership --lib -- --ignored
-/// --nocapture gossip::simulation`
+/// --nocapture liveness::gossip::tests::simulation`
 #[tokio::test(start_paused = true)]
 #[ignore = "takes minutes; it measures"]
 async fn measured() {

@@ -69,7 +69,12 @@ fn full() {
             let diary = directory.path().join("heard");
             simulate(&diary);
             let mut again = Command::new(std::env::current_exe().unwrap());
-            again.args(["--ignored", "--nocapture", "--exact", "sync::bench::joiner::full"]);
+            again.args([
+                "--ignored",
+                "--nocapture",
+                "--exact",
+                "sync::tests::bench::joiner::full",
+            ]);
             assert!(again.env(HEARD, diary).status().unwrap().success());
         }
     }

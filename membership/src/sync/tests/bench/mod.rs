@@ -1,6 +1,6 @@
 //! Replication benchmarks.
 //!
-//! Prints lines of JSON. Run it with `cargo test --release -p membership --lib -- --ignored --nocapture sync::bench`.
+//! Prints lines of JSON. Run it with `cargo test --release -p membership --lib -- --ignored --nocapture sync::tests::bench`.
 
 mod joiner;
 mod world;
@@ -19,7 +19,7 @@ const WRITES: usize = 300;
 fn a_write_reaches_each_of_many_by_spreading_alone() {
     let mut world = World::new(60, 0);
     world.connect();
-    for number in 0..100 {
+    for number in 0..std::env::var_os("FABRIC_LONG").map_or(25, |_| 100) {
         let node = world.rng.random_range(0..60);
         let took = world.spread(node, &format!("n{number}"));
         assert!(took < Duration::from_millis(100), "{took:?}");

@@ -5,12 +5,13 @@
 use rand::Rng;
 use rand::seq::SliceRandom;
 
-use super::seeds::{seeds, weather};
+use super::seeds::weather;
 use super::*;
 use crate::record::signed::{Raw, Signed};
 use crate::record::{Digest, Fact};
 use crate::replica::facts::sum;
 use crate::sim::fixture::{domain, write};
+use crate::sim::seeds;
 use crate::wire::{self, Item, Message, Part, RawBatch};
 
 /// Frames of its own that it keeps, to say them again.

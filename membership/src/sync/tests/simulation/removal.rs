@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::agreement::knows;
-use super::seeds::{seeds, weather};
+use super::seeds::weather;
 use super::*;
 use crate::consensus::decree::Removal;
 use crate::sim::fixture::domain;
+use crate::sim::seeds;
 
 /// A node that was removed.
 #[derive(Debug)]

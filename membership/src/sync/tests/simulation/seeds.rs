@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::sim::seeds;
 
 pub(super) fn weather(seed: u64) -> Weather {
     let nodes = 3 + u8::try_from(seed % 5).unwrap();
@@ -35,19 +36,14 @@ fn long_weather(seed: u64) -> Weather {
     }
 }
 
-/// The seeds of one test, starting at `first`: `default` of them, or `long` with `FABRIC_LONG`.
-pub(super) fn seeds(first: u64, default: u64, long: u64) -> std::ops::Range<u64> {
-    let first = first + std::env::var("FABRIC_SEED").map_or(0, |seed| seed.parse::<u64>().unwrap());
-    first..first + std::env::var_os("FABRIC_LONG").map_or(default, |_| long)
-}
-
+/// Runs `seeds`, and the seeds after them until every enabled fault has occurred.
 fn run(seeds: std::ops::Range<u64>, weather: impl Fn(u64) -> Weather) {
     let (mut writes, mut merged) = (0, 0);
     // What was to go wrong somewhere, and what did.
     let (mut feared, mut happened) = (BTreeSet::new(), BTreeSet::new());
     // One alone, to look at it.
     let one = std::env::var("FABRIC_ONE_SEED").ok().and_then(|seed| seed.parse().ok());
-    for seed in one.map_or(seeds, |seed| seed..seed + 1) {
+    for seed in one.map_or(seeds.start..seeds.end + 100, |seed| seed..seed + 1) {
         let weather = Weather {
             hasty: seed % 13 < 3,
             dials: seed % 7 < 2,
@@ -81,15 +77,12 @@ fn run(seeds: std::ops::Range<u64>, weather: impl Fn(u64) -> Weather) {
         }
         writes += world.acknowledged.len();
         merged += world.counts.get("records_merged").copied().unwrap_or_default();
+        let covered = writes > 100 && merged > 500 && happened.is_superset(&feared);
+        if one.is_some() || covered && seed + 1 >= seeds.end {
+            return;
+        }
     }
-    assert!(
-        one.is_some() || writes > 100 && merged > 500,
-        "the weather was too quiet: {writes} writes, {merged} merged"
-    );
-    assert!(
-        one.is_some() || happened.is_superset(&feared),
-        "of {feared:?} only {happened:?}"
-    );
+    panic!("too little coverage: {writes} writes, {merged} merged, faults {happened:?} of {feared:?}");
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! Two copies of one disk that run at the same time, each heard by some of the others: it is reported, all others go on, and
 //! once one of the two is gone all agree on all that others wrote. Batches of objects of the two may be seen in part.
 
-use super::seeds::{seeds, weather};
+use super::seeds::weather;
 use super::*;
+use crate::sim::seeds;
 
 impl World {
     /// Starts a copy of a node beside it. Every other one of the others hears the copy instead.
