@@ -507,6 +507,7 @@ fn side(force: &Force, domain: &Label, name: &Label, target: Target) -> Option<S
 fn obstacle(force: &Force, domain: &Label, name: &Label, target: Target) -> String {
     match (force.port(domain, name, target), force.failures.get(domain)) {
         (Some(PortState::Waiting(why)), _) | (None, Some(why)) => why.clone(),
+        _ if !force.reached(domain, target) => "timed out waiting for the datapath".to_owned(),
         (Some(PortState::Programmed { .. }) | None, _) => conditions(force, domain, name),
     }
 }
