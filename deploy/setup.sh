@@ -30,7 +30,7 @@ readonly -a BUILD=(ca-certificates git gcc g++ libc6-dev make clang
     rustc-web cargo-web rust-web-src libstd-rust-web-dev zlib1g-dev libzstd-dev protobuf-compiler libprotobuf-dev)
 readonly -a LAB=(iproute2 nftables iputils-ping jq procps)
 readonly -a TESTS=(tcpdump tshark ethtool openvswitch-switch etcd-server bpftool qemu-system-x86 busybox-static cpio xz-utils
-    shellcheck)
+    shellcheck curl python3)
 readonly -a BENCH=(iperf3 sockperf ethtool bpftool)
 readonly -a PACKAGE=(dpkg-dev)
 readonly -a ANSIBLE=(python3-venv shellcheck)
