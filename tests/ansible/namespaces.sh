@@ -57,6 +57,7 @@ configuration_change() {
     play site --check --diff -e "$change"
     printed '\+strict_vxlan = true'
     [[ $(daemon_pids 1 2 3) == "$before" ]] || fail "check mode restarted a daemon"
+    play_fails 'with a unit' site -e '{fabric_health_timeout: 60}'
     # This passes the check, but the node then cannot reach its peers.
     play_fails 'configuration was restored' site -e '{fabric_config: {mesh: {listen: 127.0.0.1}}, fabric_health_timeout: 5s}'
     expect 1 'fabricctl status --wait && ! grep listen /etc/fabric/fabric-node.toml'
@@ -82,6 +83,8 @@ wiped_first_host() {
     unreachable 1 play remove -e fabric_remove=Host1.example.com
     play site --limit Host1.example.com
     reports 1 status '.peers.live == 2 and .peers.dead == 0'
+    play site
+    [[ $(grep -o 'item=Host.' "$work/output" | xargs) == 'item=Host2 item=Host3 item=Host1' ]] || fail "the anchors did not go first"
     expect 2 'fabricctl anchor add host1'
 }
 

@@ -20,17 +20,22 @@
       when: not fabric_survey.clusters
       run_once: true
 
-    - name: Continue with the reachable hosts
-      ansible.builtin.group_by:
-        key: fabric_reachable
+    # group_by would add the hosts in the order in which their workers finish.
+    - name: Order the reachable hosts, anchors first
+      ansible.builtin.add_host:
+        name: "{{ item }}"
+        groups: fabric_reachable
+      loop: >-
+        {{ ansible_play_hosts | select('in', fabric_survey.anchors) | list
+           + ansible_play_hosts | reject('in', fabric_survey.anchors) | list }}
       changed_when: false
 
 - name: Install, configure and join
   hosts: fabric_reachable
   become: true
   gather_facts: false
-  # The first three hosts become the anchors, so they keep their quorum during restarts.
-  serial: [1, 1, 1, "{{ fabric_batch_size | default('25%') }}"]
+  # Four hosts go one at a time, so even seven anchors keep their quorum during restarts.
+  serial: [1, 1, 1, 1, "{{ fabric_batch_size | default('25%') }}"]
   max_fail_percentage: 0
   roles:
     - fabric.cluster.fabric

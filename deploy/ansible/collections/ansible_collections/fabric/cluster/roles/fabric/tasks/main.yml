@@ -9,6 +9,11 @@
     msg: fabric_config must not set node.data, api.socket or node.name (use fabric_node_name).
   when: fabric_config.node.data is defined or fabric_config.api.socket is defined or fabric_config.node.name is defined
 
+- name: Require a unit in the health timeout
+  ansible.builtin.fail:
+    msg: fabric_health_timeout must be a number with a unit, such as 60s or 2m.
+  when: fabric_health_timeout | string is not match('([0-9]+(ms|s|m|h) ?)+$')
+
 - name: Install the package
   ansible.builtin.import_tasks: install.yml
 
