@@ -63,6 +63,7 @@ fn problems() -> Result<()> {
         "[log]\nlevel = 'loud'",
         "[underlay]\nport = 6081",
         "[underlay]\nport = 7790",
+        "[discovery]\netcd = ['https://127.0.0.1:1']\nca_file = '/nonexistent'",
     ] {
         fs::write(&path, format!("{good}{bad}"))?;
         expect(&node, &[], 2, &["configuration"])?;

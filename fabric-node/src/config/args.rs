@@ -59,7 +59,7 @@ addresses) is not in a backup. A node that is there already is left as it is, an
         settings: Settings,
     },
 
-    /// Makes this host a node of the cluster that the token is of
+    /// Joins the cluster that issued the token
     #[command(after_help = "Example:
   fabric-node join \"$TOKEN\" --advertise 192.0.2.2
 

@@ -241,7 +241,7 @@ pub struct ApplyArgs {
     #[arg(long)]
     pub wait: bool,
 
-    /// Validate and show what would change, without writing anything
+    /// Validate and list the objects that would change, without writing anything
     #[arg(long)]
     pub dry_run: bool,
 

@@ -338,7 +338,7 @@ fn in_force(programmed: &Programmed) -> String {
 pub(crate) fn fields(lines: &[(&str, String)]) -> String {
     lines
         .iter()
-        .map(|(name, value)| format!("{:<11}{}\n", format!("{name}:"), printable(value)))
+        .map(|(name, value)| format!("{:<10} {}\n", format!("{name}:"), printable(value)))
         .collect()
 }
 
