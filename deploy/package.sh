@@ -25,7 +25,9 @@ stage() {
     local share=$tree/share program section
     install -D -t "$tree/bin" "$bin/fabric-node" "$bin/fabricctl"
     install -D -m 644 -t "$tree/lib/systemd/system" "$repo/deploy/systemd/fabric-node.service"
-    install -D -m 644 -t "$doc/guide" "$repo"/deploy/guide/*.md
+    install -D -m 644 -t "$doc/guide" "$repo"/deploy/guide/*.md "$repo"/datapath/{CARRIERS,DROPS,TABLES}.md \
+        "$repo/membership/ALGORITHM.md"
+    sed -i -E 's#]\(\.\./(\.\./(datapath|membership)|deploy/guide)/#](#g' "$doc"/guide/*.md
     install -D -m 644 -t "$doc/examples" "$repo"/deploy/examples/*.yaml
     "$bin/fabric-node" config >"$doc/examples/fabric-node.toml"
     gzip -9n <"$repo/CHANGELOG.md" >"$doc/changelog.gz"
