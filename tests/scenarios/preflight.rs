@@ -126,7 +126,9 @@ fn dry_runs() -> Result<()> {
 fn late_route() -> Result<()> {
     let (host, node) = new_host()?;
     node.node(&["init"])?;
-    let mut run = command(&host.name, &tested()?.join("fabric-node").display().to_string());
+    host.ip("address flush dev eth0")?;
+    let mut run = command(&host.name, "timeout");
+    run.arg("30").arg(tested()?.join("fabric-node"));
     run.args(["run", "--listen", "0.0.0.0", "--config"])
         .arg(node.folder().join("config.toml"));
     let by_hand = run.env_remove("NOTIFY_SOCKET").output()?;
