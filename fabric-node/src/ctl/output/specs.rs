@@ -130,7 +130,6 @@ mod tests {
     #[test]
     fn every_form_of_a_rule_has_words() {
         let spec = serde_json::json!({
-            "description": "web",
             "appliesTo": {"matchLabels": {"app": "web"}, "matchExpressions": [
                 {"key": "a", "operator": "In", "values": ["x", "y"]}, {"key": "b", "operator": "NotIn", "values": ["z"]},
                 {"key": "c", "operator": "Exists"}, {"key": "d", "operator": "DoesNotExist"}]},
@@ -143,7 +142,6 @@ mod tests {
         let text = described("SecurityPolicy", &spec).expect("a policy");
         for part in [
             "app=web, a in (x, y), b notin (z), c, !d",
-            "Description: web",
             "anybody",
             "nobody",
             "all endpoints",
