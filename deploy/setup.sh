@@ -17,11 +17,14 @@ usage() {
     cat <<'USAGE'
 usage: setup.sh [--for GROUP]…
   lab      always installed: the compilers, and the tools of deploy/lab.sh
+  vm       for deploy/lab.sh vm: QEMU, BusyBox
+  libvirt  for tests/libvirt: the group vm, libvirtd without its system service
   package  for deploy/package.sh: cargo-deb
   ansible  for tests/ansible: ansible-core and linters from PyPI, in ~/.cache/fabric/python
-  tests    for tests/run.sh: the group ansible, QEMU, Wireshark, Open vSwitch, etcd, linters, cargo-deny
+  tests    for tests/run.sh: the groups ansible and vm, Wireshark, Open vSwitch, etcd, DHCP and DNS tools, keepalived,
+           Podman, linters, cargo-deny
   long     for the long tests of tests/ansible: the groups package and ansible, Debian's ansible-core, lintian, QEMU, mmdebstrap
-  bench    for tests/bench.sh: iperf3, sockperf, bpftool
+  bench    for tests/bench.sh: iperf3, sockperf, bpftool, dnsperf, dnsmasq
 USAGE
 }
 
@@ -29,17 +32,19 @@ USAGE
 readonly -a BUILD=(ca-certificates git gcc g++ libc6-dev make clang
     rustc-web cargo-web rust-web-src libstd-rust-web-dev zlib1g-dev libzstd-dev protobuf-compiler libprotobuf-dev)
 readonly -a LAB=(iproute2 nftables iputils-ping jq procps)
-readonly -a TESTS=(tcpdump tshark ethtool openvswitch-switch etcd-server bpftool qemu-system-x86 busybox-static cpio xz-utils
-    shellcheck curl python3)
-readonly -a BENCH=(iperf3 sockperf ethtool bpftool)
+readonly -a TESTS=(tcpdump tshark ethtool openvswitch-switch etcd-server bpftool xz-utils
+    shellcheck curl python3 isc-dhcp-client dhcpcd-base bind9-dnsutils dnsmasq-base keepalived podman crun)
+readonly -a BENCH=(iperf3 sockperf ethtool bpftool dnsperf dnsmasq-base)
+readonly -a VM=(qemu-system-x86 busybox-static cpio)
+readonly -a LIBVIRT=(libvirt-daemon libvirt-clients libxml2-utils)
 readonly -a PACKAGE=(dpkg-dev)
 readonly -a ANSIBLE=(python3-venv shellcheck)
 readonly -a LONG=(ansible-core lintian qemu-system-x86 mmdebstrap e2fsprogs openssh-client)
 
-# Tests start an etcd of their own; Debian's package would start one that serves anybody on the host.
-mask_etcd() {
-    if ((EUID == 0)) && [[ -n $(missing_packages etcd-server) ]] && command -v systemctl >/dev/null; then
-        systemctl -q mask etcd.service
+# mask_units PACKAGE UNIT…: tests start their own daemons, so a package installed for them must not start any on the host.
+mask_units() {
+    if ((EUID == 0)) && [[ -n $(missing_packages "$1") ]] && command -v systemctl >/dev/null; then
+        systemctl -q mask "${@:2}"
     fi
 }
 
@@ -107,7 +112,7 @@ install_lints() {
     install_packages rustfmt-web rust-web-clippy
 }
 
-# tests/kernels/run.sh asks apt for kernels, which it can only with package lists.
+# Guest kernels are downloaded with apt, which needs the package lists.
 fetch_package_lists() {
     [[ -z $(apt-cache policy linux-image-cloud-amd64 2>/dev/null) ]] || return 0
     say "fetching Debian's package lists"
@@ -143,10 +148,11 @@ main() {
             --for)
                 need_value "$@"
                 case $2 in
-                    lab | package | ansible | bench) groups[$2]=1 ;;
-                    tests) groups+=([tests]=1 [ansible]=1) ;;
+                    lab | vm | package | ansible | bench) groups[$2]=1 ;;
+                    libvirt) groups+=([libvirt]=1 [vm]=1) ;;
+                    tests) groups+=([tests]=1 [ansible]=1 [vm]=1) ;;
                     long) groups+=([long]=1 [ansible]=1 [package]=1) ;;
-                    *) usage_error "--for takes lab, package, ansible, tests, long or bench" ;;
+                    *) usage_error "--for takes lab, vm, libvirt, package, ansible, tests, long or bench" ;;
                 esac
                 shift 2
                 ;;
@@ -165,8 +171,12 @@ main() {
     local -a packages=("${BUILD[@]}" "${LAB[@]}")
     if [[ -n ${groups[tests]:-} ]]; then
         packages+=("${TESTS[@]}")
-        mask_etcd
+        mask_units etcd-server etcd.service
+        mask_units keepalived keepalived.service
+        mask_units podman podman.{service,socket} podman-auto-update.{service,timer} podman-restart.service
     fi
+    [[ -z ${groups[vm]:-} ]] || packages+=("${VM[@]}")
+    [[ -z ${groups[libvirt]:-} ]] || packages+=("${LIBVIRT[@]}")
     [[ -z ${groups[bench]:-} ]] || packages+=("${BENCH[@]}")
     [[ -z ${groups[package]:-} ]] || packages+=("${PACKAGE[@]}")
     [[ -z ${groups[ansible]:-} ]] || packages+=("${ANSIBLE[@]}")
@@ -177,8 +187,8 @@ main() {
     link_debian_rustc
     [[ -z ${groups[package]:-} ]] || install_cargo_deb
     [[ -z ${groups[ansible]:-} ]] || install_python_tools
+    [[ -z ${groups[vm]:-} ]] || fetch_package_lists
     if [[ -n ${groups[tests]:-} ]]; then
-        fetch_package_lists
         install_lints
         install_cargo_deny
     fi
