@@ -23,6 +23,7 @@ mod underlay;
 
 pub use self::bpf::object;
 pub use self::bpf::punt::{Punted, Punts, Receiver};
+pub use self::bpf::service::{PortId, ServiceReceiver, ServiceSender};
 pub use self::function::{FailMode, FunctionError, FunctionHook, LoadedFunction};
 pub use self::host::apply::Applied;
 pub use self::host::datapath::Datapath;
@@ -38,6 +39,10 @@ pub use self::port::setup::PortState;
 pub use self::underlay::device::Device;
 pub use self::underlay::interfaces::UnderlayMtu;
 pub use config::Config;
-pub use datapath_common::punt::{PUNT_COPY, PUNT_TAKE, PuntKey, PuntRule};
+pub use datapath_common::Reason;
+pub use datapath_common::punt::{
+    KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_NEW_MAC, KIND_STANDBY, KIND_UNRESOLVED, PUNT_COPY, PUNT_TAKE, PuntKey,
+    PuntRule,
+};
 pub use error::Error;
 pub use lower::Interface;

@@ -39,6 +39,16 @@ spec:
   # What happens to a frame to a MAC address, or to a question for an IP address, that nobody in the network has: drop, or
   # flood: it goes to everybody in the network, as a broadcast does.
   #unknownUnicast: drop
+
+  # The rest needs cluster version 4; see deploy/guide/workloads.md.
+  # DHCPv4, DHCPv6 and router advertisements. Off without it. All keys but `enabled` are optional.
+  #dhcp: { enabled: true, dnsServers: [10.0.0.53], ntpServers: [10.0.0.123], nextServer: 10.0.0.69, bootFile: pxelinux.0 }
+
+  # A resolver at each subnet's first address. Off without it. Up to 4 forwarders and 256 records.
+  #dns: { enabled: true, forwarders: [192.0.2.53], records: [{ name: www, type: CNAME, value: web-1, ttl: 30 }] }
+
+  # Broadcast and multicast packets that each endpoint may send per second, 1 to 1000000.
+  #multicastRate: 5000
 ---
 kind: Endpoint
 domain: example
@@ -63,7 +73,18 @@ spec:
   #labels: { app: web }
 
   # Up to 64 addresses and prefixes that it may send from besides its own, as a router or an appliance does.
+  # From cluster version 4 on, several endpoints may list the same one.
   #allowedAddresses: [10.0.0.100, 192.168.0.0/16]
+
+  # The rest needs cluster version 4.
+  # Up to 64 additional MAC addresses, for nested guests or VRRP. Several endpoints may list the same one.
+  #allowedMacs: ["00:00:5e:00:01:33"]
+
+  # With false it may use any MAC and IP address that no other endpoint has, as a bridge to physical machines does.
+  #portSecurity: true
+
+  # Written by fabric-cni, whose garbage collection deletes only endpoints that have it.
+  #container: { node: g5qyputdffj5, id: 3f1c9a7be204, interface: eth0, network: example }
 ---
 kind: Network
 domain: example

@@ -6,6 +6,7 @@
 pub mod api;
 pub mod backup;
 mod cluster;
+pub mod cni;
 pub mod config;
 pub mod ctl;
 pub mod daemon;
@@ -18,6 +19,7 @@ pub mod fuzzing;
 mod metrics;
 mod objects;
 mod reconcile;
+mod services;
 #[cfg(test)]
 mod sim;
 mod status;

@@ -102,6 +102,7 @@ fn show(forwarding: &Forwarding) -> Mapping {
         stations,
         hosts,
         conditions,
+        names: _,
     } = forwarding;
     let networks = networks.iter().map(|(name, s)| {
         let router = s.router.as_ref().map(|router| format!(", router {router}"));

@@ -7,12 +7,15 @@ mod lab;
 use std::collections::BTreeSet;
 
 use membership::claim::Claim;
+use membership::hlc::Stamp;
 use membership::id::{Label, NodeId, Scope};
 use membership::record::{Fact, Intent, Key};
 use overlay::cluster::Cluster;
+use overlay::fact::{AddressClaim, Binding, Content};
 use overlay::follow::{Followed, Holdings, Records};
 use overlay::forwarding::{Change, Forwarding};
 use overlay::view::View;
+use overlay::view::workload::{Announcement, Learned, Standby};
 use proptest::prelude::*;
 
 const HOSTS: [&str; 3] = ["alpha", "beta", "gamma"];
@@ -26,9 +29,9 @@ hosts:
   gamma: {ipv4: 192.0.2.3}
 objects:
 - {stamp: 0, kind: Domain, name: red, spec: {}}
-- {stamp: 1, kind: Network, domain: red, name: n0, spec: {subnets: [10.0.0.0/28, 'fd00::/64'], vni: 1}}
+- {stamp: 1, kind: Network, domain: red, name: n0, spec: {subnets: [10.0.0.0/28, 'fd00::/64'], vni: 1, dns: {enabled: true}}}
 - {stamp: 2, kind: Network, domain: red, name: n1, spec: {subnets: [10.0.1.0/28], vni: 2, unknownUnicast: flood}}
-- {stamp: 3, kind: Network, domain: red, name: n2, spec: {subnets: [10.0.0.0/28], vni: 3}}
+- {stamp: 3, kind: Network, domain: red, name: n2, spec: {subnets: [10.0.0.0/28], vni: 3, dhcp: {enabled: true}}}
 - {stamp: 1, kind: Router, domain: red, name: core, spec: {networks: [n0, n1], routes: [{prefix: 0.0.0.0/0, via: [10.0.0.3, 10.0.1.4]}, {prefix: 10.9.0.0/16, via: [10.0.0.5]}]}}
 - {stamp: 1, kind: SecurityPolicy, domain: red, name: web, spec: {appliesTo: {matchLabels: {app: a1}}, ingress: [{action: allow, from: {selector: {matchLabels: {app: a2}}}}]}}
 ";
@@ -44,7 +47,11 @@ struct Endpoint {
     label: u8,
     attachments: Vec<(usize, u64)>,
     claims: Vec<(usize, u8)>,
+    sharing: Sharing,
 }
+
+/// Port security, an allowed MAC, announced MACs and addresses, and whether the first host is on standby.
+type Sharing = (bool, Option<u8>, Vec<(u8, u8)>, bool);
 
 /// An endpoint becomes this, or goes; its claims may outlive it.
 type Step = (usize, Option<Endpoint>);
@@ -54,9 +61,16 @@ fn endpoint() -> impl Strategy<Value = Endpoint> {
     let claims = prop::collection::vec((0..3usize, 2..6u8), 0..2);
     let addresses = prop::collection::vec(2..7u8, 0..2);
     let (allowed, numbers) = (prop::option::of(2..7u8), (0..3u64, 0..4usize, 0..6u8, 0..3u8));
-    let all = (numbers, addresses, allowed, attachments, claims);
+    let sharing = (
+        prop::bool::weighted(0.8),
+        prop::option::weighted(0.2, 4..8u8),
+        prop::collection::vec((0..8u8, 2..7u8), 0..3),
+        prop::bool::weighted(0.1),
+    );
+    let all = (numbers, addresses, allowed, attachments, claims, sharing);
     all.prop_map(
-        |((stamp, network, mac, label), addresses, allowed, attachments, claims)| Endpoint {
+        |((stamp, network, mac, label), addresses, allowed, attachments, claims, sharing)| Endpoint {
+            sharing,
             stamp,
             network,
             mac,
@@ -91,7 +105,7 @@ impl World {
     fn step(&mut self, (number, endpoint): &Step) -> BTreeSet<Key> {
         let name = format!("e{number}");
         let is_claim = |fact: &Fact| &*fact.key.kind == "AddressClaim" && claimant(fact) == name;
-        let is_attachment = |fact: &Fact| &*fact.key.kind == "Attachment" && *fact.key.name == *name;
+        let is_attachment = |fact: &Fact| *fact.key.name == *name;
         let (gone, stays): (Vec<_>, Vec<_>) = std::mem::take(&mut self.facts)
             .into_iter()
             .partition(|fact| is_attachment(fact) || is_claim(fact) && endpoint.is_some());
@@ -102,7 +116,12 @@ impl World {
         if let Some(endpoint) = endpoint {
             let input = self.input(&name, endpoint);
             let (intents, facts) = (input.intents(), input.facts());
-            let facts = facts.into_iter().filter(|fact| fact.scope != Scope::System);
+            let more: Vec<Fact> = facts
+                .iter()
+                .filter(|fact| is_attachment(fact))
+                .flat_map(|fact| workload_facts(fact, endpoint))
+                .collect();
+            let facts = facts.into_iter().chain(more).filter(|fact| fact.scope != Scope::System);
             for fact in facts {
                 touched.insert(fact.key.clone());
                 self.facts
@@ -133,8 +152,10 @@ impl World {
         let join = |all: BTreeSet<String>| Vec::from_iter(all).join(", ");
         let addresses = join(listed(addresses));
         let allowed = join(listed(allowed.as_slice()));
+        let (secure, macs, ..) = &endpoint.sharing;
+        let macs = macs.map(|mac| format!("'02:00:00:00:00:0{mac}'")).unwrap_or_default();
         let object = format!(
-            "{{stamp: {stamp}, kind: Endpoint, domain: red, name: {name}, spec: {{network: n{network}, mac: '02:00:00:00:00:0{mac}', addresses: [{addresses}], allowedAddresses: [{allowed}], labels: {{app: a{label}}}}}}}"
+            "{{stamp: {stamp}, kind: Endpoint, domain: red, name: {name}, spec: {{network: n{network}, mac: '02:00:00:00:00:0{mac}', addresses: [{addresses}], allowedAddresses: [{allowed}], portSecurity: {secure}, allowedMacs: [{macs}], labels: {{app: a{label}}}}}}}"
         );
         let mut input = self.input.clone();
         input.objects = vec![serde_norway::from_str(&object).unwrap()];
@@ -171,8 +192,36 @@ impl World {
     }
 }
 
+/// The learned addresses and the standby port that go with an attachment.
+fn workload_facts(attachment: &Fact, endpoint: &Endpoint) -> Vec<Fact> {
+    let (name, (_, _, announced, standby)) = (attachment.key.name.parse().unwrap(), &endpoint.sharing);
+    let stamp = Stamp {
+        millis: endpoint.stamp,
+        logical: 0,
+    };
+    let announced = announced.iter().map(|&(mac, last)| Announcement {
+        mac: [2, 0, 0, 0, 0, mac],
+        address: Some([10, 0, 0, last].into()),
+        stamp,
+    });
+    let learned = Fact {
+        key: Learned::key(&name),
+        body: Learned(announced.collect()).encode().ok(),
+        ..attachment.clone()
+    };
+    let binding = Binding::Interface {
+        name: format!("next-{name}"),
+    };
+    let standby = standby.then(|| Fact {
+        key: Standby::key(&name),
+        origin: lab::node(HOSTS[0]),
+        body: Standby { binding }.encode().ok(),
+        ..attachment.clone()
+    });
+    standby.into_iter().chain([learned]).collect()
+}
+
 fn claimant(fact: &Fact) -> String {
-    use overlay::fact::{AddressClaim, Content};
     AddressClaim::decode(fact.body.as_ref().unwrap()).unwrap().endpoint
 }
 
@@ -210,7 +259,11 @@ fn obey(installed: &mut Forwarding, change: Change) {
             None => drop(stations.remove(&at)),
         }
     }
+    let mut names = std::mem::take(&mut installed.names);
+    names.retain(|name, _| !change.endpoints.contains(name));
+    names.extend(change.forwarding.names.clone());
     *installed = Forwarding {
+        names,
         stations,
         conditions,
         ..change.forwarding

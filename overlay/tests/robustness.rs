@@ -64,6 +64,7 @@ fn model() -> (Model, Ingress, NodeId) {
                 addresses,
                 prefixes: BTreeSet::new(),
                 groups: BTreeSet::new(),
+                sharing: None,
             },
         )
     };
@@ -76,6 +77,7 @@ fn model() -> (Model, Ingress, NodeId) {
         binding: Binding::Interface {
             name: "tap0".to_owned(),
         },
+        options: Default::default(),
     };
     let forwarding = Forwarding {
         domain: "red".parse().unwrap(),
@@ -89,6 +91,7 @@ fn model() -> (Model, Ingress, NodeId) {
                 router: None,
                 flood: false,
                 members: BTreeSet::new(),
+                services: Default::default(),
             },
         )]),
         routers: BTreeMap::new(),
@@ -100,6 +103,7 @@ fn model() -> (Model, Ingress, NodeId) {
         ]),
         hosts: BTreeMap::from([(there, vtep(2))]),
         conditions: BTreeMap::new(),
+        names: Default::default(),
     };
     let host = Host {
         vtep: Some(vtep(1)),

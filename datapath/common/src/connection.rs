@@ -1,9 +1,10 @@
 //! The states of a connection and how long it lives in each, without a packet of it.
 //!
 //! ```text
-//!  TCP   SYN or picked up        SYN|ACK back      ACK                  FIN          FIN back, or RST from any state
+//!  TCP   SYN or picked up        SYN|ACK back      ACK                  FIN          FIN back
 //!        ─────────► Opening ────────► Opened ────────► Established ────► Closing… ────► Closed
 //!                      └── anything else back ────────────►┘
+//!        RST: to Closed during the handshake, else to Reset, which any later ACK or FIN leaves again
 //!  UDP and all others ─► OneWay ── anything back ─► TwoWay          ICMP echo ─► Echo
 //! ```
 
@@ -37,7 +38,7 @@ pub enum State {
     ClosingByInitiator = 4,
     /// TCP: the responder said FIN.
     ClosingByResponder = 5,
-    /// TCP: both said FIN, or one RST.
+    /// TCP: both sent FIN, or the handshake was reset.
     Closed = 6,
     /// Without a handshake: the initiator was heard.
     OneWay = 7,
@@ -45,6 +46,8 @@ pub enum State {
     TwoWay = 8,
     /// ICMP echo.
     Echo = 9,
+    /// TCP: one end sent RST. Sequence numbers are not tracked, so the other end may have ignored it (RFC 5961).
+    Reset = 10,
 }
 
 impl State {
@@ -62,6 +65,7 @@ impl State {
             7 => Self::OneWay,
             8 => Self::TwoWay,
             9 => Self::Echo,
+            10 => Self::Reset,
             _ => return None,
         })
     }
@@ -86,11 +90,13 @@ impl State {
             Self::TwoWay => Self::TwoWay,
             Self::OneWay if reply => Self::TwoWay,
             Self::OneWay => Self::OneWay,
-            _ if flags & RST != 0 => Self::Closed,
+            Self::Opening | Self::Opened | Self::Closed if flags & RST != 0 => Self::Closed,
+            _ if flags & RST != 0 => Self::Reset,
             _ if flags & FIN != 0 => self.finish(reply),
             _ if flags & (SYN | ACK) == SYN => self.restart(reply),
             Self::Opening if reply && flags & SYN != 0 => Self::Opened,
             Self::Opening if reply && flags & ACK != 0 => Self::Established,
+            Self::Reset if flags & (SYN | ACK) == ACK => Self::Established,
             Self::Opened if !reply && flags & (SYN | ACK) == ACK => Self::Established,
             _ => self,
         }
@@ -111,7 +117,7 @@ impl State {
     #[inline(always)]
     const fn restart(self, reply: bool) -> Self {
         match (self, reply) {
-            (Self::ClosingByInitiator | Self::ClosingByResponder | Self::Closed, false) | (Self::Closed, true) => {
+            (Self::ClosingByInitiator | Self::ClosingByResponder, false) | (Self::Closed | Self::Reset, _) => {
                 Self::Opening
             }
             (Self::Opening, true) => Self::Opened,
@@ -125,7 +131,7 @@ impl State {
     pub const fn timeout(self) -> u32 {
         match self {
             Self::Opening | Self::Opened | Self::Echo => 60,
-            Self::Established => 7440,
+            Self::Established | Self::Reset => 7440,
             Self::ClosingByInitiator | Self::ClosingByResponder => 240,
             Self::Closed => 10,
             Self::OneWay => 120,

@@ -132,6 +132,14 @@ reasons! {
     OuterTtl = 51, "outer_ttl";
     /// The outer IPv4 header's checksum is wrong.
     OuterChecksum = 52, "outer_checksum";
+    /// The port waits for its endpoint to move here.
+    Standby = 53, "standby";
+    /// A DHCP or DNS request that cannot be parsed.
+    ServiceMalformed = 54, "service_malformed";
+    /// A DHCP or DNS request that is not for this server, or from a client that it does not serve.
+    ServiceRefused = 55, "service_refused";
+    /// The endpoint has too many requests, connections or forwarded queries pending in the daemon.
+    ServiceBusy = 56, "service_busy";
     /// A path probe that is none: length, magic, version or kind; or such a frame of the self-test between hosts, and any
     /// of these where no VXLAN device takes it.
     ProbeMalformed = 60, "probe_malformed";

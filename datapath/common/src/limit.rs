@@ -22,6 +22,12 @@ pub const LIMIT_FRAGMENTS: u32 = 7;
 
 /// `LimitKey::kind`: decisions that are remembered for the first time; packets beyond it are decided one by one.
 pub const LIMIT_FLOWS: u32 = 8;
+/// `LimitKey::kind`: packets to the resolver.
+pub const LIMIT_DNS: u32 = 9;
+/// `LimitKey::kind`: frames reported for address learning.
+pub const LIMIT_LEARN: u32 = 10;
+/// `LimitKey::kind`: packets reported because their destination is not learned yet.
+pub const LIMIT_RESOLVE: u32 = 11;
 
 /// A token bucket's.
 #[derive(Debug, Clone, Copy)]
@@ -34,11 +40,13 @@ pub struct Rate {
 
 /// Of `LIMIT_ICMP`.
 pub const RATE_ICMP: Rate = rate(100, 100);
-/// Of `LIMIT_BROADCAST`.
-pub const RATE_BROADCAST: Rate = rate(500, 1000);
+/// Of `LIMIT_BROADCAST`, unless the segment sets a rate.
+pub const RATE_BROADCAST: Rate = rate(5000, 10_000);
 /// Of `LIMIT_SLOW`.
 pub const RATE_SLOW: Rate = rate(100_000, 200_000);
-/// Of `LIMIT_PUNT`.
+/// Of `LIMIT_DNS`.
+pub const RATE_DNS: Rate = rate(5000, 256);
+/// Of `LIMIT_PUNT` and `LIMIT_LEARN`.
 pub const RATE_PUNT: Rate = rate(100, 200);
 /// Of `LIMIT_CONNECTIONS`.
 pub const RATE_CONNECTIONS: Rate = rate(2000, 8192);

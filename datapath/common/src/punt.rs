@@ -51,3 +51,23 @@ pub const PUNT_BYTES: usize = 2048;
 pub const PUNTS_BYTES: u32 = 1 << 20;
 /// The interface by which user space has packets delivered.
 pub const PUNT_INTERFACE: &str = "fabric-punt";
+
+/// `PuntHeader::kind`: a DHCP request or a router solicitation.
+pub const KIND_DHCP: u32 = 0xffff_ff00;
+/// `PuntHeader::kind`: a packet to the resolver.
+pub const KIND_DNS: u32 = KIND_DHCP + 1;
+/// `PuntHeader::kind`: a guest's frame on a standby port.
+pub const KIND_STANDBY: u32 = KIND_DHCP + 2;
+/// `PuntHeader::kind`: a frame that was dropped because the port does not hold its source MAC.
+pub const KIND_NEW_MAC: u32 = KIND_DHCP + 3;
+/// `PuntHeader::kind`: a copy of an ARP or ND message that announces a shared address.
+pub const KIND_ANNOUNCEMENT: u32 = KIND_DHCP + 4;
+/// `PuntHeader::kind`: a copy of a routed frame to a shared address that nobody announced.
+pub const KIND_UNRESOLVED: u32 = KIND_DHCP + 5;
+
+/// The mark with which the daemon sends a frame out of a port to have it received there again. Never zero.
+#[must_use]
+#[inline(always)]
+pub const fn replay_mark(mark: u32) -> u32 {
+    (mark ^ 1) | 2
+}

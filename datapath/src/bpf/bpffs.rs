@@ -27,7 +27,7 @@ use super::attach::{Hook, Mechanism};
 use crate::error::Error;
 use crate::table::registry::persistent;
 
-/// Version of the tables' layouts in `datapath_common`; raised with any change of a key, a value or a meaning.
+/// Version of the tables' layouts in `datapath_common`; raised when existing entries would change size or meaning.
 pub(crate) const LAYOUT: u32 = 5;
 /// First letter of the folders of tables.
 const TABLES: char = 'v';

@@ -9,4 +9,5 @@ pub(crate) mod maps;
 pub mod object;
 pub(crate) mod punt;
 pub(crate) mod rcu_expedite;
+pub(crate) mod service;
 pub(crate) mod tcx;

@@ -91,7 +91,7 @@ impl fmt::Debug for Punts {
 impl Punts {
     /// Opens the ring of loaded programs and makes the tap, which is gone when this is dropped.
     pub fn open(ebpf: &mut Ebpf, interface: &str) -> Result<Self, Error> {
-        let ring = RingBuf::try_from(again(ebpf, RING)?).map_err(Error::map("open", RING))?;
+        let ring = ring(ebpf)?;
         let rules = HashMap::try_from(again(ebpf, RULES)?).map_err(Error::map("open", RULES))?;
         let tap = tap(interface).map_err(Error::file("make a tap with", TUN))?;
         let program = ebpf.program_mut(PROGRAM).ok_or(Error::Part(PROGRAM))?;
@@ -123,20 +123,7 @@ impl Punts {
 
     /// The next packet, if there is one.
     pub fn receive(&mut self) -> Option<Punted> {
-        let record = self.ring.next()?;
-        let (header, frame) = record.split_at_checked(HEADER)?;
-        let word = |index: usize| {
-            let bytes = header.get(4 * index..4 * index + 4)?;
-            Some(u32::from_ne_bytes(bytes.try_into().ok()?))
-        };
-        Some(Punted {
-            domain: word(0)?,
-            endpoint: word(1)?,
-            vni: word(2)?,
-            kind: word(3)?,
-            length: word(4)?,
-            frame: frame.to_vec(),
-        })
+        next(&mut self.ring)
     }
 
     /// Has a frame delivered to an endpoint, for whose MAC address it is, if the endpoint's rules allow it.
@@ -158,6 +145,27 @@ impl Drop for Punts {
             let _ = self.rules.remove(key);
         }
     }
+}
+
+pub(super) fn ring(ebpf: &Ebpf) -> Result<RingBuf<MapData>, Error> {
+    RingBuf::try_from(again(ebpf, RING)?).map_err(Error::map("open", RING))
+}
+
+pub(super) fn next(ring: &mut RingBuf<MapData>) -> Option<Punted> {
+    let record = ring.next()?;
+    let (header, frame) = record.split_at_checked(HEADER)?;
+    let word = |index: usize| {
+        let bytes = header.get(4 * index..4 * index + 4)?;
+        Some(u32::from_ne_bytes(bytes.try_into().ok()?))
+    };
+    Some(Punted {
+        domain: word(0)?,
+        endpoint: word(1)?,
+        vni: word(2)?,
+        kind: word(3)?,
+        length: word(4)?,
+        frame: frame.to_vec(),
+    })
 }
 
 /// A map of the object, which stays with it.

@@ -7,17 +7,20 @@ use datapath_common::{Address, NeighbourKey, PrefixKey};
 use crate::table::registry::{Prefix, Tables};
 use crate::table::tables::{PREFIX_HEAD, family, ip, vni_of};
 
-/// The prefixes of tables, with the lengths that there are in each segment.
+/// The prefixes of tables, with the lengths and families that there are in each segment.
 pub(crate) struct Covering<'a> {
     tables: &'a Tables,
-    lengths: BTreeMap<u32, BTreeSet<u32>>,
+    lengths: BTreeMap<u32, BTreeSet<(u32, [u8; 4])>>,
 }
 
 impl<'a> Covering<'a> {
     pub(crate) fn of(tables: &'a Tables) -> Self {
-        let mut lengths: BTreeMap<u32, BTreeSet<u32>> = BTreeMap::new();
+        let mut lengths: BTreeMap<u32, BTreeSet<(u32, [u8; 4])>> = BTreeMap::new();
         for key in tables.prefixes.keys() {
-            lengths.entry(vni_of(key)).or_default().insert(key.length);
+            lengths
+                .entry(vni_of(key))
+                .or_default()
+                .insert((key.length, key.data.family));
         }
         Self { tables, lengths }
     }
@@ -38,11 +41,16 @@ impl<'a> Covering<'a> {
     pub(crate) fn prefix(&self, inner: Prefix<PrefixKey>) -> impl Iterator<Item = [u8; 6]> {
         let lengths = self.lengths.get(&vni_of(&inner)).into_iter().flatten();
         lengths
-            .filter(move |length| **length <= inner.length)
-            .filter_map(move |length| {
+            // Sharers of a prefix depend on who holds its addresses; their families are hashes.
+            .filter(move |(length, family)| *length <= inner.length && (*family == inner.data.family || family[0] != 0))
+            .filter_map(move |(length, family)| {
                 let address = beginning(inner.data.address, length.saturating_sub(PREFIX_HEAD));
                 let outer = Prefix {
-                    data: PrefixKey { address, ..inner.data },
+                    data: PrefixKey {
+                        address,
+                        family: *family,
+                        ..inner.data
+                    },
                     length: *length,
                 };
                 self.tables.prefixes.get(&outer).map(|owner| owner.mac)

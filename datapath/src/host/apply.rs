@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use membership::id::NodeId;
 use overlay::fact::Binding;
 use overlay::forwarding::Forwarding;
-use overlay::name::EndpointName;
+use overlay::name::{DomainName, EndpointName};
 use tracing::{debug, info, warn};
 
 use super::datapath::Datapath;
@@ -98,11 +98,19 @@ impl Datapath {
 
     /// Numbers for all names of a domain; written before anything uses them.
     pub(crate) fn assign(&mut self, wanted: &Forwarding) -> Result<DomainNumbers, Error> {
+        self.assign_names(&wanted.domain, wanted.ports.keys())
+    }
+
+    pub(crate) fn assign_names<'a>(
+        &mut self,
+        domain: &DomainName,
+        endpoints: impl ExactSizeIterator<Item = &'a EndpointName>,
+    ) -> Result<DomainNumbers, Error> {
         // While another build's tables are in force, it is not known which numbers they use.
-        if self.state.numbers.len() + wanted.ports.len() >= NUMBERS_MAX as usize && !self.succession.is_pending() {
+        if self.state.numbers.len() + endpoints.len() >= NUMBERS_MAX as usize && !self.succession.is_pending() {
             self.release_numbers()?;
         }
-        let (numbers, fresh) = self.state.numbers.assign(wanted);
+        let (numbers, fresh) = self.state.numbers.assign_names(domain, endpoints);
         if let Err(Stopped { done, error }) = self.state.maps.put_numbers(&fresh) {
             let unwritten = fresh.iter().skip(done);
             unwritten.for_each(|(number, _)| self.state.numbers.release(*number));
@@ -120,6 +128,9 @@ impl Datapath {
             &self.state.installed,
             kept,
         )?;
+        self.service_drops
+            .lock()
+            .retain(|key, _| !spare.contains(&key.endpoint));
         self.monitors.lost.forget(|number| spare.contains(&number));
         Ok(())
     }

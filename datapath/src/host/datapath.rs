@@ -23,6 +23,7 @@ use crate::bpf::maps::set_others_aside;
 use crate::bpf::maps::state::MapState;
 use crate::bpf::punt::Punts;
 use crate::bpf::rcu_expedite::Hurry;
+use crate::bpf::service::{self, PortId, ServiceDrops, ServiceReceiver, ServiceSender};
 use crate::config::Config;
 use crate::diff::diff;
 use crate::error::Error;
@@ -59,6 +60,7 @@ pub struct Datapath {
     pub(crate) underlay: Underlay,
     pub(crate) monitors: Monitors,
     counted: Counted,
+    pub(crate) service_drops: ServiceDrops,
     pub(crate) refresh: Refresh,
 }
 
@@ -106,6 +108,7 @@ impl Datapath {
             underlay: Underlay::default(),
             monitors: Monitors::default(),
             counted: Counted::default(),
+            service_drops: ServiceDrops::default(),
             refresh: Refresh::subscribe()?,
         };
         datapath.tidy()?;
@@ -140,6 +143,7 @@ impl Datapath {
             stations: BTreeMap::new(),
             hosts: BTreeMap::new(),
             conditions: BTreeMap::new(),
+            names: BTreeMap::new(),
         };
         self.apply(&nothing).await.map(|_| ())
     }
@@ -214,12 +218,30 @@ impl Datapath {
         Punts::open(&mut self.stubs.ebpf, PUNT_INTERFACE)
     }
 
+    /// Opens the channel for DHCP, DNS, migration and learning. It reads the same ring as [`Self::punts`], so use only one.
+    pub fn services(&self) -> Result<(ServiceReceiver, ServiceSender), Error> {
+        let settings = self.state.maps.settings()?.ok_or(Error::Part("SETTINGS"))?;
+        service::open(&self.stubs.ebpf, settings.mark, self.service_drops.clone())
+    }
+
+    /// The port that is programmed on an interface.
+    #[must_use]
+    pub fn port_id(&self, ifindex: u32) -> Option<PortId> {
+        let port = self.state.installed.tables().ports.get(&ifindex)?;
+        Some(PortId {
+            domain: port.domain,
+            endpoint: port.endpoint,
+            ifindex,
+        })
+    }
+
     /// The drop counters, summed over CPUs; and what the kernel dropped on our interfaces, about a second old.
     pub fn drops(&self) -> Result<Vec<DropCount>, Error> {
         let counts = self.state.maps.drops()?;
         Ok(counts
             .into_iter()
             .chain(self.monitors.lost.counts())
+            .chain(self.service_drops.lock().clone())
             .map(|(key, count)| drops::named(key, count, &self.state.numbers))
             .collect())
     }

@@ -6,6 +6,7 @@ pub(crate) mod drift;
 pub(crate) mod functions;
 pub(crate) mod incremental;
 pub(crate) mod map_writer;
+mod migration;
 pub mod preflight;
 pub(crate) mod purge;
 pub(crate) mod refresh;

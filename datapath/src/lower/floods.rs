@@ -38,7 +38,10 @@ pub(super) fn lower(
 
 /// Ports whose interface is there.
 fn ports(wanted: &Forwarding, segment: &Segment, ground: &Ground<'_>, bits: &Bits) -> Vec<FloodTarget> {
-    let here = wanted.ports.iter().filter(|(_, port)| port.vni == segment.vni);
+    let here = wanted
+        .ports
+        .iter()
+        .filter(|(_, port)| port.vni == segment.vni && !port.options.standby);
     let targets = here.filter_map(|(name, port)| {
         let station = wanted.stations.get(&(port.vni, port.mac));
         Some(FloodTarget {

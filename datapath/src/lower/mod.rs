@@ -121,7 +121,14 @@ fn lower_segment(
     };
     map::Segment {
         domain,
-        flags: encapsulation | if segment.flood { map::SEGMENT_FLOOD } else { 0 },
+        flags: encapsulation
+            | flag(segment.flood, map::SEGMENT_FLOOD)
+            | flag(segment.services.dhcp.is_some(), map::SEGMENT_DHCP)
+            | flag(segment.services.dns.is_some(), map::SEGMENT_DNS)
+            | segment
+                .services
+                .multicast_rate
+                .map_or(0, |rate| rate.get() << map::SEGMENT_RATE_SHIFT),
         mtu: segment.mtu.into(),
         router: router.map_or(0, |(_, number)| number),
         router_mac: router.map_or([0; 6], |(router, _)| router.mac.octets()),
@@ -142,7 +149,10 @@ fn lower_ports(wanted: &Forwarding, ground: &Ground<'_>, tables: &mut Tables) {
                 domain: ground.numbers.domain,
                 endpoint: *endpoint,
                 vni,
-                flags: port_flags(*interface),
+                flags: port_flags(*interface)
+                    | flag(port.options.standby, map::PORT_STANDBY)
+                    | flag(port.options.moved, map::PORT_MOVED)
+                    | flag(port.options.has_more_macs(), map::PORT_MORE_MACS),
                 slot: map::slot::station(vni, mac),
                 mac,
                 host_mac: interface.mac,
@@ -153,7 +163,11 @@ fn lower_ports(wanted: &Forwarding, ground: &Ground<'_>, tables: &mut Tables) {
 }
 
 fn port_flags(interface: Interface) -> u32 {
-    if interface.namespace { map::PORT_NAMESPACE } else { 0 }
+    flag(interface.namespace, map::PORT_NAMESPACE)
+}
+
+fn flag<T: Default>(set: bool, flag: T) -> T {
+    if set { flag } else { T::default() }
 }
 
 fn is_link_local(ip: IpAddr) -> bool {

@@ -51,6 +51,7 @@ pub(crate) fn forwarding(domain: &str) -> Forwarding {
         router: None,
         flood: false,
         members: [].into(),
+        services: Default::default(),
     };
     let port = Port {
         network: label("net"),
@@ -62,6 +63,7 @@ pub(crate) fn forwarding(domain: &str) -> Forwarding {
             path: PathBuf::from("/run/netns/web"),
             interface: "eth0".into(),
         },
+        options: Default::default(),
     };
     let station = |endpoint, place, addresses| Station {
         endpoint: label(endpoint),
@@ -69,6 +71,7 @@ pub(crate) fn forwarding(domain: &str) -> Forwarding {
         addresses,
         prefixes: BTreeSet::new(),
         groups: BTreeSet::new(),
+        sharing: None,
     };
     let web = station("web", Place::Here, [ip("10.0.0.1")].into());
     let db = station("db", Place::Host(there()), [ip("10.0.0.2"), ip("fe80::2")].into());
@@ -83,6 +86,7 @@ pub(crate) fn forwarding(domain: &str) -> Forwarding {
         stations: [((vni(100), mac(HERE_MAC)), web), ((vni(100), mac(THERE_MAC)), db)].into(),
         hosts: [(there(), vtep)].into(),
         conditions: BTreeMap::new(),
+        names: Default::default(),
     }
 }
 
@@ -95,6 +99,7 @@ pub(crate) fn routed(domain: &str) -> Forwarding {
         router: Some(label("gw")),
         flood: false,
         members: [].into(),
+        services: Default::default(),
     };
     wanted.networks.insert(label("far"), far);
     wanted.networks.get_mut(&label("net")).expect("it is there").router = Some(label("gw"));

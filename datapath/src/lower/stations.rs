@@ -3,10 +3,10 @@
 
 use datapath_common as map;
 use ipnet::IpNet;
-use overlay::forwarding::{Forwarding, Place, Station};
+use overlay::forwarding::{Forwarding, Place, Sharing, Station, host_bits};
 
 use super::groups::Bits;
-use super::{Ground, NOWHERE, port_flags};
+use super::{Ground, NOWHERE, flag, port_flags};
 use crate::table::registry::{Prefix, Tables};
 use crate::table::tables::{address, family, trie_length};
 
@@ -14,7 +14,11 @@ use crate::table::tables::{address, family, trie_length};
 pub(super) fn lower(wanted: &Forwarding, ground: &Ground<'_>, bits: &Bits, tables: &mut Tables) {
     for ((vni, mac), station) in &wanted.stations {
         let (vni, mac) = (vni.get(), mac.octets());
-        if let Some(value) = place(station, map::slot::station(vni, mac), ground) {
+        if let Some(mut value) = place(station, map::slot::station(vni, mac), ground) {
+            if let Some(sharing) = &station.sharing {
+                value.flags |= map::STATION_SHARES | flag(sharing.secondary, map::STATION_SECONDARY);
+                shared_sources(sharing, (vni, mac), value.peer, tables);
+            }
             let groups = bits.all(&station.groups);
             tables
                 .stations
@@ -29,10 +33,32 @@ pub(super) fn lower(wanted: &Forwarding, ground: &Ground<'_>, bits: &Bits, table
                 .or_insert(neighbour);
         }
         for prefix in &station.prefixes {
-            tables.prefixes.entry(prefix_key(vni, prefix)).or_insert(neighbour);
+            let flags = station.sharing.as_ref().and_then(|sharing| {
+                let scope = u16::from(sharing.scope(*prefix)?) << map::NEIGHBOUR_SCOPE_SHIFT;
+                Some(scope | map::NEIGHBOUR_SHARED | flag(sharing.is_learned(*prefix), map::NEIGHBOUR_LEARNED))
+            });
+            tables
+                .prefixes
+                .entry(prefix_key(vni, prefix))
+                .or_insert(map::Neighbour {
+                    mac,
+                    flags: flags.unwrap_or(0),
+                });
         }
     }
     routers(wanted, tables);
+}
+
+/// Adds the permissions to send from shared prefixes: one for the MAC address, and one for routed frames from its host.
+fn shared_sources(sharing: &Sharing, (vni, mac): (u32, [u8; 6]), peer: u32, tables: &mut Tables) {
+    for prefix in &sharing.sources {
+        let flags = u16::from(host_bits(*prefix)) << map::NEIGHBOUR_SCOPE_SHIFT;
+        for sender in std::iter::once(mac).chain((peer != map::HERE).then(|| map::peer_mac(peer))) {
+            let mut key = prefix_key(vni, prefix);
+            key.data.family = map::sharer_family(sender, prefix.addr().is_ipv4());
+            tables.prefixes.entry(key).or_insert(map::Neighbour { mac, flags });
+        }
+    }
 }
 
 /// What is a router's is nobody else's.

@@ -117,7 +117,7 @@ impl Sweep {
 }
 
 /// What a counter says; one that programs counted down below 0 says 0.
-fn said(count: u64) -> u64 {
+pub(crate) fn said(count: u64) -> u64 {
     if count > i64::MAX.unsigned_abs() { 0 } else { count }
 }
 

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
+use ipnet::IpNet;
 use nix::libc;
 use overlay::forwarding::Port;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressHeaderFlags, AddressProtocol};
@@ -10,11 +12,11 @@ use rtnetlink::packet_route::link::In6AddrGenMode;
 use rtnetlink::{AddressMessageBuilder, LinkUnspec};
 
 use crate::error::Error;
-use crate::sys::default_routes::{DefaultRoute, default_routes};
 use crate::sys::links::{addr_gen_mode, set_ipv6};
 use crate::sys::netlink::{Netlink, OUR_PROTOCOL, Owned};
 use crate::sys::netns::Namespace;
 use crate::sys::offload;
+use crate::sys::routes::{Route, Via, routes};
 
 /// How the inner end has to be.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +27,8 @@ pub(crate) struct Inside {
     pub(crate) addresses: BTreeMap<IpAddr, u8>,
     /// Where everything else is reached; none without a router.
     pub(crate) gateways: BTreeSet<IpAddr>,
+    /// The prefixes behind the gateways.
+    pub(crate) routes: Arc<BTreeSet<IpNet>>,
 }
 
 impl Inside {
@@ -35,6 +39,7 @@ impl Inside {
             mtu,
             addresses: port.addresses.clone(),
             gateways: port.gateways.clone(),
+            routes: port.options.routes.clone(),
         }
     }
 }
@@ -139,29 +144,46 @@ async fn add_address(netlink: &Netlink, inner: u32, ip: IpAddr, prefix: u8) -> R
     )))
 }
 
-/// One default route in each family in which there is a gateway. What the workload set itself stays.
+/// Adds a default route in each family that has a gateway. If another interface has the default route, adds the router's
+/// prefixes instead. The workload's own routes stay.
 async fn set_routes(netlink: &Netlink, inner: u32, wanted: &Inside) -> Result<(), Error> {
-    let there = default_routes(inner).await?;
-    for is_family in [IpAddr::is_ipv4, IpAddr::is_ipv6] {
-        let gateway = wanted.gateways.iter().find(|ip| is_family(ip)).copied();
-        let routes = there.iter().filter(|route| is_family(&route.gateway));
-        let (kept, stale): (Vec<&DefaultRoute>, Vec<&DefaultRoute>) =
-            routes.partition(|route| Some(route.gateway) == gateway);
-        for stale in stale.iter().filter(|route| route.ours) {
-            netlink.remove_default_route(inner, stale.gateway).await?;
+    let there = routes(inner).await?;
+    for default in [IpNet::V4(Default::default()), IpNet::V6(Default::default())] {
+        let gateway = wanted.gateways.iter().find(|ip| default.contains(*ip)).copied();
+        let is_wanted = |(to, via): Via| Some(via) == gateway && (to == default || wanted.routes.contains(&to));
+        for stale in there
+            .iter()
+            .filter(|route| route.ours && default.contains(&route.via.0) && !is_wanted(route.via))
+        {
+            netlink.remove_route(inner, stale.via).await?;
         }
-        let Some(gateway) = gateway.filter(|_| kept.is_empty()) else {
-            continue;
-        };
-        match netlink.add_default_route(inner, gateway).await {
-            // It has a default route of its own, or has switched the family off.
-            Err(e)
-                if matches!(
-                    e.errno(),
-                    Some(libc::EEXIST | libc::EACCES | libc::ENETUNREACH | libc::EHOSTUNREACH)
-                ) => {}
-            other => other?,
+        let Some(gateway) = gateway else { continue };
+        if !ensure_route(netlink, inner, (default, gateway), &there).await? {
+            if gateway.is_ipv6() {
+                set_ipv6(&wanted.interface, "accept_ra_defrtr", "0")?;
+            }
+            for to in wanted.routes.iter().filter(|to| default.contains(*to)) {
+                ensure_route(netlink, inner, (*to, gateway), &there).await?;
+            }
         }
     }
     Ok(())
+}
+
+/// Returns false if the workload has another route to the prefix, or has disabled the family.
+async fn ensure_route(netlink: &Netlink, inner: u32, via: Via, there: &[Route]) -> Result<bool, Error> {
+    if there.iter().any(|route| route.via == via) {
+        return Ok(true);
+    }
+    match netlink.add_route(inner, via).await {
+        Err(e)
+            if matches!(
+                e.errno(),
+                Some(libc::EEXIST | libc::EACCES | libc::ENETUNREACH | libc::EHOSTUNREACH)
+            ) =>
+        {
+            Ok(false)
+        }
+        other => other.map(|()| true),
+    }
 }

@@ -176,7 +176,14 @@ impl Workbench<'_> {
                 };
                 (self.namespace(owner, path, &namespace, inside).await?, Some(identity))
             }
-            (_, Bound::Interface(link)) => (self.existing(&link, mtu).await?, None),
+            (_, Bound::Interface(link)) => {
+                let ready = self.existing(&link, mtu).await?;
+                // A network card filters by its own MAC address, which no station has.
+                if port.options.has_more_macs() || !matches!(link.kind, Kind::Veth | Kind::Tun) {
+                    self.netlink.set_promiscuous(&link).await?;
+                }
+                (ready, None)
+            }
             (Binding::Interface { name }, Bound::Namespace(..)) => {
                 return Err(Waiting(format!("{name} is no interface")));
             }

@@ -108,6 +108,11 @@ impl Netlink {
         self.change(message, format!("name the owner of {}", link.name)).await
     }
 
+    pub(crate) async fn set_promiscuous(&self, link: &Link) -> Result<(), Error> {
+        let message = LinkUnspec::new_with_index(link.ifindex).promiscuous(true).build();
+        self.change(message, format!("make {} promiscuous", link.name)).await
+    }
+
     pub(crate) async fn up(&self, link: &Link) -> Result<(), Error> {
         self.change(
             LinkUnspec::new_with_index(link.ifindex).up().build(),

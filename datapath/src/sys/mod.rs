@@ -1,11 +1,11 @@
 //! Netlink, namespaces and system calls.
 
 pub(crate) mod bpf_syscall;
-pub(crate) mod default_routes;
 pub(crate) mod events;
 pub(crate) mod file;
 pub(crate) mod links;
 pub(crate) mod netlink;
 pub(crate) mod netns;
 pub(crate) mod offload;
+pub(crate) mod routes;
 pub(crate) mod tunnel;

@@ -100,10 +100,18 @@ impl Numbers {
 
     /// Numbers for a domain and its ports, and those among them that have to be written to the map. Zero is nobody's.
     pub(crate) fn assign(&mut self, wanted: &Forwarding) -> (DomainNumbers, Vec<(u32, Name)>) {
+        self.assign_names(&wanted.domain, wanted.ports.keys())
+    }
+
+    pub(crate) fn assign_names<'a>(
+        &mut self,
+        domain: &DomainName,
+        endpoints: impl ExactSizeIterator<Item = &'a EndpointName>,
+    ) -> (DomainNumbers, Vec<(u32, Name)>) {
         let mut fresh = Vec::new();
         let mut number = |endpoint: Option<&EndpointName>| {
             let name = Name {
-                domain: wanted.domain.clone(),
+                domain: domain.clone(),
                 endpoint: endpoint.cloned(),
             };
             self.numbers.get(&name).copied().unwrap_or_else(|| {
@@ -115,9 +123,7 @@ impl Numbers {
             })
         };
         let domain = number(None);
-        let endpoints = wanted
-            .ports
-            .keys()
+        let endpoints = endpoints
             .map(|endpoint| (endpoint.clone(), number(Some(endpoint))))
             .collect();
         (DomainNumbers { domain, endpoints }, fresh)

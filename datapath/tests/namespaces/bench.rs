@@ -23,6 +23,7 @@ fn station(number: u32, hosts: &[membership::id::NodeId]) -> (Mac, Station) {
         addresses: [[10, 1 + a, b, c].into()].into(),
         prefixes: BTreeSet::new(),
         groups: [u16::try_from(number % 8).expect("small")].into(),
+        sharing: None,
     };
     let mac = Mac::try_from([2, 1, 0, a, b, c]).expect("a unicast address");
     (mac, station)

@@ -149,6 +149,7 @@ fn a_full_map_is_told_and_all_else_is_programmed() {
             router: None,
             flood: false,
             members: [].into(),
+            services: Default::default(),
         };
         wanted.networks.insert(label(&format!("net-{number}")), segment);
     }
@@ -217,6 +218,7 @@ fn numbers_that_run_out_are_told_and_found_again() {
         addresses: [].into(),
         gateways: [].into(),
         binding: Binding::Interface { name: "absent".into() },
+        options: Default::default(),
     };
     crowd.ports = (0..65_536).map(|n| (label(&format!("vm-{n}")), port.clone())).collect();
     for _ in 0..2 {

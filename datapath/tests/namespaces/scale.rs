@@ -34,6 +34,7 @@ fn station(number: u32) -> (Mac, Station) {
         addresses: [[10, 1 + a, b, c].into()].into(),
         prefixes: [].into(),
         groups: [].into(),
+        sharing: None,
     };
     (Mac::try_from([2, 1, 0, a, b, c]).expect("a unicast address"), station)
 }
@@ -83,6 +84,7 @@ fn crowded(a: &Host, b: &Host, namespaces: &[Namespace]) -> Forwarding {
             addresses: [ip].into(),
             prefixes: [].into(),
             groups: [].into(),
+            sharing: None,
         };
         let port = Port {
             network: label("net"),
@@ -94,6 +96,7 @@ fn crowded(a: &Host, b: &Host, namespaces: &[Namespace]) -> Forwarding {
                 path: namespaces[usize::from(number % NAMESPACES)].path(),
                 interface: format!("eth{number}"),
             },
+            options: Default::default(),
         };
         wanted.stations.insert((vni(200), mac), station);
         wanted.ports.insert(endpoint, port);

@@ -78,6 +78,7 @@ pub(crate) fn domain(name: &str, number: u32, workloads: &[&Workload], host: &Ho
                 router: None,
                 flood: false,
                 members: [].into(),
+                services: Default::default(),
             },
         )]
         .into(),
@@ -85,6 +86,7 @@ pub(crate) fn domain(name: &str, number: u32, workloads: &[&Workload], host: &Ho
         stations: [].into(),
         hosts: others.iter().map(|other| (other.node, other.vtep())).collect(),
         conditions: [].into(),
+        names: Default::default(),
     };
     for workload in workloads {
         let mac = Mac::try_from(workload.mac(number)).expect("a unicast address");
@@ -100,6 +102,7 @@ pub(crate) fn domain(name: &str, number: u32, workloads: &[&Workload], host: &Ho
                 addresses,
                 prefixes: [].into(),
                 groups: [].into(),
+                sharing: None,
             },
         );
         if here {
@@ -110,6 +113,7 @@ pub(crate) fn domain(name: &str, number: u32, workloads: &[&Workload], host: &Ho
                 addresses: workload.addresses().into(),
                 gateways: [].into(),
                 binding: workload.binding.clone(),
+                options: Default::default(),
             };
             wanted.ports.insert(label(workload.endpoint), port);
         }

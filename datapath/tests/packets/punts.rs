@@ -6,8 +6,8 @@ use std::time::Duration;
 use aya::maps::{MapData, RingBuf};
 use datapath::{Punted, Punts, Receiver};
 use datapath_common::connection::State;
-use datapath_common::punt::{PUNT_BYTES, PUNT_COPY, PUNT_TAKE, PuntHeader, PuntKey, PuntRule};
-use datapath_common::{LIMIT_CONNECTIONS, LIMIT_PUNT, LimitKey, Port, Reason};
+use datapath_common::punt::{KIND_STANDBY, PUNT_BYTES, PUNT_COPY, PUNT_TAKE, PuntHeader, PuntKey, PuntRule};
+use datapath_common::{LIMIT_CONNECTIONS, LIMIT_PUNT, LimitKey, PORT_STANDBY, Port, Reason};
 
 use crate::bench::{Bench, Context};
 use crate::book::{self, ALL_NODES, API, BLUE, BLUE_DOMAIN, BROADCAST, DB, RED, RED_DOMAIN, VM, WEB, Workload};
@@ -283,5 +283,36 @@ fn by_the_channel() {
     bench.remembered(
         "from_endpoint",
         vec![("nobody asks for it", frame.clone(), to_namespace(&frame))],
+    );
+}
+
+#[test]
+fn standby_port_punts_and_forwards_nothing() {
+    let Some(mut bench) = bench(PUNT_COPY) else { return };
+    let ports = aya::maps::HashMap::<_, u32, Port>::try_from(bench.map("PORTS")).unwrap();
+    let ports: Vec<_> = ports.iter().map(Result::unwrap).collect();
+    for (ifindex, port) in ports {
+        bench.put(
+            "PORTS",
+            ifindex,
+            Port {
+                flags: PORT_STANDBY,
+                ..port
+            },
+        );
+    }
+    let foreign = udp4(&Workload { mac: DB.mac, ..WEB }, &API);
+    bench.table(
+        "from_endpoint",
+        vec![("another MAC", foreign, dropped(Reason::SourceMac))],
+    );
+    assert_eq!(punted(&mut bench), vec![]);
+    bench.table(
+        "from_endpoint",
+        vec![("the guest", udp4(&WEB, &API), dropped(Reason::Standby))],
+    );
+    assert_eq!(
+        punted(&mut bench)[0].0[..4],
+        [RED_DOMAIN, WEB.endpoint, RED, KIND_STANDBY]
     );
 }

@@ -17,7 +17,7 @@ use super::types::upgrade::Upgrade;
 use super::types::version::{Precondition, Version};
 use super::types::{
     Applied, Apply, Attach, Attached, DeleteQuery, Deleted, Detached, Drop, Function, FunctionLoad, FunctionRemoved,
-    Object, Peer, RemoveQuery, Status, Token, TokenRequest, UserCertificate, UserRequest,
+    NodeIdentity, Object, Peer, Release, RemoveQuery, Status, Token, TokenRequest, UserCertificate, UserRequest,
 };
 
 /// Who asks. Shown as it is recorded with what is written.
@@ -47,6 +47,14 @@ pub type Chunks = Box<dyn Iterator<Item = Vec<u8>> + Send>;
 pub trait Backend: Send + Sync + 'static {
     /// This node, its cluster, its datapath.
     async fn status(&self) -> Result<Status, ApiError>;
+    /// This node's ID and name.
+    async fn identity(&self) -> Result<NodeIdentity, ApiError> {
+        let node = self.status().await?.node;
+        Ok(NodeIdentity {
+            id: node.id,
+            name: node.name,
+        })
+    }
     /// The other nodes, by name.
     async fn peers(&self) -> Result<Vec<Peer>, ApiError>;
     /// The drop counters that are not zero.
@@ -115,6 +123,16 @@ pub trait Backend: Send + Sync + 'static {
     async fn attach(&self, author: &Author, domain: &Label, name: &Label, how: Attach) -> Result<Attached, ApiError>;
     /// Undoes `attach` on this host.
     async fn detach(&self, author: &Author, domain: &Label, name: &Label) -> Result<Detached, ApiError>;
+    /// Detaches an endpoint if it is on this host, and succeeds if it is not.
+    async fn release_endpoint(
+        &self,
+        _author: &Author,
+        _domain: &Label,
+        _name: &Label,
+        _only: Release,
+    ) -> Result<Detached, ApiError> {
+        Err(ApiError::refused("this server cannot release endpoints"))
+    }
     /// Makes a join token.
     async fn token(&self, author: &Author, request: TokenRequest) -> Result<Token, ApiError>;
     /// The anchors.

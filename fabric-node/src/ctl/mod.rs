@@ -1,7 +1,7 @@
 //! `fabricctl`. It holds no state and decides nothing: the daemon does.
 
 pub mod args;
-mod client;
+pub(crate) mod client;
 pub(crate) mod command;
 mod error;
 pub(crate) mod output;

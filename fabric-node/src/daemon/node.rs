@@ -20,12 +20,12 @@ use crate::api::types::upgrade::Upgrade;
 use crate::api::types::version::{Precondition, Version};
 use crate::api::types::{
     Applied, Apply, Attach, Attached, DeleteQuery, Deleted, Detached, Drop, Function, FunctionLoad, FunctionRemoved,
-    Object, Peer, RemoveQuery, Status, Token, TokenRequest, UserCertificate, UserRequest,
+    NodeIdentity, Object, Peer, Release, RemoveQuery, Status, Token, TokenRequest, UserCertificate, UserRequest,
 };
 use crate::cluster::{anchors, ca, upgrade, users};
 use crate::display::called;
-use crate::endpoint::attach;
 use crate::endpoint::local::LocalEndpoints;
+use crate::endpoint::{attach, detach};
 use crate::metrics::{Said, Work};
 use crate::objects::store::ObjectStore;
 use crate::objects::{apply, backup, conflicts, delete, functions, history, read, rollback};
@@ -51,6 +51,13 @@ impl Backend for Node {
     async fn status(&self) -> Result<Status, ApiError> {
         let (datapath, audits) = (self.reconcile.status().await?, self.reconcile.audits().await?);
         Ok(report::status(&self.status, datapath, audits))
+    }
+
+    async fn identity(&self) -> Result<NodeIdentity, ApiError> {
+        Ok(NodeIdentity {
+            id: self.sight.membership.id().to_string(),
+            name: self.sight.name(),
+        })
     }
 
     async fn peers(&self) -> Result<Vec<Peer>, ApiError> {
@@ -170,7 +177,18 @@ impl Backend for Node {
 
     async fn detach(&self, author: &Author, domain: &Label, name: &Label) -> Result<Detached, ApiError> {
         tracing::info!(author = %author, %domain, endpoint = %name, "detach");
-        attach::detach(&self.endpoints, domain, name).await
+        detach::detach(&self.endpoints, domain, name).await
+    }
+
+    async fn release_endpoint(
+        &self,
+        author: &Author,
+        domain: &Label,
+        name: &Label,
+        only: Release,
+    ) -> Result<Detached, ApiError> {
+        tracing::info!(author = %author, %domain, endpoint = %name, "release");
+        detach::release(&self.endpoints, domain, name, &only).await
     }
 
     async fn token(&self, author: &Author, request: TokenRequest) -> Result<Token, ApiError> {

@@ -34,6 +34,7 @@ use crate::reconcile::programmed::Waiter;
 use crate::reconcile::quarantine::Quarantine;
 use crate::reconcile::views::Sight;
 use crate::reconcile::{Handle, Reconciler, paths, wire};
+use crate::services;
 use crate::status::sources::StatusSources;
 use crate::write_lock::Turns;
 
@@ -72,6 +73,7 @@ struct Running {
     reconcile: Handle,
     reconciler: Part,
     claims: Part,
+    services: Part,
     server: Part,
     stop_server: CancellationToken,
     stop_reconciler: CancellationToken,
@@ -105,6 +107,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         strict_vxlan: config.underlay.strict_vxlan,
     };
     let datapath = Datapath::open(kernel.clone()).await.map_err(Failure::datapath)?;
+    let channel = datapath.services().map_err(Failure::datapath)?;
     let prober = Prober::open(&kernel).map_err(Failure::datapath)?;
     let (stop_server, stop_reconciler) = (CancellationToken::new(), CancellationToken::new());
     let (wish, paths) = paths::start(prober, stop_reconciler.clone());
@@ -161,6 +164,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
     first_pass(&reconcile).await;
     let node = Arc::new(node);
     let claims = tokio::spawn(address_release::run(node.endpoints.clone(), stop_reconciler.clone()));
+    let services = tokio::spawn(services::run(node.endpoints.clone(), channel, stop_reconciler.clone()));
     let changes = TaskTracker::new();
     let router = router(node, changes.clone());
     let https = match tcp {
@@ -177,6 +181,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         reconcile,
         reconciler: Part::new("the reconcile task", reconciler),
         claims: Part::new("the task that gives addresses back", claims),
+        services: Part::new("DHCP and DNS", services),
         server: Part::new("the API", server),
         stop_server,
         stop_reconciler,
@@ -245,6 +250,7 @@ impl Running {
             () = stop_signal(signals) => Ok(()),
             why = self.reconciler.ended() => Err(Failure::new(Exit::TryAgain, why)),
             why = self.claims.ended() => Err(Failure::new(Exit::TryAgain, why)),
+            why = self.services.ended() => Err(Failure::new(Exit::TryAgain, why)),
             why = self.server.ended() => Err(Failure::new(Exit::TryAgain, why)),
             () = self.membership.stopped() => Err(Failure::new(Exit::TryAgain, "membership ended by itself")),
         };
@@ -318,7 +324,8 @@ fn handler(waiter: Arc<OnceLock<Waiter>>) -> CallHandler {
         let waiter = waiter.get().cloned();
         Box::pin(async move {
             let waiter = waiter.ok_or("the node is starting")?;
-            let response = waiter.answer(&request).await.map_err(|error| error.to_string())?;
+            let request = wire::decode(&request).map_err(|error| error.to_string())?;
+            let response = waiter.answer(request).await.map_err(|error| error.to_string())?;
             wire::encode(&response).map_err(|error| error.to_string())
         })
     })

@@ -14,7 +14,7 @@ use overlay::object::Kind;
 use overlay::view::View;
 use tokio::time::Instant;
 
-use super::attach::{self, Before};
+use super::address_claim::{self, Before};
 use super::local::LocalEndpoints;
 use crate::reconcile::applied::Force;
 
@@ -72,7 +72,7 @@ impl Lacking {
                 had: had.map(Vec::as_slice).unwrap_or_default(),
                 insists: !again,
             };
-            let helped = AssertUnwindSafe(attach::complete(local, &domain, &endpoint, before)).catch_unwind();
+            let helped = AssertUnwindSafe(address_claim::complete(local, &domain, &endpoint, before)).catch_unwind();
             match helped.await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::warn!(%domain, %endpoint, %error, "it has no address still"),

@@ -14,7 +14,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use membership::id::Scope;
 use membership::record::{Digest, Fact, Key};
-use membership::service::{FactWrite, Mark, WriteError};
+use membership::service::{FactWrite, Liveness, Mark, WriteError};
 use overlay::fact::{ADDRESS_CLAIM_KIND, AddressClaim, Content as _};
 use overlay::name::{DomainName, EndpointName};
 use overlay::object::Kind;
@@ -126,6 +126,15 @@ impl Looks {
             unused.extend(found.into_iter().map(|(key, said)| ((domain.clone(), key), said)));
         }
         let due = self.idle.due(unused.keys(), Instant::now());
+        // An absent member blocks the release, and until this host gives an address up it can reuse it.
+        if local
+            .membership
+            .members()
+            .iter()
+            .any(|member| member.liveness != Liveness::Live)
+        {
+            return Ok(weak);
+        }
         for held in due.into_iter().take(AT_ONCE) {
             let said = unused.remove(&held).flatten();
             let (scope, key) = (Scope::Domain(held.0), held.1);

@@ -138,6 +138,7 @@ mod tests {
             netns: Some(netns.to_owned()),
             ifname: ifname.map(str::to_owned),
             interface: None,
+            standby: false,
         }
     }
 
@@ -176,6 +177,7 @@ mod tests {
             interface: Some("tap0".to_owned()),
             ifname: Some("eth0".to_owned()),
             netns: None,
+            standby: false,
         };
         for how in [Attach::default(), both, odd] {
             assert_eq!(parse(how).expect_err("refused").code, Code::BadRequest);

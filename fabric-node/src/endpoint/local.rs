@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use membership::service::Membership;
+use overlay::view::workload::SINCE;
 
+use crate::api::types::error::ApiError;
 use crate::reconcile::programmed::Waiter;
 use crate::reconcile::quarantine::Quarantine;
 use crate::reconcile::views::Sight;
@@ -18,4 +20,16 @@ pub(crate) struct LocalEndpoints {
     /// Held from checking a change until it is written.
     pub(crate) writes: Arc<Turns>,
     pub(crate) quarantine: Quarantine,
+}
+
+impl LocalEndpoints {
+    /// Fails while some node may not know standby ports, learned addresses or conntrack transfer.
+    pub(crate) fn require_workload_facts(&self) -> Result<(), ApiError> {
+        match self.membership.upgrade().agreed {
+            SINCE.. => Ok(()),
+            agreed => Err(ApiError::refused(format!(
+                "this needs cluster version {SINCE}, but the cluster is at {agreed}; see `fabricctl cluster upgrade`"
+            ))),
+        }
+    }
 }

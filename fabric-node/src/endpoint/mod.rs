@@ -1,9 +1,14 @@
 //! Attaching endpoints to this host, and their addresses.
 
+mod address_claim;
 pub(crate) mod address_recovery;
 pub(crate) mod address_release;
 pub(crate) mod attach;
 pub(crate) mod binding;
+mod conntrack;
+pub(crate) mod detach;
 pub(crate) mod local;
 pub(crate) mod moves;
+mod placement;
+pub(crate) mod standby;
 pub(crate) mod tunnel_claims;

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use datapath::{FailMode, FunctionError, FunctionHook, LoadedFunction};
+use datapath::{Datapath, FailMode, FunctionError, FunctionHook, LoadedFunction};
 use membership::id::Label;
 use overlay::fact::Binding;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::applied::Force;
+use super::directory::Directory;
 use crate::api::types::error::ApiError;
 
 /// Longest time that an answer of the task is waited for: it may be in the midst of an apply.
@@ -18,8 +19,7 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 /// What others ask the task.
 pub(super) enum Question {
-    Drops(oneshot::Sender<Result<Vec<datapath::DropCount>, String>>),
-    Audits(oneshot::Sender<Result<Vec<datapath::AuditCount>, String>>),
+    Run(Box<dyn FnOnce(&mut Datapath) + Send>),
     Status(oneshot::Sender<datapath::Status>),
     Check(Label, Label, Binding, oneshot::Sender<Result<Option<String>, String>>),
     Functions(oneshot::Sender<Result<Vec<LoadedFunction>, FunctionError>>),
@@ -43,6 +43,7 @@ pub(crate) struct Handle {
     pub(super) questions: mpsc::Sender<Question>,
     pub(super) force: watch::Receiver<Force>,
     pub(super) begun: Arc<AtomicU64>,
+    pub(crate) directory: Directory,
 }
 
 /// Why the task did not answer.
@@ -67,14 +68,23 @@ impl Handle {
         self.begun.load(Ordering::SeqCst)
     }
 
+    /// Runs a closure in the task, between two of its jobs.
+    pub(crate) async fn with_datapath<T: Send + 'static>(
+        &self,
+        run: impl FnOnce(&mut Datapath) -> Result<T, datapath::Error> + Send + 'static,
+    ) -> Result<T, AskError> {
+        let answer = self.ask(|to| Question::Run(Box::new(|datapath| drop(to.send(run(datapath))))));
+        answer.await?.map_err(|error| AskError::Datapath(error.to_string()))
+    }
+
     /// The drop counters.
     pub(crate) async fn drops(&self) -> Result<Vec<datapath::DropCount>, AskError> {
-        self.ask(Question::Drops).await?.map_err(AskError::Datapath)
+        self.with_datapath(|datapath| datapath.drops()).await
     }
 
     /// The counters of audit rules.
     pub(crate) async fn audits(&self) -> Result<Vec<datapath::AuditCount>, AskError> {
-        self.ask(Question::Audits).await?.map_err(AskError::Datapath)
+        self.with_datapath(|datapath| datapath.audits()).await
     }
 
     /// What runs in the kernel. Answered by a task that is alive.

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::applied::{Force, InForce};
+use self::directory::Directory;
 use self::handle::{ANSWER_MAX, Question};
 pub(crate) use self::handle::{FunctionFile, Handle};
 use self::incremental::{Following, Order, Wanted};
@@ -30,6 +31,7 @@ use crate::config::resolve::Addresses;
 use crate::metrics::Work;
 
 pub(crate) mod applied;
+pub(crate) mod directory;
 mod handle;
 pub(crate) mod incremental;
 pub(crate) mod initial_sync;
@@ -100,6 +102,7 @@ pub(crate) struct Reconciler {
     work: Work,
     checks: Arc<Semaphore>,
     quarantine: Quarantine,
+    directory: Directory,
 }
 
 impl Reconciler {
@@ -119,6 +122,7 @@ impl Reconciler {
             questions: sender,
             force: seen,
             begun: begun.clone(),
+            directory: Directory::default(),
         };
         let (agenda, first, cluster, following) = Default::default();
         (
@@ -138,6 +142,7 @@ impl Reconciler {
                 begun,
                 work,
                 checks: Arc::new(Semaphore::new(CHECKS)),
+                directory: handle.directory.clone(),
                 quarantine,
             },
             handle,
@@ -192,8 +197,7 @@ impl Reconciler {
     fn answer(&mut self, question: Question) {
         // Who asked may have gone.
         match question {
-            Question::Drops(to) => drop(to.send(self.datapath.drops().map_err(|error| error.to_string()))),
-            Question::Audits(to) => drop(to.send(self.datapath.audits().map_err(|error| error.to_string()))),
+            Question::Run(run) => run(&mut self.datapath),
             Question::Status(to) => drop(to.send(self.datapath.status())),
             Question::Check(domain, endpoint, binding, to) => {
                 // Where there are too many, who asks is told that the datapath is busy.
@@ -360,6 +364,7 @@ impl Reconciler {
         let applied = match order {
             Order::Remove => {
                 self.paths.want(domain, &BTreeMap::new());
+                self.directory.update(domain, order, |_| None);
                 return self.datapath.remove(domain).await.map(|()| BTreeMap::new());
             }
             Order::Whole(wanted) => {
@@ -371,6 +376,11 @@ impl Reconciler {
                 self.datapath.apply_change(change).await?
             }
         };
+        self.directory
+            .update(domain, order, |endpoint| match applied.ports.get(endpoint)? {
+                PortState::Programmed { ifindex, .. } => self.datapath.port_id(*ifindex),
+                PortState::Waiting(_) => None,
+            });
         self.work.applied(begun.elapsed(), applied.operations);
         if applied.operations > 0 {
             tracing::debug!(%domain, operations = applied.operations, "in force");

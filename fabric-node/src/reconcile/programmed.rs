@@ -11,8 +11,9 @@ use tokio::time::Instant;
 
 use super::Handle;
 use super::applied::{Force, Target};
+use super::handle::AskError;
 use super::views::Sight;
-use super::wire::{self, Request, Response, WireError};
+use super::wire::{self, CONNECTIONS_PAGE, Request, Response};
 use crate::api::types::Programmed;
 
 /// Longest wait that another node grants.
@@ -142,7 +143,7 @@ impl Waiter {
         match self.membership.call(host, request, left).await {
             Ok(answer) => match wire::decode(&answer) {
                 Ok(Response::Programmed) => State::Programmed,
-                Ok(Response::NotYet) | Err(_) => State::Pending,
+                Ok(_) | Err(_) => State::Pending,
             },
             Err(membership::service::CallError::NotConnected(_)) => State::Unreachable,
             Err(error) => {
@@ -153,11 +154,30 @@ impl Waiter {
     }
 
     /// Answers another node.
-    pub(crate) async fn answer(&self, request: &[u8]) -> Result<Response, WireError> {
-        let Request::AwaitProgrammed { marks, millis } = wire::decode(request)?;
-        let deadline = Instant::now() + Duration::from_millis(millis.into()).min(WAIT_MAX);
-        let done = self.here(&marks, deadline).await;
-        Ok(if done { Response::Programmed } else { Response::NotYet })
+    pub(crate) async fn answer(&self, request: Request) -> Result<Response, AskError> {
+        match request {
+            Request::AwaitProgrammed { marks, millis } => {
+                let deadline = Instant::now() + Duration::from_millis(millis.into()).min(WAIT_MAX);
+                let done = self.here(&marks, deadline).await;
+                Ok(if done { Response::Programmed } else { Response::NotYet })
+            }
+            Request::Connections {
+                domain,
+                prefixes,
+                after,
+            } => {
+                let mut page = self
+                    .reconcile
+                    .with_datapath(move |datapath| datapath.export_connections(&domain, &prefixes))
+                    .await?;
+                page.retain(|it| after.is_none_or(|last| it.tuple > last.tuple));
+                if page.len() >= CONNECTIONS_PAGE {
+                    page.sort_by_key(|it| it.tuple);
+                    page.truncate(CONNECTIONS_PAGE);
+                }
+                Ok(Response::Connections(page))
+            }
+        }
     }
 
     /// Hosts that a domain concerns: those with one of its endpoints, and this one.

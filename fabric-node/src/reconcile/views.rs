@@ -266,11 +266,13 @@ impl Sight {
     /// Looks at all objects, for the rules between them.
     pub(crate) fn with_catalogue<T>(&self, look: impl FnOnce(&Catalogue) -> T) -> T {
         let cluster = self.membership.cluster();
+        let exclusive_sources = self.membership.upgrade().agreed < overlay::view::workload::SINCE;
         let mut book = self.book.lock().unwrap_or_else(PoisonError::into_inner);
         self.membership.read(|replica| {
             let verify = |claim: &Claim| self.proof(claim, &cluster.anchors, cluster.id, replica);
             book.follow(replica, cluster.anchors.version, &verify);
         });
+        book.catalogue.exclusive_sources = exclusive_sources;
         look(&book.catalogue)
     }
 

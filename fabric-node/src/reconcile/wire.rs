@@ -1,12 +1,17 @@
 //! The encoding of calls between daemons: a version byte, then postcard.
 
 use bytes::Bytes;
+use ipnet::IpNet;
+use membership::id::Label;
 use membership::service::Mark;
+use overlay::forwarding::TrackedConnection;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The version of the questions and answers.
 const VERSION: u8 = 1;
+/// So many conntrack entries fit one frame.
+pub(crate) const CONNECTIONS_PAGE: usize = 16_384;
 
 /// A question.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,15 +23,24 @@ pub(crate) enum Request {
         /// Bounded by the answering node as well.
         millis: u32,
     },
+    /// One page of the conntrack entries that have an end in these prefixes.
+    Connections {
+        domain: Label,
+        prefixes: Vec<IpNet>,
+        /// The last entry of the previous page.
+        after: Option<TrackedConnection>,
+    },
 }
 
 /// An answer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Response {
     /// It is in force.
     Programmed,
     /// It was not within the time.
     NotYet,
+    /// Full pages are in the order of their tuples.
+    Connections(Vec<TrackedConnection>),
 }
 
 /// Why bytes are no question or answer.

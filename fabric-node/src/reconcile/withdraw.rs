@@ -11,6 +11,7 @@ use membership::service::FactWrite;
 use overlay::fact::{ATTACHMENT_KIND, Attachment, Content, Detachment};
 use overlay::name::EndpointName;
 use overlay::object::Kind;
+use overlay::view::workload::{LEARNED_KIND, STANDBY_KIND};
 use overlay::view::{View, precedence};
 
 /// What this host says of an endpoint, and what it should say.
@@ -62,7 +63,7 @@ impl Own<'_> {
     /// `names` are those that the view has, if it is not of the whole domain.
     pub(crate) fn outdated(&self, view: Option<&View>, names: Option<&BTreeSet<EndpointName>>) -> Vec<Outdated> {
         let facts = self.replica.facts_from(self.scope, self.here);
-        let mine = facts.filter(|fact| &*fact.key.kind == ATTACHMENT_KIND);
+        let mine = facts.filter(|fact| [ATTACHMENT_KIND, STANDBY_KIND, LEARNED_KIND].contains(&&*fact.key.kind));
         let outdated = mine.filter_map(|fact| {
             let body = match fact.key.name.parse::<Label>() {
                 Ok(endpoint) if names.is_some_and(|names| !names.contains(&endpoint)) => return None,
@@ -97,6 +98,11 @@ impl Own<'_> {
     /// What to say in place of a fact; none if it stands.
     fn instead(&self, fact: &Fact, endpoint: &EndpointName, view: Option<&View>) -> Option<Option<Body>> {
         let body = fact.body.as_ref()?;
+        match &*fact.key.kind {
+            STANDBY_KIND => return self.is_deleted(endpoint.as_str()).then_some(None),
+            LEARNED_KIND => return self.detach(&Attachment::key(endpoint)).is_none().then_some(None),
+            _ => {}
+        }
         if let Ok(left) = Detachment::decode(body) {
             return self.left(&fact.key, left.counter).is_none().then_some(None);
         }

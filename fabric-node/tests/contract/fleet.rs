@@ -363,6 +363,10 @@ impl Backend for Fleet {
             mac: text("02:00:00:00:00:01"),
             addresses: vec![text("10.0.0.5/24")],
             warnings: vec![text("not confirmed within 1 s by h2")],
+            mtu: None,
+            gateways: Vec::new(),
+            resolvers: Vec::new(),
+            standby: false,
         })
     }
 

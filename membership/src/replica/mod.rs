@@ -182,6 +182,16 @@ impl Replica {
         said.map(Signed::value).filter(|fact| fact.body.is_some())
     }
 
+    /// The origin of the newest fact under a key, also if it is a withdrawal that is not garbage-collected yet.
+    #[must_use]
+    pub fn last_origin(&self, scope: &Scope, key: &Key) -> Option<NodeId> {
+        let facts = self.heads(scope).filter_map(|held| held.current.get(key));
+        facts
+            .map(Signed::value)
+            .max_by_key(|fact| fact.stamp)
+            .map(|fact| fact.origin)
+    }
+
     /// The objects of one kind in a scope, deleted ones included.
     pub fn intents_of(&self, scope: &Scope, kind: &str) -> impl Iterator<Item = (&Key, &Siblings)> {
         let state = self.scopes.get(scope);

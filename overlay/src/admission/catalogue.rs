@@ -21,6 +21,8 @@ use crate::view::vni::{Owner, Owners};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Catalogue {
     domains: BTreeMap<DomainName, Contents>,
+    /// The cluster is too old for endpoints to share allowed addresses.
+    pub exclusive_sources: bool,
 }
 
 impl Catalogue {

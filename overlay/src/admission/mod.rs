@@ -13,6 +13,7 @@ mod fill;
 pub mod refusal;
 mod routing;
 mod rules;
+mod workloads;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -80,7 +81,7 @@ pub fn admit(catalogue: &Catalogue, objects: &[Object]) -> Verdicts {
     let mut verdicts = Verdicts::new();
     for (domain, part) in parts {
         let before = catalogue.domain(domain).unwrap_or(&empty);
-        let verdict = admit_domain(domain, before, &part, &vnis);
+        let verdict = admit_domain(domain, before, &part, &vnis, catalogue.exclusive_sources);
         if let Ok(changes) = &verdict {
             changes.iter().for_each(|change| use_vni(&mut vnis, &change.object));
         }
@@ -114,13 +115,14 @@ fn admit_domain(
     before: &Contents,
     part: &[(usize, &Object)],
     vnis: &Owners,
+    exclusive_sources: bool,
 ) -> Result<Vec<Change>, Vec<Refusal>> {
     let refusals = repeated(part);
     if !refusals.is_empty() {
         return Err(refusals);
     }
     let after = fill::fill(domain, before, part, vnis);
-    let mut refusals = rules::check(domain, before, &after, part, vnis);
+    let mut refusals = rules::check(domain, before, &after, part, vnis, exclusive_sources);
     let changes: Vec<Change> = part
         .iter()
         .filter_map(|(index, given)| change(*index, given, before, &after))

@@ -170,8 +170,18 @@ pub enum Rule {
         /// Who has it, in one of its networks.
         endpoint: Label,
     },
+    /// A DNS forwarder has a tenant's address.
+    #[error(
+        "{0} is inside this domain, but hosts query forwarders from their own network; offer it in spec.dhcp.dnsServers instead"
+    )]
+    ForwarderInside(IpAddr),
+    /// RFC 1034 section 3.6.2.
+    #[error("{0} is a CNAME, so it cannot have another record")]
+    AliasNotAlone(String),
     /// Another endpoint may send from it.
-    #[error("{prefix} is allowed to endpoint {endpoint}")]
+    #[error(
+        "{prefix} is allowed to endpoint {endpoint}; sharing it needs cluster version 4 (see `fabricctl cluster upgrade`)"
+    )]
     SourceTaken {
         /// What it is.
         prefix: Source,

@@ -68,7 +68,8 @@ impl Check<'_> {
                 .after
                 .endpoints_of(&given.network)
                 .filter(|(other, _)| *other != name);
-            let mut same = others.filter(|(_, spec)| spec.allowed_addresses.contains(&prefix));
+            let mut same =
+                others.filter(|(_, spec)| self.exclusive_sources && spec.allowed_addresses.contains(&prefix));
             let same = same.find(|(other, _)| self.answers_for(index, is_endpoint(other)));
             let allowed = same.map(|(endpoint, _)| Rule::SourceTaken {
                 prefix: source,

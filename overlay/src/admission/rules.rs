@@ -19,6 +19,7 @@ pub(super) struct Check<'a> {
     pub(super) after: &'a Contents,
     pub(super) part: &'a [(usize, &'a Object)],
     vnis: &'a Owners,
+    pub(super) exclusive_sources: bool,
     refusals: Vec<Refusal>,
 }
 
@@ -28,6 +29,7 @@ pub(super) fn check(
     after: &Contents,
     part: &[(usize, &Object)],
     vnis: &Owners,
+    exclusive_sources: bool,
 ) -> Vec<Refusal> {
     let mut check = Check {
         domain,
@@ -35,6 +37,7 @@ pub(super) fn check(
         after,
         part,
         vnis,
+        exclusive_sources,
         refusals: Vec::new(),
     };
     for &(index, object) in part {
@@ -80,6 +83,7 @@ impl Check<'_> {
         self.vni(index, name, given);
         self.in_use(index, name, given);
         self.routers_of(index, name);
+        self.dns(index, given);
     }
 
     fn overlaps(&mut self, index: usize, name: &NetworkName, given: &NetworkSpec) {
@@ -191,6 +195,7 @@ impl Check<'_> {
             return self.refuse(index, "spec.network", Rule::NoNetwork(given.network.clone()));
         };
         self.mac(index, name, given);
+        self.allowed_macs(index, name, given);
         for &address in given.addresses.iter() {
             if let Some(rule) = self.address(index, name, &given.network, network, address) {
                 self.refuse(index, "spec.addresses", rule);

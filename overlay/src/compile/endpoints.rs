@@ -7,15 +7,16 @@ use ipnet::IpNet;
 use membership::id::NodeId;
 
 use super::segments::Segments;
+use super::sharing::{self, Held};
 use super::sources;
 use crate::forwarding::condition::{Cause, Report};
-use crate::forwarding::{Group, Place, Port, Station};
+use crate::forwarding::{Group, Place, Port, PortOptions, Sharing, Station};
 use crate::object::NetworkSpec;
 use crate::object::kinds::endpoint::Labels;
 use crate::types::address;
 use crate::types::name::{EndpointName, Mac, NetworkName, Vni};
 use crate::types::subnet::Subnet;
-use crate::view::fact::{Attachment, Binding};
+use crate::view::fact::Attachment;
 use crate::view::{SeenEndpoint, View};
 
 /// An endpoint whose packets may flow once it is attached.
@@ -28,6 +29,8 @@ pub(super) struct Admitted<'a> {
     pub(super) labels: &'a Labels,
     addresses: BTreeMap<IpAddr, u8>,
     pub(super) prefixes: BTreeSet<IpNet>,
+    pub(super) held: Held,
+    seen: &'a SeenEndpoint,
 }
 
 impl Admitted<'_> {
@@ -36,42 +39,72 @@ impl Admitted<'_> {
         self.addresses.keys().copied()
     }
 
-    /// Addresses that it may only send from.
+    /// The single addresses that it holds besides its own.
     pub(super) fn single_prefixes(&self) -> impl Iterator<Item = IpAddr> + '_ {
         let single = self
             .prefixes
             .iter()
             .filter(|net| net.prefix_len() == net.max_prefix_len());
-        single.map(IpNet::addr)
+        single.map(IpNet::addr).chain(self.held.learned.keys().copied())
     }
 
-    /// An address that it answers for, of the same family if it has one.
+    /// An address that resolves to the MAC address behind `other`, of the same family if possible.
     pub(super) fn answering(&self, other: IpAddr) -> IpAddr {
+        if self.held.learned.contains_key(&other) {
+            return other;
+        }
         let same = self.own().find(|own| own.is_ipv4() == other.is_ipv4());
         same.unwrap_or(IpAddr::V6(self.mac.link_local()))
     }
 
-    pub(super) fn port(&self, gateways: BTreeSet<IpAddr>, binding: Binding) -> Port {
-        let (network, addresses) = (self.network.clone(), self.addresses.clone());
-        Port {
-            network,
+    /// Its port on a host where it is attached or expected, without gateways and routes.
+    pub(super) fn port(&self, here: NodeId) -> Option<Port> {
+        let attachment = self.attachment.filter(|(host, _)| *host == here).map(|(_, it)| it);
+        let binding = attachment
+            .map(|it| &it.binding)
+            .or_else(|| self.seen.standby.get(&here))?;
+        Some(Port {
+            network: self.network.clone(),
             vni: self.vni,
             mac: self.mac,
-            addresses,
-            gateways,
-            binding,
-        }
+            addresses: self.addresses.clone(),
+            gateways: BTreeSet::new(),
+            binding: binding.clone(),
+            options: PortOptions {
+                standby: attachment.is_none(),
+                moved: attachment.is_some_and(|it| !it.moves.is_empty()),
+                allowed_macs: self.seen.spec.allowed_macs.to_vec(),
+                any_mac: !self.seen.spec.port_security,
+                ..PortOptions::default()
+            },
+        })
     }
 
-    pub(super) fn station(&self, name: &EndpointName, place: Place, groups: BTreeSet<Group>) -> Station {
-        let link_local = IpAddr::V6(self.mac.link_local());
-        let addresses = self.addresses.keys().copied().chain([link_local]).collect();
+    /// The station of its own MAC address, or of another one that it holds.
+    pub(super) fn station(&self, name: &EndpointName, mac: Mac, place: Place, groups: BTreeSet<Group>) -> Station {
+        let learned = self.held.learned.iter().filter(|(_, (holder, _))| *holder == mac);
+        let mut sharing = Sharing {
+            secondary: mac != self.mac,
+            sources: self.held.sources.clone(),
+            learned: learned.map(|(address, (_, bits))| (*address, *bits)).collect(),
+        };
+        let mut prefixes: BTreeSet<IpNet> = sharing.learned.keys().copied().map(IpNet::from).collect();
+        let mut addresses: BTreeSet<IpAddr> = self.own().chain([self.mac.link_local().into()]).collect();
+        if sharing.secondary {
+            // VRRP sends from the virtual MAC with the interface's own IP address.
+            sharing
+                .sources
+                .extend(std::mem::take(&mut addresses).into_iter().map(IpNet::from));
+        } else {
+            prefixes.extend(&self.prefixes);
+        }
         Station {
             endpoint: name.clone(),
             place,
             addresses,
-            prefixes: self.prefixes.clone(),
+            prefixes,
             groups,
+            sharing: (sharing != Sharing::default()).then(|| Box::new(sharing)),
         }
     }
 }
@@ -108,6 +141,11 @@ pub(super) fn in_force<'a>(
         }
     }
     sources::allow(view, &by_age, &taken, &mut admitted, report);
+    sharing::resolve(
+        view,
+        |network, mac| taken.macs.contains_key(&(network, mac)),
+        &mut admitted,
+    );
     admitted
 }
 
@@ -163,6 +201,8 @@ fn admit<'a>(
         labels: &seen.spec.labels,
         addresses,
         prefixes: BTreeSet::new(),
+        held: Held::default(),
+        seen,
     })
 }
 

@@ -12,18 +12,22 @@ mod policies;
 mod routers;
 pub(crate) mod ruleset;
 mod segments;
+mod services;
+mod sharing;
 mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
+use ipnet::IpNet;
 use membership::id::NodeId;
 
 use self::endpoints::Admitted;
 use self::ruleset::Ruleset;
 use self::segments::Segments;
 use crate::forwarding::condition::{Cause, Report};
-use crate::forwarding::{Forwarding, Group, Place, Port, Segment, Station};
+use crate::forwarding::{Forwarding, Group, Place, Port, Route, Router, Segment, Station};
 use crate::object::kinds::endpoint::Labels;
 use crate::types::name::{EndpointName, Mac, NetworkName, RouterName, Vni};
 use crate::types::subnet::Subnet;
@@ -48,10 +52,11 @@ pub(crate) fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<Netwo
     let admitted = endpoints::in_force(view, &segments, &mut report);
     let mut routers = routers::in_force(view, here, &segments, &admitted, &mut report);
     let (default_policy, ruleset) = policies::in_force(view, &mut report);
-    let ports = ports(&admitted, &segments, here);
+    let ports = ports(&admitted, &segments, &routers, here);
     let local: BTreeSet<&NetworkName> = ports.values().map(|port| &port.network).chain(elsewhere).collect();
     let mut networks = needed(&segments, &local);
     routers.retain(|name, _| networks.values().any(|segment| segment.router.as_ref() == Some(name)));
+    services::add_addresses(&view.domain, &mut networks, &mut routers);
     let stations = stations(view, &admitted, &networks, &ruleset, here, &mut report);
     fill(&mut networks, &stations);
     Forwarding {
@@ -61,6 +66,7 @@ pub(crate) fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<Netwo
         routers,
         rules: if local.is_empty() { Vec::new() } else { ruleset.rules },
         hosts: hosts(view, &stations),
+        names: services::names(&networks, &admitted),
         networks,
         ports,
         stations,
@@ -81,14 +87,34 @@ pub fn networks(view: &View) -> BTreeMap<NetworkName, Segment> {
 fn ports(
     admitted: &BTreeMap<EndpointName, Admitted<'_>>,
     segments: &Segments,
+    routers: &BTreeMap<RouterName, Router>,
     here: NodeId,
 ) -> BTreeMap<EndpointName, Port> {
-    let attached = admitted.iter().filter_map(|(name, endpoint)| {
-        let (host, attachment) = endpoint.attachment?;
-        let gateways = || gateways(endpoint, segments);
-        (host == here).then(|| (name.clone(), endpoint.port(gateways(), attachment.binding.clone())))
+    let mut routes = BTreeMap::new();
+    let local = admitted.iter().filter_map(|(name, endpoint)| {
+        let mut port = endpoint.port(here)?;
+        port.gateways = gateways(endpoint, segments);
+        if let Some(router) = &segments.in_force.get(endpoint.network)?.router {
+            let router = routers.get(router)?;
+            port.options.routes = Arc::clone(
+                routes
+                    .entry(endpoint.network)
+                    .or_insert_with(|| routed(router, endpoint.network).into()),
+            );
+        }
+        Some((name.clone(), port))
     });
-    attached.collect()
+    local.collect()
+}
+
+/// The prefixes that a network reaches through its router.
+fn routed(router: &Router, network: &NetworkName) -> BTreeSet<IpNet> {
+    let on_link = Route::Connected(network.clone());
+    let routes = router
+        .routes
+        .iter()
+        .filter(|(prefix, route)| prefix.prefix_len() > 0 && **route != on_link && **route != Route::Blackhole);
+    routes.map(|(prefix, _)| *prefix).collect()
 }
 
 /// The gateways of the subnets in which an endpoint has an address.
@@ -134,8 +160,10 @@ fn stations(
             continue;
         }
         let groups = groups.entry(endpoint.labels);
-        let groups = groups.or_insert_with(|| ruleset.groups(endpoint.labels)).clone();
-        stations.insert((endpoint.vni, endpoint.mac), endpoint.station(name, place, groups));
+        let groups = groups.or_insert_with(|| ruleset.groups(endpoint.labels));
+        for &mac in endpoint.held.macs.iter().chain([&endpoint.mac]) {
+            stations.insert((endpoint.vni, mac), endpoint.station(name, mac, place, groups.clone()));
+        }
     }
     stations
 }

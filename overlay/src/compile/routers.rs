@@ -185,7 +185,7 @@ fn hops<'a>(view: &View, here: NodeId, admitted: &BTreeMap<EndpointName, Admitte
             continue;
         }
         for hop in endpoint.single_prefixes() {
-            hops.insert((endpoint.network, hop), endpoint.answering(hop));
+            hops.entry((endpoint.network, hop)).or_insert(endpoint.answering(hop));
         }
         hops.extend(endpoint.own().map(|own| ((endpoint.network, own), own)));
     }

@@ -1,9 +1,10 @@
 //! Which networks are in force, with which number and MTU.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use crate::forwarding::Segment;
 use crate::forwarding::condition::{Cause, Report};
+use crate::forwarding::{Segment, Services};
 use crate::object::kinds::network::UnknownUnicast;
 use crate::types::name::{Mtu, NetworkName, Vni};
 use crate::types::subnet::Subnet;
@@ -53,6 +54,12 @@ pub(super) fn in_force(view: &View, report: &mut Report) -> Segments {
                     router: None,
                     flood: network.spec.unknown_unicast == UnknownUnicast::Flood,
                     members: BTreeSet::new(),
+                    services: Arc::new(Services {
+                        subnets: network.spec.subnets.to_vec(),
+                        dhcp: network.spec.dhcp.as_deref().filter(|dhcp| dhcp.enabled).cloned(),
+                        dns: network.spec.dns.clone().filter(|dns| dns.enabled),
+                        multicast_rate: network.spec.multicast_rate,
+                    }),
                 };
                 segments.insert((*name).clone(), segment);
             }

@@ -1,4 +1,4 @@
-//! What endpoints may send from besides their own addresses: after all addresses, and again by age.
+//! What endpoints may send from besides their own addresses.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use super::endpoints::{Admitted, Taken};
 use crate::forwarding::condition::{Cause, Report};
 use crate::object::kinds::endpoint::Source;
-use crate::types::name::{EndpointName, NetworkName};
+use crate::types::name::EndpointName;
 use crate::types::prefix::Prefix;
 use crate::view::{SeenEndpoint, View};
 
@@ -17,16 +17,14 @@ pub(super) fn allow<'a>(
     admitted: &mut BTreeMap<EndpointName, Admitted<'a>>,
     report: &mut Report,
 ) {
-    let mut owners: BTreeMap<(&NetworkName, Prefix), &EndpointName> = BTreeMap::new();
     for (name, seen) in by_age {
         let Some(endpoint) = admitted.get_mut(*name) else {
             continue;
         };
         for &prefix in seen.spec.allowed_addresses.iter() {
-            match refusal(view, name, endpoint, prefix, taken, &owners) {
+            match refusal(view, name, endpoint, prefix, taken) {
                 Some(cause) => report.endpoint(name, &cause),
                 None => {
-                    owners.insert((endpoint.network, prefix), name);
                     endpoint.prefixes.insert(prefix.net());
                 }
             }
@@ -40,7 +38,6 @@ fn refusal(
     endpoint: &Admitted<'_>,
     prefix: Prefix,
     taken: &Taken<'_>,
-    owners: &BTreeMap<(&NetworkName, Prefix), &EndpointName>,
 ) -> Option<Cause> {
     let source = Source(prefix);
     let network = view.networks.get(endpoint.network)?;
@@ -52,10 +49,6 @@ fn refusal(
         });
     }
     let holder = |address: IpAddr| taken.addresses.get(&(endpoint.network, address)).copied();
-    if let Some(other) = prefix.single().and_then(holder).filter(|other| *other != name) {
-        let other = other.clone();
-        return Some(Cause::PrefixOfOther { prefix: source, other });
-    }
-    let other = (*owners.get(&(endpoint.network, prefix))?).clone();
-    Some(Cause::DuplicatePrefix { prefix: source, other })
+    let other = prefix.single().and_then(holder).filter(|other| *other != name)?.clone();
+    Some(Cause::PrefixOfOther { prefix: source, other })
 }

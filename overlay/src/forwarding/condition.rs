@@ -89,10 +89,6 @@ pub(crate) enum Cause {
     NoTunnelFamily { host: NodeId, here: NodeId },
     #[error("{mac} is router {router}'s: nothing is forwarded here; change spec.mac")]
     MacOfRouter { mac: Mac, router: Label },
-    #[error(
-        "{prefix} is also allowed to endpoint {other}, which is older: this one may not send from it; change spec.allowedAddresses of one of them"
-    )]
-    DuplicatePrefix { prefix: Source, other: Label },
     #[error("{prefix} is endpoint {other}'s own: this one may not send from it; change spec.allowedAddresses")]
     PrefixOfOther { prefix: Source, other: Label },
     #[error(
@@ -165,7 +161,6 @@ impl Cause {
             Self::NoTunnel(_) => "NoTunnel",
             Self::NoTunnelFamily { .. } => "NoTunnelFamily",
             Self::MacOfRouter { .. } => "MacOfRouter",
-            Self::DuplicatePrefix { .. } => "DuplicatePrefix",
             Self::PrefixOfOther { .. } => "PrefixOfOther",
             Self::PrefixOfGateway { .. } => "PrefixOfGateway",
             Self::NothingToJoin(_) => "NoNetwork",

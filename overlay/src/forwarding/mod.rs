@@ -2,17 +2,20 @@
 //! [`crate::view::View`]; the datapath obeys it; the reference model forwards packets by it.
 
 pub mod condition;
+mod workload;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use membership::id::NodeId;
 use serde::Serialize;
 
 use self::condition::Conditions;
+pub use self::workload::{PortOptions, SERVICE_LINK_LOCAL, Services, Sharing, TrackedConnection, host_bits};
 use crate::object::Kind;
 use crate::object::kinds::domain::{DefaultPolicy, Encapsulation};
 pub use crate::object::kinds::policy::Action;
@@ -45,6 +48,8 @@ pub struct Forwarding {
     pub hosts: BTreeMap<NodeId, Vtep>,
     /// What an operator should know about objects of this domain, as seen here.
     pub conditions: Conditions,
+    /// The endpoints' addresses, if a segment has a resolver. In a [`Change`], only those of [`Change::endpoints`].
+    pub names: BTreeMap<EndpointName, Box<[IpAddr]>>,
 }
 
 /// What changes of a domain on a host where only endpoints did.
@@ -92,6 +97,8 @@ pub struct Segment {
     pub flood: bool,
     /// The other hosts that have a station in it: where a frame to a group is replicated to.
     pub members: BTreeSet<NodeId>,
+    /// DHCP, DNS and rate limits.
+    pub services: Arc<Services>,
 }
 
 /// A router: the same MAC address and gateway addresses on every host (anycast), so that every packet is routed in the
@@ -213,6 +220,8 @@ pub struct Port {
     pub gateways: BTreeSet<IpAddr>,
     /// Where its packets enter.
     pub binding: Binding,
+    /// Routes, migration state and MAC learning.
+    pub options: PortOptions,
 }
 
 /// Something with a MAC address that is reached somewhere.
@@ -225,10 +234,12 @@ pub struct Station {
     /// Addresses it may use as a source and answers for: its own and the link-local one of its MAC (RFC 4291
     /// appendix A).
     pub addresses: BTreeSet<IpAddr>,
-    /// More that it may use as a source (but does not answer for): extra allowed addresses and prefixes.
+    /// The allowed addresses and prefixes that it holds. The workload itself answers ARP and ND for them.
     pub prefixes: BTreeSet<IpNet>,
     /// The selectors of the domain's rules that it matches.
     pub groups: BTreeSet<Group>,
+    /// Set if it shares addresses with other stations.
+    pub sharing: Option<Box<Sharing>>,
 }
 
 /// Where a station is.

@@ -22,7 +22,7 @@
 //! | P1 | the interface is no programmed port | `unknown_port` |
 //! | P1a | the sender has no slow-path run left (a quota, asked where no decision is remembered: `Model::from_exhausted`) | `rate_limit` |
 //! | P2 | fewer than 14 bytes | `truncated` |
-//! | P3 | source MAC is not the port's | `source_mac` |
+//! | P3 | source MAC is not that of a station of the port's endpoint; below, the port's MAC is this one | `source_mac` |
 //! | P4 | destination MAC is that of the host side of the link (not asked where the host side has none: a tap) | `host_link` |
 //! | P5 | the port's VNI has no segment | `unknown_vni` |
 //! | P5a | destination MAC is 01:80:c2:00:00:00 to 0f (IEEE 802.1Q section 8.6.3) | `multicast` |
@@ -52,6 +52,7 @@
 //! |---|---|---|
 //! | S1 | IPv6 `::ffff:0:0/96` (RFC 4942 section 2.2) | not its own |
 //! | S2 | the owner is that station (exact addresses first, then the longest prefix) | its own |
+//! | S2a | the station shares the prefix by which the owner has the address, or a longer one (`Sharing`) | its own |
 //! | S3 | in `fe80::/64`, and among no station's and no router's exact addresses of the segment | its own |
 //! | S4 | — | not its own |
 //!
@@ -83,6 +84,9 @@
 //! group frames (`rate_limit`).
 //!
 //! # A: ARP from a workload (RFC 826, RFC 5227); unicast requests are answered here too
+//!
+//! In tables A and N, every segment floods for an address in a station's prefixes, so that its holder answers. Punts for DHCP,
+//! DNS and learning are not modelled, and a standby port counts as no port.
 //!
 //! | nr | check | outcome |
 //! |---|---|---|
@@ -162,7 +166,8 @@
 //! | nr | check | outcome |
 //! |---|---|---|
 //! | Q1 | connected: the owner of the source in that segment is a station at the host that the outer source is of | it may |
-//! | Q2 | via: for any hop, the station with exactly the hop's address has the longest prefix that contains the source in the hop's segment, and is at the host that the outer source is of | it may |
+//! | Q2 | via: for any hop, the owner of the hop's address has the longest prefix that contains the source in the hop's segment, and is at the host that the outer source is of | it may |
+//! | Q2a | in the segment of Q1 or of a hop, S2a holds for a station at that host | it may |
 //! | Q3 | — | `wrong_vtep` |
 //!
 //! # H: IP headers
@@ -190,8 +195,9 @@
 //! |---|---|---|
 //! | M1 | source = destination; source or destination in 0/8, 127/8, 224/4, 240/4, `::`, `::1`, ff00::/8 or `::ffff:0:0/96` (in a frame to a group address, the destination may be in 224/4, 255.255.255.255 or in ff00::/8, the source 0.0.0.0 or `::`) | `martian` |
 //! | F0 | a first fragment whose upper layer has fewer bytes than TCP 20, UDP 8, SCTP 12, ICMP over IPv4 8, ICMPv6 over IPv6 8 | `tiny_fragment` |
-//! | F1 | a later fragment without an entry younger than 30 s of its first one (domain; endpoint, or VNI from a tunnel; source; destination; identification; protocol if IPv4) | `fragment_state` |
+//! | F1 | a later fragment without an entry younger than 30 s of its first one (domain; endpoint, or VNI from a tunnel; source; destination; identification; protocol if IPv4) | at an offset below 512, `fragment_state`; else F3 |
 //! | F2 | a later fragment that begins before the end of F0's bytes in its first one, counted from behind the IPv4 header or the IPv6 fragment header (RFC 1858, RFC 3128, RFC 5722); of several first ones of one entry, the furthest end counts | `tiny_fragment` |
+//! | F3 | in place of table C: C6 denies it both as the initiator's and as the responder's, where an allow rule matches any port or ICMP type and a deny rule only if it covers all. No state changes | `fragment_state` |
 //! | G1 | TCP, not a later fragment: of FIN, SYN, RST and ACK, what is set is none of SYN; SYN, ACK; ACK; ACK, FIN; RST; RST, ACK | `tcp_flags` |
 //!
 //! A later fragment has upper protocol, ports, and ICMP type, code and identifier of its entry. The entry is written (over an
@@ -208,7 +214,7 @@
 //! | R4 | longest match in the router's routes: none, or its segment is not here | `unroutable`, and ICMP 3/0, ICMPv6 1/0 |
 //! | | blackhole | `blackhole`, no ICMP error |
 //! | R5 | connected: target = destination in that segment; via: target = hop number *hash* % hops (in the set's order), in the hop's segment; its segment is not here: as R4 | |
-//! | R6 | no hop; or the owner of the target (via: exact addresses only) is nobody or a router | `unknown_neighbour`, and ICMP 3/1, ICMPv6 1/3 |
+//! | R6 | no hop; or the owner of the target is nobody or a router | `unknown_neighbour`, and ICMP 3/1, ICMPv6 1/3 |
 //! | R7 | the owner is the sender's own station | `unknown_destination` |
 //! | R8 | — | leaves in the target's segment: source MAC the router's, destination MAC the owner's, TTL or hop limit − 1 (IPv4 checksum by RFC 1624 equation 3), all else as it came |
 //!
@@ -246,6 +252,7 @@
 //! | C6 | rules for the initiator's tuple. From an endpoint: of the initiator: egress(initiator), and ingress(responder) if its station is here; of the responder: ingress(responder), and egress(initiator) if its station is here. From a tunnel: of the initiator: ingress(responder), of the responder: egress(initiator) | |
 //! | C7 | any of them denies: a live connection (of C4, the one that was) stays in its state and is seen at `now`; else one in flight the other way would turn it round | `policy` |
 //! | C8 | — | the connection takes its step (table K) and is seen at `now` |
+//! | C9 | exception to C8: TCP other than SYN, without a connection, from an endpoint that moved here | no connection is made |
 //!
 //! What is decided behind this (`mtu`, `no_route`, `ecn`) does not take the step back. An entry lives while `now` − seen <
 //! its state's timeout; the datapath may see a packet up to 2 s late.
@@ -262,9 +269,10 @@
 //! |---|---|---|---|
 //! | *Opening* (TCP) | 60 s | RST: *Closed* | RST: *Closed*; FIN: *Closing* by responder; SYN with or without ACK: *Opened*; ACK: *Established* |
 //! | *Opened* | 60 s | RST: *Closed*; FIN: *Closing* by initiator; ACK without SYN: *Established* | RST: *Closed*; FIN: *Closing* by responder |
-//! | *Established* | 7,440 s | RST: *Closed*; FIN: *Closing* by initiator | RST: *Closed*; FIN: *Closing* by responder |
-//! | *Closing* by initiator | 240 s | RST: *Closed* | RST, FIN: *Closed* |
-//! | *Closing* by responder | 240 s | RST, FIN: *Closed* | RST: *Closed* |
+//! | *Established* | 7,440 s | RST: *Reset*; FIN: *Closing* by initiator | RST: *Reset*; FIN: *Closing* by responder |
+//! | *Closing* by initiator | 240 s | RST: *Reset* | RST: *Reset*; FIN: *Closed* |
+//! | *Closing* by responder | 240 s | RST: *Reset*; FIN: *Closed* | RST: *Reset* |
+//! | *Reset* (as *Closed* in C4) | 7,440 s | FIN: *Closing* by initiator; ACK without SYN: *Established* | FIN: *Closing* by responder; ACK without SYN: *Established* |
 //! | *Closed* | 10 s | | |
 //! | *OneWay* (UDP, SCTP, others) | 120 s | | *TwoWay* |
 //! | *TwoWay* | 300 s | | |
@@ -385,7 +393,7 @@ impl Model {
     #[must_use]
     pub fn from_endpoint(&mut self, ingress: &Ingress, frame: &[u8], now: Duration) -> Verdict {
         let sender = match Sender::of(self.hosts.get(&ingress.host), ingress) {
-            Ok(sender) => sender,
+            Ok(sender) => sender.with_source(frame),
             Err(reason) => {
                 self.memories.entry(ingress.host).or_default().account = Account::default();
                 return Verdict::dropped(reason);

@@ -29,6 +29,8 @@ pub(crate) struct Sender<'a> {
     pub(super) ingress: &'a Ingress,
     pub(super) domain: &'a Forwarding,
     pub(super) port: &'a Port,
+    /// The port's MAC address, or the additional one that the frame comes from.
+    pub(super) mac: Mac,
 }
 
 impl<'a> Sender<'a> {
@@ -36,18 +38,43 @@ impl<'a> Sender<'a> {
     pub(super) fn of(host: Option<&'a Host>, ingress: &'a Ingress) -> Result<Self, Reason> {
         let host = host.ok_or(Reason::UnknownPort)?;
         let domain = host.domains.get(&ingress.domain).ok_or(Reason::UnknownPort)?;
-        let port = domain.ports.get(&ingress.endpoint).ok_or(Reason::UnknownPort)?;
+        let port = domain
+            .ports
+            .get(&ingress.endpoint)
+            .filter(|port| !port.options.standby)
+            .ok_or(Reason::UnknownPort)?;
         Ok(Self {
             host,
             ingress,
             domain,
             port,
+            mac: port.mac,
         })
+    }
+
+    /// P3: the same sender, speaking with the frame's source MAC if it holds that.
+    pub(super) fn with_source(self, frame: &[u8]) -> Self {
+        let source = frame.get(6..12).and_then(|source| self.held(source.try_into().ok()?));
+        Self {
+            mac: source.unwrap_or(self.mac),
+            ..self
+        }
+    }
+
+    /// The MAC address, if it is one of the endpoint's.
+    pub(super) fn held(&self, mac: [u8; 6]) -> Option<Mac> {
+        let (mac, station) = owner::station(self.domain, self.port.vni, mac)?;
+        (station.endpoint == self.ingress.endpoint).then_some(mac)
+    }
+
+    /// Whether a workload may answer ARP or ND for an address that nobody has exactly.
+    pub(super) fn is_allowed(&self, address: IpAddr) -> bool {
+        !owner::is_mapped(address) && Owner::by_prefix(self.domain, self.port.vni, address).is_some()
     }
 
     /// The sender's station.
     pub(super) fn speaker(&self) -> Speaker {
-        let (vni, mac) = (self.port.vni, self.port.mac);
+        let (vni, mac) = (self.port.vni, self.mac);
         Speaker { vni, mac }
     }
 
@@ -58,7 +85,7 @@ impl<'a> Sender<'a> {
 
     /// Whether it is exactly one of its own addresses.
     pub(super) fn has(&self, address: IpAddr) -> bool {
-        self.owner(address).is_some_and(|owner| owner.mac() == self.port.mac)
+        self.owner(address).is_some_and(|owner| owner.mac() == self.mac)
     }
 
     /// Who has exactly this address in the sender's segment.
@@ -82,7 +109,7 @@ impl<'a> Sender<'a> {
     /// P2 to P22.
     pub(super) fn send(&self, memory: &mut Memory, frame: &[u8], now: Duration) -> Result<Verdict, Stop> {
         let ethernet = Ethernet2HeaderSlice::from_slice(frame).map_err(|_| Reason::Truncated)?;
-        if ethernet.source() != self.port.mac.octets() {
+        if ethernet.source() != self.mac.octets() {
             return Err(Reason::SourceMac.into());
         }
         let host_mac = self.ingress.host_mac.map(Mac::octets);
@@ -141,7 +168,7 @@ impl<'a> Sender<'a> {
     fn is_unknown(&self, mac: [u8; 6]) -> bool {
         let router = owner::router(self.domain, self.port.vni);
         let routed = router.is_some_and(|router| router.mac.octets() == mac);
-        !routed && owner::station(self.domain, self.port.vni, mac).is_none() && mac != self.port.mac.octets()
+        !routed && owner::station(self.domain, self.port.vni, mac).is_none() && mac != self.mac.octets()
     }
 
     /// P14 and P15.
@@ -157,7 +184,7 @@ impl<'a> Sender<'a> {
         if let Some(router) = router.filter(|router| router.mac.octets() == destination) {
             return route::route(self, router, passenger, frame);
         }
-        let station = owner::station(self.domain, vni, destination).filter(|(mac, _)| *mac != self.port.mac);
+        let station = owner::station(self.domain, vni, destination).filter(|_| self.held(destination).is_none());
         let (mac, station) = station.ok_or(Reason::UnknownDestination)?;
         if owner::is_anothers(self.domain, vni, Some(mac), passenger.ip.destination) {
             return Err(Reason::DestinationAddress.into());

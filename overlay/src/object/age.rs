@@ -117,6 +117,9 @@ mod tests {
             vni: None,
             mtu: None,
             unknown_unicast: Default::default(),
+            dhcp: None,
+            dns: None,
+            multicast_rate: None,
         });
         let later = Stamp { millis: 9, logical: 0 };
         assert_eq!(since(&version(5, Kind::Network, keep(later, &spec))).millis, 5);

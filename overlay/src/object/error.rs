@@ -33,6 +33,9 @@ pub enum SpecError {
     /// Characters that would garble a terminal.
     #[error("control characters are not allowed")]
     ControlCharacter,
+    /// Outside the supported range.
+    #[error("the rate is 1 to 1000000 packets per second, not {0}")]
+    Rate(u32),
     /// A network without any.
     #[error("a network needs at least one subnet")]
     NoSubnet,

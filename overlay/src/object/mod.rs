@@ -3,6 +3,7 @@
 
 pub mod age;
 pub mod body;
+pub mod bounded;
 pub mod definition;
 pub mod error;
 pub mod kind;
@@ -27,6 +28,7 @@ pub use self::kinds::endpoint::EndpointSpec;
 pub use self::kinds::network::NetworkSpec;
 pub use self::kinds::policy::SecurityPolicySpec;
 pub use self::kinds::router::RouterSpec;
+pub use self::kinds::services;
 pub use error::SpecError;
 pub(crate) use table::kind_table;
 pub use table::{Info, Kind, Spec};

@@ -202,14 +202,20 @@ impl Content for Attachment {
         if self.moves.len() > MOVES_MAX {
             return Err(FactError::Moves(self.moves.len()));
         }
-        let (Binding::Interface { name } | Binding::Namespace { interface: name, .. }) = &self.binding;
+        self.binding.check()
+    }
+}
+
+impl Binding {
+    pub(super) fn check(&self) -> Result<(), FactError> {
+        let (Self::Interface { name } | Self::Namespace { interface: name, .. }) = self;
         let odd = |c: char| c == '/' || c == ':' || c.is_whitespace() || c.is_control();
         if name.is_empty() || name.len() > INTERFACE_NAME_MAX || name.contains(odd) || name == "." || name == ".." {
             return Err(FactError::Interface(name.clone()));
         }
-        match &self.binding {
-            Binding::Namespace { path, .. } if !path.has_root() => Err(FactError::NamespacePath(path.clone())),
-            Binding::Namespace { .. } | Binding::Interface { .. } => Ok(()),
+        match self {
+            Self::Namespace { path, .. } if !path.has_root() => Err(FactError::NamespacePath(path.clone())),
+            Self::Namespace { .. } | Self::Interface { .. } => Ok(()),
         }
     }
 }

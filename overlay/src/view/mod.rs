@@ -6,6 +6,7 @@ pub(crate) mod claims;
 pub mod cluster;
 pub mod fact;
 pub mod vni;
+pub mod workload;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +20,8 @@ use membership::record::{Fact, Intent, Key};
 use membership::replica::Replica;
 
 use self::cluster::Cluster;
-use self::fact::{ATTACHMENT_KIND, Attachment, Content, Detachment, Vtep};
+use self::fact::{ATTACHMENT_KIND, Attachment, Binding, Content, Detachment, Vtep};
+use self::workload::Learned;
 use crate::object::age::since;
 use crate::object::kinds::domain::DefaultPolicy;
 use crate::object::{DomainSpec, EndpointSpec, Kind, NetworkSpec, RouterSpec, SecurityPolicySpec, Spec};
@@ -84,6 +86,10 @@ pub struct SeenEndpoint {
     pub detached: Option<Precedence>,
     /// Hosts that say it is there and that it does not allow.
     pub refused: BTreeSet<NodeId>,
+    /// The hosts that expect it to migrate there.
+    pub standby: BTreeMap<NodeId, Binding>,
+    /// The addresses that its host saw it announce.
+    pub learned: Learned,
 }
 
 /// A router as seen.
@@ -145,6 +151,9 @@ impl View {
             endpoint
                 .attachment
                 .take_if(|(host, said)| Some(precedence(said.counter, *host)) < detached);
+        }
+        for fact in &facts {
+            view.read_workload_fact(fact, cluster);
         }
         let may_have = |endpoint: &_, network: &_| claims::may_have(&view, endpoint, network);
         let held = claims::held(domain, &facts, &may_have, verify);
@@ -218,6 +227,8 @@ impl View {
                     attachment: None,
                     detached: None,
                     refused: BTreeSet::new(),
+                    standby: BTreeMap::new(),
+                    learned: Learned::default(),
                 };
                 self.endpoints.insert(name, seen);
             }
@@ -313,13 +324,26 @@ impl View {
             .endpoints
             .values()
             .filter(move |other| Some(&other.spec.network) == network);
-        let taken: BTreeSet<IpAddr> = others.flat_map(SeenEndpoint::addresses).collect();
+        // Virtual and bridged addresses are in use although no endpoint owns them.
+        let allowed = others
+            .clone()
+            .flat_map(|other| other.spec.allowed_addresses.iter().map(|prefix| prefix.net()));
+        let reserved: Vec<_> = allowed
+            .filter(|prefix| prefix.prefix_len() > subnet.prefix_len())
+            .collect();
+        let learned = others
+            .clone()
+            .flat_map(|other| &other.learned.0)
+            .filter_map(|it| it.address);
+        let taken: BTreeSet<IpAddr> = others.flat_map(SeenEndpoint::addresses).chain(learned).collect();
         let again = |had: &IpAddr| match had {
             IpAddr::V4(address) if address::admitted(*had, subnet.into()) && !taken.contains(had) => Some(*address),
             _ => None,
         };
         let again: Vec<Ipv4Addr> = had.iter().filter_map(again).collect();
-        let others = address::ipv4(&self.domain, endpoint, subnet, move |a| taken.contains(&IpAddr::V4(a)));
+        let others = address::ipv4(&self.domain, endpoint, subnet, move |a| {
+            taken.contains(&IpAddr::V4(a)) || reserved.iter().any(|prefix| prefix.contains(&IpAddr::V4(a)))
+        });
         again.into_iter().chain(others)
     }
 }

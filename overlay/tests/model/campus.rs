@@ -131,6 +131,7 @@ fn forwarding(here: &str) -> Forwarding {
         router: Some(label("core")),
         flood: false,
         members: BTreeSet::new(),
+        services: Default::default(),
     };
     let mut forwarding = Forwarding {
         domain: label("red"),
@@ -143,6 +144,7 @@ fn forwarding(here: &str) -> Forwarding {
         stations: BTreeMap::new(),
         hosts: BTreeMap::new(),
         conditions: BTreeMap::new(),
+        names: Default::default(),
     };
     for who in ALL {
         place(&mut forwarding, here, who);
@@ -162,6 +164,7 @@ fn place(forwarding: &mut Forwarding, here: &str, (name, number, last, host, gro
         addresses: addresses.into_iter().chain([mac.link_local().into()]).collect(),
         prefixes: prefixes.iter().map(|prefix| prefix.parse().unwrap()).collect(),
         groups: groups.iter().copied().collect(),
+        sharing: None,
     };
     forwarding.stations.insert((vni, mac), station);
     if host != here {
@@ -175,6 +178,7 @@ fn place(forwarding: &mut Forwarding, here: &str, (name, number, last, host, gro
         addresses: [(addresses[0], 24), (addresses[1], 64)].into(),
         gateways: BTreeSet::new(),
         binding: Binding::Interface { name: name.to_owned() },
+        options: Default::default(),
     };
     forwarding.ports.insert(label(name), port);
 }

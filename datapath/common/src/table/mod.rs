@@ -19,8 +19,10 @@ pub use policy::{
 };
 pub use route::{Hop, ROUTE_BLACKHOLE, ROUTE_CONNECTED, ROUTE_VIA, Route, RouteKey};
 pub use switch::{
-    FLOOD_PEER, FLOOD_PORT, FloodTarget, HERE, NEIGHBOUR_ROUTER, Neighbour, NeighbourKey, PORT_NAMESPACE, Port,
-    PrefixKey, ROUTER, SEGMENT_FLOOD, SEGMENT_GENEVE, Segment, Station, StationKey,
+    FLOOD_PEER, FLOOD_PORT, FloodTarget, HERE, NEIGHBOUR_LEARNED, NEIGHBOUR_ROUTER, NEIGHBOUR_SCOPE_SHIFT,
+    NEIGHBOUR_SHARED, Neighbour, NeighbourKey, PORT_MORE_MACS, PORT_MOVED, PORT_NAMESPACE, PORT_STANDBY, Port,
+    PrefixKey, ROUTER, SEGMENT_DHCP, SEGMENT_DNS, SEGMENT_FLOOD, SEGMENT_GENEVE, SEGMENT_RATE_SHIFT, STATION_SECONDARY,
+    STATION_SHARES, Segment, Station, StationKey, peer_mac, sharer_family,
 };
 
 /// An IPv6 address, or an IPv4 address mapped into one, in network order.

@@ -130,3 +130,42 @@ pub const FLOOD_PORT: u32 = 1;
 pub const FLOOD_PEER: u32 = 2;
 /// The address is one of the router's own.
 pub const NEIGHBOUR_ROUTER: u16 = 1;
+/// In `PREFIXES`: other stations may take addresses of this prefix.
+pub const NEIGHBOUR_SHARED: u16 = 2;
+/// In `PREFIXES`: the holder announced this address.
+pub const NEIGHBOUR_LEARNED: u16 = 4;
+/// From this bit of `Neighbour::flags` on: the host bits of the shared prefix.
+pub const NEIGHBOUR_SCOPE_SHIFT: u16 = 8;
+/// The port waits for a migrating guest.
+pub const PORT_STANDBY: u32 = 2;
+/// The port's endpoint came from another host.
+pub const PORT_MOVED: u32 = 4;
+/// The port may use additional MAC addresses.
+pub const PORT_MORE_MACS: u32 = 8;
+/// `Station::flags`: it shares addresses with other stations.
+pub const STATION_SHARES: u32 = 16;
+/// `Station::flags`: it is an additional MAC address, which another port may take over.
+pub const STATION_SECONDARY: u32 = 32;
+/// The daemon answers DHCP and router solicitations.
+pub const SEGMENT_DHCP: u32 = 4;
+/// The daemon answers DNS at the router's addresses.
+pub const SEGMENT_DNS: u32 = 8;
+/// From this bit of `Segment::flags` on: BUM frames per second and endpoint, or 0 for the default.
+pub const SEGMENT_RATE_SHIFT: u32 = 8;
+
+/// `PrefixKey::family` of the prefixes that a MAC address may send from without holding them. It is a hash, so the entry's
+/// value must be checked. Its first bit tells it from a plain family.
+#[must_use]
+#[inline(always)]
+pub const fn sharer_family([a, b, c, d, e, f]: [u8; 6], v4: bool) -> [u8; 4] {
+    let hash = u64::from_le_bytes([a, b, c, d, e, f, 0, 0]).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 34;
+    (1 << 31 | (hash as u32) << 1 | v4 as u32).to_be_bytes()
+}
+
+/// Stands for all stations of a peer in [`sharer_family`], because a routed frame does not carry its sender's MAC address.
+#[must_use]
+#[inline(always)]
+pub const fn peer_mac(peer: u32) -> [u8; 6] {
+    let [a, b, c, d] = peer.to_le_bytes();
+    [1, 0, a, b, c, d]
+}

@@ -169,3 +169,13 @@ pub fn source() -> Option<(&'static Port, &'static Segment)> {
     // SAFETY: as in `copies!`.
     Some(unsafe { (&(*copies).port, &(*copies).segment) })
 }
+
+/// Replaces the MAC address in this packet's copy of its port. Earlier references to the copy must not be used afterwards.
+#[inline(always)]
+pub fn port_with_mac(mac: [u8; 6]) -> Option<&'static Port> {
+    let copies = COPIES.get_ptr_mut(0)?;
+    // SAFETY: as in `copies!`.
+    let port = unsafe { &mut (*copies).port };
+    port.mac = mac;
+    Some(port)
+}

@@ -1,7 +1,10 @@
 //! Whose a MAC or an IP address is, and who sends from where: the lookups behind every check.
 
 use aya_ebpf::maps::lpm_trie::Key;
-use datapath_common::{Address, HERE, Neighbour, NeighbourKey, PrefixKey, ROUTER, Reason, Station, StationKey};
+use datapath_common::{
+    Address, HERE, NEIGHBOUR_SCOPE_SHIFT, Neighbour, NeighbourKey, PrefixKey, ROUTER, Reason, Station, StationKey,
+    sharer_family,
+};
 
 use super::headers::MacWords;
 use super::maps::PREFIXES;
@@ -78,6 +81,38 @@ pub fn prefix(vni: u32, address: &Address, v4: bool) -> Option<&'static Neighbou
     PREFIXES.get(Key::new(WHOLE, data))
 }
 
+/// Whether a workload may answer ARP or ND for an address that nobody has exactly.
+#[inline(never)]
+pub fn allowed(vni: u32, address: &Address, v4: bool) -> bool {
+    (v4 || !address::pretends(address)) && prefix(vni, address, v4).is_some()
+}
+
+/// The station that has an address exactly, or else by the longest prefix.
+#[inline(never)]
+pub fn holder(vni: u32, address: &Address, v4: bool) -> Option<&'static Neighbour> {
+    neighbour(vni, address).or_else(|| prefix(vni, address, v4))
+}
+
+/// Whether a MAC address is the holder of an address, or shares the address with it.
+#[inline(always)]
+fn may_send(vni: u32, address: &Address, v4: bool, mac: MacWords, holder: &Neighbour) -> bool {
+    same(mac_words(&holder.mac), mac)
+        || sharer(vni, address, sharer_family(mac_bytes(mac), v4), holder.flags)
+            .is_some_and(|sharer| same(mac_words(&sharer.mac), mac))
+}
+
+/// The permission under a `sharer_family` to send from an address whose holder has these flags.
+#[inline(never)]
+pub fn sharer(vni: u32, address: &Address, family: [u8; 4], holder: u16) -> Option<&'static Neighbour> {
+    let data = PrefixKey {
+        vni: vni.to_be_bytes(),
+        family,
+        address: *address,
+    };
+    let permission = PREFIXES.get(Key::new(WHOLE, data))?;
+    (permission.flags >> NEIGHBOUR_SCOPE_SHIFT <= holder >> NEIGHBOUR_SCOPE_SHIFT).then_some(permission)
+}
+
 /// The family in the key of a trie.
 #[inline(always)]
 pub fn family(v4: bool) -> [u8; 4] {
@@ -95,7 +130,7 @@ pub fn has(vni: u32, address: &Address, v4: bool, mac: MacWords) -> bool {
         None => prefix(vni, address, v4),
         owner => owner,
     };
-    owner.is_some_and(|owner| same(mac_words(&owner.mac), mac)) || exact.is_none() && !v4 && link_local(address)
+    owner.is_some_and(|owner| may_send(vni, address, v4, mac, owner)) || exact.is_none() && !v4 && link_local(address)
 }
 
 /// Whether an address is in fe80::/64.
@@ -159,7 +194,7 @@ pub fn owns(walk: &mut Walk, vni: u32, mac: MacWords) -> bool {
         None => prefix(vni, address, v4),
         owner => owner,
     };
-    if owner.is_some_and(|owner| same(mac_words(&owner.mac), mac)) {
+    if owner.is_some_and(|owner| may_send(vni, address, v4, mac, owner)) {
         return true;
     }
     // A link-local address that nobody else has (RFC 4291 section 2.5.6, RFC 7217). Who gets it, gets it without a

@@ -26,6 +26,10 @@ pub struct Walk {
     pub ifindex: u32,
     /// Whether the decision may be cached.
     pub cache: bool,
+    /// The sender's endpoint came from another host.
+    pub moved: bool,
+    /// The destination is a local station that shares addresses.
+    pub to_sharer: bool,
     /// The connection, as its initiator's packets carry it.
     pub tuple: ConnectionKey,
     /// The result of the conntrack lookup.
@@ -133,6 +137,8 @@ pub const IP_LATER: u32 = 4;
 pub const IP_EXTENDED: u32 = 8;
 /// It is a first fragment without the whole header of its upper layer.
 pub const IP_TINY: u32 = 16;
+/// It is a later fragment that overtook its first one, so its ports are unknown.
+pub const IP_EARLY: u32 = 32;
 /// `Ip::icmp` of other packets.
 pub const NO_ICMP: u32 = u32::MAX;
 
@@ -172,6 +178,8 @@ impl Walk {
         walk.ifindex = 0;
         walk.answer = ANSWER_NONE;
         walk.cache = true;
+        walk.moved = false;
+        walk.to_sharer = false;
         walk.flow.flags = 0;
         walk.flow.told = tick();
         const { assert!(offset_of!(Self, flow.outer) % 4 == 0 && offset_of!(Self, gateway) % 4 == 0) };

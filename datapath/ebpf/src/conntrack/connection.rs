@@ -196,7 +196,7 @@ pub fn keep(walk: &mut Walk, begins: bool, next: State, share: &Share) {
     } else if share.stays {
         release(&walk.tuple, share.counts_for);
     }
-    let crowded = if share.stays && next == State::Closed {
+    let crowded = if share.stays && matches!(next, State::Closed | State::Reset) {
         // Who closes it did not open it and pays nothing; it is soon over.
         true
     } else if begins || share.stays {

@@ -7,11 +7,14 @@ use datapath_common::{FragmentState, LIMIT_FRAGMENTS, Reason};
 use super::{limit, quota};
 use crate::base::entry;
 use crate::base::maps::{CROWDED_FRAGMENTS, FRAGMENTS};
-use crate::base::walk::{IP_FRAGMENT, IP_LATER, IP_TINY, Walk};
+use crate::base::walk::{IP_EARLY, IP_FRAGMENT, IP_LATER, IP_TINY, Walk};
 use crate::parse::transport::{self, is_icmp};
 
 /// Seconds for which the first fragment speaks for the others.
 const LIFE: u32 = 30;
+/// The lowest offset of a fragment that may overtake its first one. It keeps clear of the transport header, and an MTU of
+/// 576 still exceeds it.
+const EARLY_OFFSET_MIN: u32 = 512;
 
 /// Refuses what hides the upper layer's header; gives a later fragment the ports of its first.
 #[inline(always)]
@@ -30,10 +33,12 @@ pub fn check(walk: &mut Walk) -> Result<(), Reason> {
         None => entry::fragment(&CROWDED_FRAGMENTS, &walk.fragment),
         first => first,
     };
-    let first = first.ok_or(Reason::FragmentState)?;
-    if elapsed(first.seen, walk.now) >= LIFE {
-        return Err(Reason::FragmentState);
-    }
+    let Some(first) = first.filter(|first| elapsed(first.seen, walk.now) < LIFE) else {
+        walk.ip.flags |= IP_EARLY;
+        return (walk.ip.position >= EARLY_OFFSET_MIN)
+            .then_some(())
+            .ok_or(Reason::FragmentState);
+    };
     // What an earlier build left does not say where its header ends.
     if first.header_end == 0 {
         return Err(Reason::FragmentState);

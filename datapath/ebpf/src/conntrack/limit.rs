@@ -1,9 +1,9 @@
 //! How much of a thing an endpoint may cause: token buckets.
 
 use datapath_common::{
-    Bucket, LIMIT_BROADCAST, LIMIT_CONNECTIONS, LIMIT_FLOWS, LIMIT_FRAGMENTS, LIMIT_PUNT, LIMIT_RELATED, LIMIT_SLOW,
-    LimitKey, RATE_BROADCAST, RATE_CONNECTIONS, RATE_FLOWS, RATE_FRAGMENTS, RATE_ICMP, RATE_PUNT, RATE_RELATED,
-    RATE_SLOW, Rate,
+    Bucket, LIMIT_BROADCAST, LIMIT_CONNECTIONS, LIMIT_DNS, LIMIT_FLOWS, LIMIT_FRAGMENTS, LIMIT_LEARN, LIMIT_PUNT,
+    LIMIT_RELATED, LIMIT_SLOW, LimitKey, RATE_BROADCAST, RATE_CONNECTIONS, RATE_DNS, RATE_FLOWS, RATE_FRAGMENTS,
+    RATE_ICMP, RATE_PUNT, RATE_RELATED, RATE_SLOW, Rate,
 };
 
 use crate::base::maps::LIMITS;
@@ -14,13 +14,19 @@ const TOKEN: u64 = 1000;
 /// Takes a token of a `LIMIT_*`. CPUs that take at once may give out a few more.
 #[inline(always)]
 pub fn take(endpoint: u32, kind: u32, now: u64) -> bool {
-    take_many(endpoint, kind, 1, now)
+    take_many(endpoint, kind, 1, now, 0)
 }
 
-/// Takes so many tokens, or none.
+/// Takes so many tokens, or none. `second` replaces the kind's rate unless it is 0.
 #[inline(never)]
-pub fn take_many(endpoint: u32, kind: u32, count: u32, now: u64) -> bool {
-    let (fill, burst) = rate(kind);
+pub fn take_many(endpoint: u32, kind: u32, count: u32, now: u64, second: u64) -> bool {
+    let (fill, burst) = match second {
+        0 => rate(kind),
+        _ => bucket(Rate {
+            second,
+            burst: 2 * second,
+        }),
+    };
     let cost = u64::from(count) * TOKEN;
     let key = LimitKey { endpoint, kind };
     let Some(bucket) = LIMITS.get_ptr_mut(key) else {
@@ -51,7 +57,7 @@ pub fn take_many(endpoint: u32, kind: u32, count: u32, now: u64) -> bool {
 #[inline(always)]
 fn held(bucket: &Bucket, fill: u64, burst: u64, now: u64) -> u64 {
     let since = now.saturating_sub(bucket.filled);
-    bucket.tokens.saturating_add(since / fill).min(burst)
+    bucket.tokens.saturating_add(since / fill.max(1)).min(burst)
 }
 
 /// Of a `LIMIT_*`, as [`bucket`] has it.
@@ -60,7 +66,8 @@ fn rate(kind: u32) -> (u64, u64) {
     match kind {
         LIMIT_BROADCAST => bucket(RATE_BROADCAST),
         LIMIT_SLOW => bucket(RATE_SLOW),
-        LIMIT_PUNT => bucket(RATE_PUNT),
+        LIMIT_DNS => bucket(RATE_DNS),
+        LIMIT_PUNT | LIMIT_LEARN => bucket(RATE_PUNT),
         LIMIT_CONNECTIONS => bucket(RATE_CONNECTIONS),
         LIMIT_RELATED => bucket(RATE_RELATED),
         LIMIT_FRAGMENTS => bucket(RATE_FRAGMENTS),

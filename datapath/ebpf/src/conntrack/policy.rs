@@ -20,6 +20,8 @@ const ALLOWED: u32 = 1;
 const DENIED: u32 = 2;
 /// A rule is missing: its set is being taken away, another one has its place.
 const LOST: u32 = 3;
+/// The port of a fragment that overtook its first one.
+pub const UNKNOWN_PORT: u32 = u32::MAX;
 /// No policy has this number.
 const NO_POLICY: u32 = u32::MAX;
 
@@ -199,12 +201,15 @@ fn matches(evaluation: &Evaluation, rule: &Rule) -> bool {
         ICMP_OF_FAMILY => is_icmp(evaluation.protocol, evaluation.v4),
         number => u32::from(number) == evaluation.protocol,
     };
-    let port = evaluation.port;
-    subject
-        && protocol
-        && u32::from(rule.port_low) <= port
-        && port <= u32::from(rule.port_high)
-        && peer(evaluation, rule)
+    let port = match evaluation.port {
+        // The first fragment gets the exact decision. This one is dropped only if no port could be allowed.
+        UNKNOWN_PORT => {
+            rule.action == ACTION_ALLOW
+                || rule.action != ACTION_AUDIT && rule.port_low <= 1 && rule.port_high == u16::MAX
+        }
+        port => u32::from(rule.port_low) <= port && port <= u32::from(rule.port_high),
+    };
+    subject && protocol && port && peer(evaluation, rule)
 }
 
 #[inline(always)]

@@ -11,7 +11,7 @@ use crate::base::entry;
 use crate::base::fields::NO_STATE;
 use crate::base::headers::protocol;
 use crate::base::maps::CONNECTIONS;
-use crate::base::walk::{IP_LATER, Walk};
+use crate::base::walk::{IP_EARLY, IP_LATER, Walk};
 use crate::parse::icmp::{self, Kind};
 use crate::parse::transport::is_icmp;
 
@@ -45,7 +45,7 @@ pub fn lookup(walk: &mut Walk) {
     reverse(&mut walk.tuple);
     if found(walk) {
         let syn = walk.tuple.protocol == protocol::TCP.into() && walk.ip.tcp & (SYN | ACK) == SYN;
-        if !(syn && walk.tracked.state == State::Closed as u32) {
+        if !(syn && (walk.tracked.state == State::Closed as u32 || walk.tracked.state == State::Reset as u32)) {
             walk.tracked.reply = true;
             return;
         }
@@ -93,11 +93,34 @@ pub fn authorize(walk: &mut Walk, tunnel: bool, here: bool) -> Result<(), Reason
     }
 }
 
+/// Passes a fragment that overtook its first one if its ends may have any connection of its protocol.
+#[inline(always)]
+pub fn authorize_early(walk: &mut Walk, tunnel: bool, here: bool) -> Result<(), Reason> {
+    name(walk);
+    for reply in [false, true] {
+        if policy::ask(walk, policy::UNKNOWN_PORT, reply, ends(reply, tunnel, here)) == Opinion::Allowed {
+            return Ok(());
+        }
+        reverse(&mut walk.tuple);
+    }
+    Err(Reason::FragmentState)
+}
+
+/// Whether a migrated workload continues a TCP connection whose entry was lost. That creates no entry: the workload may be
+/// the server, and the client's packets would then pass its ingress rules as replies.
+#[inline(always)]
+fn resumes(walk: &Walk) -> bool {
+    walk.moved
+        && walk.tracked.state == NO_STATE
+        && walk.tuple.protocol == protocol::TCP.into()
+        && (walk.ip.is(IP_LATER) || walk.ip.tcp & (SYN | ACK) != SYN)
+}
+
 /// Creates the connection or advances its state, and decides whether the flow may be cached.
 #[inline(never)]
 pub fn commit(walk: &mut Walk, tunnel: bool, here: bool) {
     let kind = icmp::kind(&walk.ip);
-    if kind == Kind::Message {
+    if kind == Kind::Message || walk.ip.is(IP_EARLY) || resumes(walk) {
         walk.cache = false;
         return;
     }

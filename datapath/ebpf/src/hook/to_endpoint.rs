@@ -3,12 +3,14 @@
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::Reason;
+use datapath_common::punt::replay_mark;
 
 use crate::base::fields::Owner;
 use crate::base::maps::{PORTS, SETTINGS};
 use crate::base::packet::Packet;
 use crate::base::verdict::Verdict;
 use crate::output::drop::action;
+use crate::output::kernel;
 
 /// Passes what carries our mark, without it.
 #[classifier]
@@ -28,6 +30,10 @@ pub fn to_endpoint(ctx: TcContext) -> i32 {
 #[inline(always)]
 fn try_to_endpoint(packet: &mut Packet) -> Result<Verdict, Reason> {
     let settings = SETTINGS.get(0).ok_or(Reason::NoProgram)?;
+    if settings.mark != 0 && packet.mark() == replay_mark(settings.mark) {
+        packet.set_mark(0);
+        return kernel::receive(packet.ifindex());
+    }
     // Zero is what every packet carries that nobody marked.
     if settings.mark == 0 || packet.mark() != settings.mark {
         return Err(Reason::NotForwarded);

@@ -1,14 +1,17 @@
 //! ARP of workloads (RFC 826, RFC 5227): answered here from replicated state. What that does not know goes to others only
-//! where the segment floods; what a foreign tunnel end asks, workloads answer. The order of checks is tables A and TA of the reference model (`overlay::model`).
+//! where the segment floods or an endpoint is allowed the address;
+//! what a foreign tunnel end asks, workloads answer. The order of checks is tables A and TA of the reference model (`overlay::model`).
 
 use datapath_common::{Port, Reason, SEGMENT_FLOOD, Segment, Settings};
 
+use super::service;
 use crate::base::address;
 use crate::base::fields::Owner;
 use crate::base::headers::{Arp, ETHERNET, Ethernet, MacWords, ether};
 use crate::base::owner::{self, mac_words, neighbour, same};
 use crate::base::packet::Packet;
 use crate::base::verdict::Verdict;
+use crate::base::walk::Walk;
 use crate::output::{deliver, trace};
 
 const HARDWARE_ETHERNET: u16 = 1_u16.to_be();
@@ -20,6 +23,7 @@ const REPLY: u16 = 2_u16.to_be();
 #[inline(always)]
 pub fn answer(
     packet: &mut Packet,
+    walk: &Walk,
     port: &Port,
     to: MacWords,
     segment: &Segment,
@@ -28,7 +32,7 @@ pub fn answer(
     packet.linear(ETHERNET + size_of::<Arp>())?;
     let arp = *packet.at::<Arp>(ETHERNET)?;
     let asker = mac_words(&port.mac);
-    let Some(owner) = asked(&arp, port, to, segment.flags & SEGMENT_FLOOD != 0)? else {
+    let Some(owner) = asked(packet, walk, &arp, port, to, segment.flags & SEGMENT_FLOOD != 0)? else {
         return Ok(None);
     };
 
@@ -80,7 +84,14 @@ fn form(arp: &Arp) -> Result<(), Reason> {
 /// The MAC address that a request asks for; none if others have to see what is said: where the segment `floods`, or an
 /// answer `to` a station at another host, which may be a foreign one that asked.
 #[inline(always)]
-fn asked(arp: &Arp, port: &Port, to: MacWords, floods: bool) -> Result<Option<MacWords>, Reason> {
+fn asked(
+    packet: &Packet,
+    walk: &Walk,
+    arp: &Arp,
+    port: &Port,
+    to: MacWords,
+    floods: bool,
+) -> Result<Option<MacWords>, Reason> {
     let asker = mac_words(&port.mac);
     form(arp)?;
     if !same(arp.sender_mac, asker) {
@@ -91,19 +102,23 @@ fn asked(arp: &Arp, port: &Port, to: MacWords, floods: bool) -> Result<Option<Ma
     if !probe && !owner::has(port.vni, &address::mapped(sender), true, asker) {
         return Err(Reason::NeighbourSpoof);
     }
+    if !probe {
+        service::announce(packet, walk, port, &address::mapped(sender), true);
+    }
+    let floods = |address| floods || owner::allowed(port.vni, &address::mapped(address), true);
     if arp.operation == REPLY && owner::elsewhere(port.vni, to) {
         return Ok(None);
     }
     if arp.operation == REPLY || sender == target {
         // Of an address that all hosts know, nobody has to be told.
-        return if floods && owner_of(port, sender).is_none() {
+        return if owner_of(port, sender).is_none() && floods(sender) {
             Ok(None)
         } else {
             Err(Reason::Gratuitous)
         };
     }
     match owner_of(port, target) {
-        None if floods => Ok(None),
+        None if floods(target) => Ok(None),
         None => Err(Reason::UnknownNeighbour),
         Some(owner) if same(owner, asker) => Err(Reason::DadProbe),
         owner => Ok(owner),

@@ -4,4 +4,5 @@ pub(crate) mod arp;
 pub(crate) mod nd;
 pub(crate) mod probe;
 pub(crate) mod punt;
+pub mod service;
 pub(crate) mod stream;

@@ -5,6 +5,7 @@
 use datapath_common::checksum::folded;
 use datapath_common::{Address, NEIGHBOUR_ROUTER, Port, Reason, SEGMENT_FLOOD, Segment, Settings};
 
+use super::service;
 use crate::base::address;
 use crate::base::headers::{ETHERNET, Ethernet, Icmp6, Ipv6, LinkOption, MacWords, Neighbour, ether, protocol};
 use crate::base::owner::{self, mac_words, neighbour, same};
@@ -42,6 +43,12 @@ pub fn answer(
     kind: u8,
 ) -> Result<Option<Verdict>, Reason> {
     let target = target(packet, walk, ETHERNET)?;
+    let announced = if kind == NEIGHBOUR_ADVERTISEMENT {
+        target
+    } else {
+        address::words(&walk.key.source)
+    };
+    service::announce(packet, walk, port, &address::address(announced), false);
     let [a, b, c, d, e, f, ..] = walk.flow.frame;
     let to = mac_words(&[a, b, c, d, e, f]);
     let Some((owner, router)) = asked(port, to, target, kind, segment.flags & SEGMENT_FLOOD != 0)? else {
@@ -99,7 +106,7 @@ fn asked(
     floods: bool,
 ) -> Result<Option<(MacWords, bool)>, Reason> {
     let address = address::address(target);
-    let floods = floods || owner::link_local(&address);
+    let floods = floods || owner::link_local(&address) || owner::allowed(port.vni, &address, false);
     let owner = if address::pretends(&address) {
         None
     } else {

@@ -40,7 +40,7 @@ pub fn ask(packet: &Packet, walk: &mut Walk, port: &Port, frame: &Ethernet) -> R
         receives(walk, port.vni, frame.destination);
         tracking::permit(walk, false, false)?;
     }
-    let written = write(packet, port, rule);
+    let written = write(packet, walk, port.endpoint, rule.kind);
     if !take {
         return Ok(None);
     }
@@ -64,21 +64,22 @@ fn rule(walk: &Walk, vni: u32) -> Option<&'static PuntRule> {
 
 /// Writes the record. Where user space is slow, the packet is too much.
 #[inline(always)]
-fn write(packet: &Packet, port: &Port, rule: &PuntRule) -> Result<(), Reason> {
+pub fn write(packet: &Packet, walk: &Walk, endpoint: u32, kind: u32) -> Result<(), Reason> {
     let record = PUNT.get_ptr_mut(0).ok_or(Reason::NoProgram)?;
     // SAFETY: this CPU's only value, of which nobody else has a reference.
     let record = unsafe { &mut *record };
-    let length = packet.len();
+    let start = if walk.tunnelled() { walk.arrival.start } else { 0 };
+    let length = packet.len() - start;
     let captured = length.min(PUNT_BYTES as u32);
     record.header = PuntHeader {
-        domain: port.domain,
-        endpoint: port.endpoint,
-        vni: port.vni,
-        kind: rule.kind,
+        domain: walk.owner.domain,
+        endpoint,
+        vni: walk.flow.vni,
+        kind,
         length,
         captured,
     };
-    packet.load(0, captured, &mut record.frame)?;
+    packet.load(start, captured, &mut record.frame)?;
     // In this form the verifier sees the bounds.
     let bytes = (captured.wrapping_sub(1) & (PUNT_BYTES as u32 - 1)) + 1 + size_of::<PuntHeader>() as u32;
     let from = core::ptr::from_mut(record).cast();

@@ -2,7 +2,7 @@
 
 use core::ptr;
 
-use aya_ebpf::bindings::{BPF_F_RECOMPUTE_CSUM, bpf_redir_neigh};
+use aya_ebpf::bindings::{BPF_F_INGRESS, BPF_F_RECOMPUTE_CSUM, bpf_redir_neigh};
 use aya_ebpf::helpers::generated::{
     bpf_clone_redirect, bpf_redirect, bpf_redirect_neigh, bpf_redirect_peer, bpf_skb_adjust_room, bpf_skb_change_head,
     bpf_skb_change_type, bpf_skb_store_bytes,
@@ -55,6 +55,13 @@ pub fn store(packet: &mut Packet, offset: usize, word: u32) -> Result<(), Reason
 pub fn redirect(ifindex: u32) -> Result<Verdict, Reason> {
     // SAFETY: a number without a device drops the packet.
     redirected(unsafe { bpf_redirect(ifindex, 0) })
+}
+
+/// Into an interface, as if it had received the packet.
+#[inline(always)]
+pub fn receive(ifindex: u32) -> Result<Verdict, Reason> {
+    // SAFETY: a number without a device drops the packet.
+    redirected(unsafe { bpf_redirect(ifindex, BPF_F_INGRESS.into()) })
 }
 
 /// A copy, as the packet is, out of an interface.

@@ -2,7 +2,7 @@
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use datapath_common::{LIMIT_SLOW, Port, Reason, SLOT_FORWARD, Segment, slot};
+use datapath_common::{LIMIT_SLOW, PORT_MOVED, Port, Reason, SLOT_FORWARD, Segment, slot};
 
 use super::finish::finish;
 use crate::base::fields::Owner;
@@ -14,7 +14,7 @@ use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::{On, Walk};
 use crate::base::{entry, tail_call};
 use crate::conntrack::limit;
-use crate::local::{arp, nd, punt};
+use crate::local::{arp, nd, punt, service};
 use crate::parse::icmp;
 use crate::parse::{ip, transport};
 use crate::stage::group::{self, reserved, tagged};
@@ -43,9 +43,8 @@ fn try_egress(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     }
     packet.linear(ETHERNET)?;
     let frame = *packet.at::<Ethernet>(0)?;
-    if !same(frame.source, mac_words(&port.mac)) {
-        return Err(Reason::SourceMac);
-    }
+    walk.flow.vni = port.vni;
+    let port = service::check_mac(packet, walk, port, &frame)?;
     let host_mac = mac_words(&port.host_mac);
     if same(frame.destination, host_mac) && !same(host_mac, [0; 3]) {
         return Err(Reason::HostLink);
@@ -60,11 +59,10 @@ fn try_egress(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     }
     walk.flow.frame = frame.addresses();
     walk.flow.leaves = walk.flow.frame;
-    walk.flow.vni = port.vni;
     walk.flood.ether_type = frame.ether_type.into();
     segment_of(walk, segment);
     if frame.ether_type == ether::ARP {
-        return match arp::answer(packet, port, frame.destination, segment, settings)? {
+        return match arp::answer(packet, walk, port, frame.destination, segment, settings)? {
             Some(verdict) => Ok(verdict),
             None => other(packet, walk, port, segment, &frame),
         };
@@ -74,6 +72,9 @@ fn try_egress(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
         return other(packet, walk, port, segment, &frame);
     }
     transport::read(packet, walk)?;
+    if service::take(packet, walk, port, segment)? {
+        return Ok(Verdict::Taken);
+    }
     if let Some(verdict) = punt::ask(packet, walk, port, &frame)? {
         return Ok(verdict);
     }
@@ -112,6 +113,7 @@ fn sender(ifindex: u32, walk: &mut Walk) -> Result<&'static Port, Reason> {
     walk.owner = Owner::of(port);
     walk.key.ingress = port.endpoint;
     walk.ifindex = ifindex;
+    walk.moved = port.flags & PORT_MOVED != 0;
     walk.flow.domain = port.domain;
     Ok(port)
 }

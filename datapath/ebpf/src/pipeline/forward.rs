@@ -13,9 +13,10 @@ use crate::base::headers::Ethernet;
 use crate::base::owner::{group as is_group, mac_bytes, meant, meant_for_all, same, station};
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
-use crate::base::walk::{On, Walk};
+use crate::base::walk::{IP_EARLY, On, Walk};
 use crate::base::{address, entry, tail_call, words};
 use crate::conntrack::{connection, fragment, tracking};
+use crate::local::service;
 use crate::output::send;
 use crate::parse::icmp::{self, Kind};
 use crate::parse::transport;
@@ -55,8 +56,13 @@ fn try_forward(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> 
     if icmp::kind(&walk.ip) == Kind::Error {
         walk.cache = false;
         related::check(packet, walk)?;
+    } else if walk.ip.is(IP_EARLY) {
+        tracking::authorize_early(walk, walk.tunnelled(), walk.flow.flags & FLOW_ENCAPSULATE == 0)?;
     } else {
         tracking::authorize(walk, walk.tunnelled(), walk.flow.flags & FLOW_ENCAPSULATE == 0)?;
+    }
+    if walk.to_sharer && routed(segment, &Ethernet::with(walk.flow.leaves, 0)) {
+        service::resolve(packet, walk);
     }
     prepare_output(packet, walk)?;
     if chain::wants(walk)? {
@@ -88,6 +94,9 @@ fn from_workload(
         speaker(walk, segment);
         walk.depends(On::Destination, slot::station(port.vni, mac_bytes(frame.destination)));
         if let Some(mut station) = station(port.vni, frame.destination) {
+            if station.endpoint == port.endpoint {
+                return Err(Reason::UnknownDestination);
+            }
             if station.peer != ROUTER {
                 meant(walk, port.vni, frame.destination)?;
             } else if let Some(next_hop) = route::route(walk, port, segment)? {

@@ -2,14 +2,16 @@
 //! connection is made, nothing is cached, nothing is routed. Tables B, L and TA of the reference model
 //! (`overlay::model`); `flood.rs` does what is decided here.
 
-use datapath_common::{DOMAIN_ALLOW, LIMIT_BROADCAST, Port, ROUTER, Reason, SEGMENT_FLOOD, Segment};
+use datapath_common::{
+    DOMAIN_ALLOW, LIMIT_BROADCAST, Port, ROUTER, Reason, SEGMENT_FLOOD, SEGMENT_RATE_SHIFT, Segment,
+};
 
 use super::switch::target;
 use crate::base::headers::{ETHERNET, Ethernet, MacWords, ether};
 use crate::base::owner::{group, meant_for_all, same, station};
 use crate::base::packet::Packet;
 use crate::base::verdict::Verdict;
-use crate::base::walk::Walk;
+use crate::base::walk::{IP_EARLY, Walk};
 use crate::base::{entry, words};
 use crate::conntrack::policy::{self, Ends, Opinion};
 use crate::conntrack::{connection, fragment, limit};
@@ -58,7 +60,7 @@ pub fn packet(packet: &mut Packet, walk: &mut Walk, port: &Port, segment: &Segme
         return Err(Reason::Unrelated);
     }
     meant_for_all(walk, port.vni)?;
-    limited(packet, walk, port)?;
+    limited(packet, walk, port, segment)?;
     words::zero(&mut walk.destination_groups);
     connection::name(walk);
     let asked = Ends {
@@ -82,7 +84,9 @@ pub fn packet(packet: &mut Packet, walk: &mut Walk, port: &Port, segment: &Segme
 /// What rules take for the destination port of a packet that opens no connection.
 #[inline(always)]
 pub fn rule_port(walk: &Walk) -> u32 {
-    if is_icmp(walk.key.protocol, walk.ip.v4()) {
+    if walk.ip.is(IP_EARLY) {
+        policy::UNKNOWN_PORT
+    } else if is_icmp(walk.key.protocol, walk.ip.v4()) {
         walk.ip.icmp
     } else {
         walk.key.ports & 0xffff
@@ -111,12 +115,15 @@ pub fn plain(
         station(port.vni, frame.destination)
     };
     if let Some(station) = known {
+        if station.endpoint == port.endpoint {
+            return Err(Reason::UnknownDestination);
+        }
         if station.peer == ROUTER {
             return Err(Reason::RouterPort);
         }
         // No rule speaks of what neighbours tell each other.
         if ip || frame.ether_type == ether::ARP {
-            limited(packet, walk, port)?;
+            limited(packet, walk, port, segment)?;
         }
         target(walk, station);
         walk.flood.sender = port.endpoint;
@@ -130,7 +137,7 @@ pub fn plain(
     if !group(frame.destination) && segment.flags & SEGMENT_FLOOD == 0 {
         return Err(Reason::UnknownDestination);
     }
-    limited(packet, walk, port)?;
+    limited(packet, walk, port, segment)?;
     if length > walk.flow.mtu {
         return Err(Reason::Mtu);
     }
@@ -139,8 +146,14 @@ pub fn plain(
 
 /// A super-packet costs what its segments would.
 #[inline(always)]
-fn limited(packet: &Packet, walk: &Walk, port: &Port) -> Result<(), Reason> {
-    if limit::take_many(port.endpoint, LIMIT_BROADCAST, packet.segments(), walk.nanoseconds) {
+fn limited(packet: &Packet, walk: &Walk, port: &Port, segment: &Segment) -> Result<(), Reason> {
+    if limit::take_many(
+        port.endpoint,
+        LIMIT_BROADCAST,
+        packet.segments(),
+        walk.nanoseconds,
+        (segment.flags >> SEGMENT_RATE_SHIFT).into(),
+    ) {
         Ok(())
     } else {
         Err(Reason::RateLimit)

@@ -4,10 +4,10 @@
 use core::ffi::c_void;
 
 use aya_ebpf::helpers::generated::bpf_loop;
-use datapath_common::{HERE, NEIGHBOUR_ROUTER, ROUTE_CONNECTED, ROUTE_VIA, Route, slot};
+use datapath_common::{HERE, NEIGHBOUR_ROUTER, ROUTE_CONNECTED, ROUTE_VIA, Route, peer_mac, sharer_family, slot};
 
 use super::route::{hop, lookup};
-use crate::base::owner::{mac_words, neighbour, prefix, same, station};
+use crate::base::owner::{holder, mac_words, neighbour, prefix, same, sharer, station};
 use crate::base::walk::{On, Walk};
 use crate::base::{address, words};
 
@@ -26,7 +26,7 @@ pub fn lives_at(walk: &mut Walk, router: u32, host: u32) -> bool {
         return false;
     };
     match route.kind {
-        ROUTE_CONNECTED => connected(walk, route.vni, host),
+        ROUTE_CONNECTED => connected(walk, route.vni, host) || shared(walk, route.vni, host),
         ROUTE_VIA => via(walk, route, host),
         _ => false,
     }
@@ -48,6 +48,15 @@ fn connected(walk: &mut Walk, vni: u32, host: u32) -> bool {
     }
     let mac = owner.mac;
     found(walk, vni, mac, host)
+}
+
+/// A station of the host shares the source address with its holder.
+#[inline(never)]
+fn shared(walk: &mut Walk, vni: u32, host: u32) -> bool {
+    let (source, v4) = (&walk.key.source, walk.ip.v4());
+    let sender =
+        holder(vni, source, v4).and_then(|holder| sharer(vni, source, sharer_family(peer_mac(host), v4), holder.flags));
+    sender.is_some_and(|sender| found(walk, vni, sender.mac, host))
 }
 
 /// The station, whose generation is read before it is looked up.
@@ -98,17 +107,12 @@ unsafe extern "C" fn ask_hop(index: u32, search: *mut Search) -> i64 {
     // SAFETY: as above.
     let walk = unsafe { &mut *search.walk };
     let Some(hop) = hop(search.set, index) else { return 0 };
-    let Some(station) = neighbour(hop.vni, &hop.address) else {
-        return 0;
-    };
-    let Some(owner) = prefix(hop.vni, &walk.key.source, walk.ip.v4()) else {
-        return 0;
-    };
-    if !same(mac_words(&owner.mac), mac_words(&station.mac)) {
-        return 0;
-    }
-    let mac = owner.mac;
-    if !found(walk, hop.vni, mac, search.host) {
+    let behind = holder(hop.vni, &hop.address, address::pretends(&hop.address)).and_then(|station| {
+        prefix(hop.vni, &walk.key.source, walk.ip.v4())
+            .filter(|owner| same(mac_words(&owner.mac), mac_words(&station.mac)))
+    });
+    if !behind.is_some_and(|owner| found(walk, hop.vni, owner.mac, search.host)) && !shared(walk, hop.vni, search.host)
+    {
         return 0;
     }
     search.found = 1;

@@ -2,7 +2,7 @@
 
 use datapath_common::{
     FLOW_ENCAPSULATE, FLOW_GENEVE, FLOW_NAMESPACE, HERE, PORT_NAMESPACE, Reason, SEGMENT_FLOOD, SEGMENT_GENEVE,
-    Segment, Station, slot,
+    STATION_SHARES, Segment, Station, slot,
 };
 
 use crate::base::headers::Ethernet;
@@ -36,6 +36,7 @@ pub fn target(walk: &mut Walk, station: &Station) {
 pub fn deliver_to(walk: &mut Walk, station: &Station) {
     walk.flow.target = station.ifindex;
     walk.flow.endpoint = station.endpoint;
+    walk.to_sharer = station.flags & STATION_SHARES != 0;
     if station.flags & PORT_NAMESPACE != 0 {
         walk.flow.flags |= FLOW_NAMESPACE;
     }

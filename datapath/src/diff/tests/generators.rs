@@ -104,6 +104,7 @@ pub(crate) fn forwarding(name: &str, domain: u8, sketch: &Domains) -> Forwarding
         stations: BTreeMap::new(),
         hosts: BTreeMap::new(),
         conditions: BTreeMap::new(),
+        names: Default::default(),
     };
     for index in (0..2).filter(|index| sketch.networks[*index]) {
         let segment = forwarding::Segment {
@@ -112,6 +113,7 @@ pub(crate) fn forwarding(name: &str, domain: u8, sketch: &Domains) -> Forwarding
             router: Some(label("gw")),
             flood: index == 1,
             members: [].into(),
+            services: Default::default(),
         };
         wanted.networks.insert(label(&format!("net-{index}")), segment);
     }
@@ -163,6 +165,7 @@ fn add_station(
         addresses,
         prefixes: has_prefix.then_some(prefix).into_iter().collect(),
         groups: (0..4).filter(|group| groups >> group & 1 == 1).collect(),
+        sharing: None,
     };
     wanted.stations.insert((vni, mac(domain, number)), station);
     if !here && let Some(segment) = wanted.networks.get_mut(&label(&format!("net-{index}"))) {
@@ -179,6 +182,7 @@ fn add_station(
                 path: PathBuf::from("/"),
                 interface: "eth0".into(),
             },
+            options: Default::default(),
         };
         wanted.ports.insert(endpoint, port);
     }

@@ -8,7 +8,31 @@ use overlay::model;
 /// A reason, why the model and the facility have nothing to compare, the file of a test below `datapath`, and the test.
 type Row = (Reason, &'static str, &'static str, &'static str);
 
-const ELSEWHERE: [Row; 9] = [
+const ELSEWHERE: [Row; 13] = [
+    (
+        Reason::Standby,
+        "the model has no punts",
+        include_str!("../punts.rs"),
+        "standby_port_punts_and_forwards_nothing",
+    ),
+    (
+        Reason::ServiceMalformed,
+        "the daemon counts it",
+        include_str!("../../../../fabric-node/src/services/tests.rs"),
+        "dhcp4_requests_are_acknowledged_only_for_the_own_address",
+    ),
+    (
+        Reason::ServiceRefused,
+        "the daemon counts it",
+        include_str!("../../../../fabric-node/src/services/tests.rs"),
+        "dhcp4_requests_are_acknowledged_only_for_the_own_address",
+    ),
+    (
+        Reason::ServiceBusy,
+        "the daemon counts it",
+        include_str!("../../../../fabric-node/src/services/tests.rs"),
+        "a_full_queue_does_not_delay_other_endpoints",
+    ),
     (
         Reason::Kernel,
         "the kernel refuses what the facility makes of a super-packet, or has no memory; copies to interfaces that are made up",

@@ -41,6 +41,7 @@ mod scene;
 mod seen;
 mod statistics;
 mod tunnel;
+mod workloads;
 mod world;
 
 use std::num::NonZero;

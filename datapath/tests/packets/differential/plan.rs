@@ -18,6 +18,7 @@ use overlay::object::router::StaticRoute;
 use overlay::object::{DomainSpec, EndpointSpec, NetworkSpec, RouterSpec};
 use overlay::prefix::Prefix;
 use overlay::subnet::Subnet;
+use overlay::view::workload::Learned;
 use overlay::view::{PolicyVersion, SeenEndpoint, SeenNetwork, SeenRouter, View};
 
 use super::dice::Dice;
@@ -26,6 +27,9 @@ use super::{routes, rules};
 
 /// Labels of endpoints, from 0; nobody has the next one.
 pub(crate) const LABELS: usize = 4;
+/// The last octets of an address and a MAC address that endpoints of the first network may share.
+pub(crate) const SHARED: u8 = 100;
+pub(crate) const VIRTUAL_MAC: u8 = 99;
 
 /// A domain as objects and facts say it, in short.
 #[derive(Debug, Clone)]
@@ -69,6 +73,11 @@ pub(crate) struct Endpoint {
     pub(crate) labels: BTreeSet<usize>,
     /// Whether it may send from the prefixes behind it.
     pub(crate) leads: bool,
+    /// Whether it is allowed a prefix around [`SHARED`], and [`VIRTUAL_MAC`].
+    pub(crate) shares: bool,
+    pub(crate) learned: Learned,
+    /// Whether it came from another host.
+    pub(crate) moved: bool,
 }
 
 impl Plan {
@@ -186,6 +195,9 @@ impl Net {
                 } else {
                     UnknownUnicast::Drop
                 },
+                dhcp: None,
+                dns: None,
+                multicast_rate: None,
             },
             stamp: Stamp::default(),
             vni_taken_by: None,
@@ -206,20 +218,33 @@ impl Endpoint {
             host: Some(*dice.pick(&[HERE, HERE, HERE, HERE, HERE, B, B, B, B, C, C, C, D])),
             labels: (0..LABELS).filter(|_| dice.percent(40)).collect(),
             leads: dice.percent(30),
+            shares: false,
+            learned: Learned::default(),
+            moved: number == 4,
         }
     }
 
     fn seen(&self, gone: bool) -> SeenEndpoint {
         let addresses: Vec<IpAddr> = addresses(self.network, self.last).into();
         let behind = behind(self.network, self.number).into_iter().filter(|_| self.leads);
-        let sources: Vec<Source> = behind.map(|net| Source(Prefix::try_from(net).unwrap())).collect();
+        let shared = ["10.0.0.96/28", "fd00::60/124"]
+            .map(|text| text.parse().unwrap())
+            .into_iter()
+            .filter(|_| self.shares);
+        let virtual_mac = self
+            .shares
+            .then(|| Mac::try_from([2, 0xaa, 0, 0, 0, VIRTUAL_MAC]).unwrap());
+        let sources: Vec<Source> = behind
+            .chain(shared)
+            .map(|net| Source(Prefix::try_from(net).unwrap()))
+            .collect();
         let labels = self
             .labels
             .iter()
             .map(|label| (format!("label-{label}"), "yes".to_owned()));
         let attachment = Attachment {
             counter: 1,
-            moves: vec![],
+            moves: Vec::from_iter(self.moved.then(Stamp::default)),
             binding: Binding::Interface {
                 name: format!("tap{}", self.number),
             },
@@ -233,12 +258,17 @@ impl Endpoint {
                 labels: Labels::try_from(labels.collect::<BTreeMap<_, _>>()).unwrap(),
                 allowed_addresses: AllowedAddresses::try_from(sources).unwrap(),
                 allowed_hosts: AllowedHosts::default(),
+                allowed_macs: Vec::from_iter(virtual_mac).try_into().unwrap(),
+                port_security: true,
+                container: None,
             },
             stamp: Stamp::default(),
             claimed: vec![],
             attachment: self.host.filter(|_| !gone).map(|host| (node(host), attachment)),
             detached: None,
             refused: BTreeSet::new(),
+            standby: Default::default(),
+            learned: self.learned.clone(),
         }
     }
 

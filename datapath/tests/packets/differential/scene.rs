@@ -47,6 +47,9 @@ fn plan(number: usize, encapsulation: Encapsulation) -> Plan {
         host: Some(host),
         labels: [number].into(),
         leads: false,
+        shares: false,
+        learned: Default::default(),
+        moved: false,
     };
     let net = |network| Net {
         vni: 100 * (number as u32 + 1) + network,

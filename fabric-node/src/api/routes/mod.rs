@@ -35,7 +35,7 @@ use super::types::kinds::{self, KindInfo};
 use super::types::version::Precondition;
 use super::types::{
     Applied, Apply, ApplyQuery, Attach, Attached, DeleteQuery, Deleted, DescribeQuery, Detached, Drop, Manifest,
-    Object, Peer, Status, Token, TokenRequest, UserCertificate, UserRequest,
+    NodeIdentity, Object, Peer, Release, Status, Token, TokenRequest, UserCertificate, UserRequest,
 };
 
 /// Requests that are worked on at the same time: that change something, and that do not, so that who looks need not wait for
@@ -70,6 +70,7 @@ pub fn router(backend: Arc<dyn Backend>, changes: TaskTracker) -> Router {
     };
     Router::new()
         .route("/v1/status", get(status))
+        .route("/v1/node", get(identity))
         .route("/v1/peers", get(peers))
         .route("/v1/drops", get(drops))
         .route("/metrics", get(metrics))
@@ -89,6 +90,7 @@ pub fn router(backend: Arc<dyn Backend>, changes: TaskTracker) -> Router {
         .route("/v1/domains/{domain}/{kind}/{name}/resolve", post(conflicts::resolve))
         .route("/v1/endpoints/{domain}/{name}/attach", post(attach))
         .route("/v1/endpoints/{domain}/{name}/detach", post(detach))
+        .route("/v1/endpoints/{domain}/{name}/release", post(release_endpoint))
         .route("/v1/anchors", get(anchors::list).post(anchors::add))
         .route("/v1/anchors/{node}", delete_of(anchors::remove))
         .route("/v1/ca", get(ca::show))
@@ -181,6 +183,12 @@ async fn no_such_method(uri: Uri) -> Response {
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Status)))]
 pub(super) async fn status(State(daemon): Daemon) -> Answer<Status> {
     daemon.status().await.map(Json)
+}
+
+/// The ID and name of this node. Much cheaper than its status.
+#[utoipa::path(get, path = "/v1/node", responses((status = 200, body = NodeIdentity)))]
+pub(super) async fn identity(State(daemon): Daemon) -> Answer<NodeIdentity> {
+    daemon.identity().await.map(Json)
 }
 
 /// The other nodes of the cluster.
@@ -318,6 +326,21 @@ pub(super) async fn detach(
     Parts((domain, name)): Parts<(String, String)>,
 ) -> Answer<Detached> {
     daemon.detach(&author, &label(&domain)?, &label(&name)?).await.map(Json)
+}
+
+/// Detaches an endpoint if it is on this host. Unlike `detach`, succeeds if it is elsewhere or does not exist.
+#[utoipa::path(post, path = "/v1/endpoints/{domain}/{name}/release", request_body = Release,
+    params(("domain" = String, Path), ("name" = String, Path)), responses((status = 200, body = Detached)))]
+pub(super) async fn release_endpoint(
+    State(daemon): Daemon,
+    ConnectInfo(author): ConnectInfo<Author>,
+    Parts((domain, name)): Parts<(String, String)>,
+    body: Content,
+) -> Answer<Detached> {
+    daemon
+        .release_endpoint(&author, &label(&domain)?, &label(&name)?, body.json()?)
+        .await
+        .map(Json)
 }
 
 /// Makes a join token; only an anchor can, and only for users of its own host: a node outlives the certificate of who let

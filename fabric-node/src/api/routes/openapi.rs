@@ -15,6 +15,7 @@ use crate::api::types::kinds;
     ),
     paths(
         routes::status,
+        routes::identity,
         routes::peers,
         routes::drops,
         routes::metrics,
@@ -36,6 +37,7 @@ use crate::api::types::kinds;
         conflicts::resolve,
         routes::attach,
         routes::detach,
+        routes::release_endpoint,
         anchors::list,
         anchors::add,
         anchors::remove,

@@ -71,6 +71,15 @@ pub struct NodeStatus {
     pub certificate_left_s: u64,
 }
 
+/// `GET /v1/node`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NodeIdentity {
+    /// The ID of the node that answers.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+}
+
 /// The cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterStatus {

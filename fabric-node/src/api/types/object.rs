@@ -1,5 +1,7 @@
 //! Objects, and what is done with them: applied, deleted, attached.
 
+use std::net::IpAddr;
+
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -239,6 +241,9 @@ pub struct Attach {
     pub ifname: Option<String>,
     /// An interface of the host that exists.
     pub interface: Option<String>,
+    /// Prepare the interface for a live migration: the endpoint moves here with its first frame.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub standby: bool,
 }
 
 /// What `attach` made.
@@ -258,6 +263,28 @@ pub struct Attached {
     pub addresses: Vec<String>,
     /// What is not as it should be yet, as hosts that did not confirm in time.
     pub warnings: Vec<String>,
+    /// The MTU of its network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mtu: Option<u16>,
+    /// Its router's addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub gateways: Vec<IpAddr>,
+    /// The DNS servers that it should use.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub resolvers: Vec<IpAddr>,
+    /// The port waits for the endpoint to move here.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub standby: bool,
+}
+
+/// `POST /v1/endpoints/{domain}/{name}/release`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct Release {
+    /// Detach only if the endpoint is bound to this interface.
+    pub interface: Option<String>,
 }
 
 /// What `detach` did.

@@ -319,12 +319,20 @@ pub enum EndpointCommand {
 Returns when all reachable hosts of the domain can reach it, after 1 s with a warning.")]
     Attach(AttachArgs),
 
-    /// Detaches an endpoint from this host
+    /// Detaches an endpoint from this host, or removes its standby port
     #[command(after_help = "Examples:\n  fabricctl endpoint detach red/web-1")]
     Detach {
         /// DOMAIN/NAME of the endpoint
         #[arg(value_name = "DOMAIN/NAME")]
         endpoint: EndpointRef,
+
+        /// Succeed without a change if the endpoint is attached elsewhere or does not exist
+        #[arg(long)]
+        local: bool,
+
+        /// Detach only if the endpoint is bound to this interface; implies --local
+        #[arg(long, value_name = "NAME")]
+        interface: Option<String>,
     },
 }
 
@@ -347,6 +355,10 @@ pub struct AttachArgs {
     /// An interface of this host
     #[arg(long, value_name = "NAME")]
     pub interface: Option<String>,
+
+    /// Prepare for a live migration: the endpoint moves here when the guest sends its first frame on the interface
+    #[arg(long, conflicts_with = "netns")]
+    pub standby: bool,
 }
 
 /// Arguments of `drops`.

@@ -31,7 +31,7 @@ const TIME_MAX: Duration = Duration::from_secs(70);
 
 /// The way to a daemon.
 #[derive(Debug)]
-pub(super) enum Client {
+pub(crate) enum Client {
     /// That of this host.
     Unix(PathBuf),
     /// That of another one.
@@ -48,7 +48,7 @@ pub(super) enum Client {
 }
 
 impl Client {
-    pub(super) fn new(api: Api, identity: Option<&Path>) -> Result<Self, Problem> {
+    pub(crate) fn new(api: Api, identity: Option<&Path>) -> Result<Self, Problem> {
         let shown = api.to_string();
         match (api, identity) {
             (Api::Unix(path), _) => Ok(Self::Unix(path)),
@@ -83,16 +83,16 @@ impl Client {
         refused.unwrap_or_else(|| Problem::Silent(error.to_string()))
     }
 
-    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Problem> {
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Problem> {
         self.ask(Method::GET, path, Bytes::new(), None).await
     }
 
-    pub(super) async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, Problem> {
+    pub(crate) async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, Problem> {
         self.delete_if(path, None).await
     }
 
     /// The same, if what it is about is as asked.
-    pub(super) async fn delete_if<T: DeserializeOwned>(
+    pub(crate) async fn delete_if<T: DeserializeOwned>(
         &self,
         path: &str,
         only_if: Option<&Precondition>,
@@ -100,12 +100,12 @@ impl Client {
         self.ask(Method::DELETE, path, Bytes::new(), only_if).await
     }
 
-    pub(super) async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, Problem> {
+    pub(crate) async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, Problem> {
         self.post_if(path, body, None).await
     }
 
     /// The same, if what it is about is as asked.
-    pub(super) async fn post_if<T: DeserializeOwned>(
+    pub(crate) async fn post_if<T: DeserializeOwned>(
         &self,
         path: &str,
         body: &impl Serialize,
@@ -116,7 +116,7 @@ impl Client {
     }
 
     /// Writes a long answer into a file as it comes.
-    pub(super) async fn download(&self, path: &str, into: &mut impl io::Write) -> Result<(), Problem> {
+    pub(crate) async fn download(&self, path: &str, into: &mut impl io::Write) -> Result<(), Problem> {
         let silent = |_| Problem::Silent(format!("nothing came within {} s", TIME_MAX.as_secs()));
         let (response, _driver) = timeout(TIME_MAX, self.send(Method::GET, path, Bytes::new(), None))
             .await

@@ -13,7 +13,7 @@ use crate::api::types::nodes::NodeRemoved;
 use crate::api::types::quarantine::{Quarantined, Released};
 use crate::api::types::{
     Applied, Apply, Attach, Attached, Deleted, Detached, Drop, Function, FunctionLoad, FunctionRemoved, Object, Peer,
-    Replicated, Status, Token, TokenRequest,
+    Release, Replicated, Status, Token, TokenRequest,
 };
 use crate::ctl::args::{
     Api, ApplyArgs, AttachArgs, CaCommand, Cli, Command, ConflictsArgs, ConflictsCommand, DeleteArgs, DiffArgs,
@@ -72,9 +72,18 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
         }
         Command::Conflicts(args) => session.conflicts(args).await,
         Command::Endpoint(EndpointCommand::Attach(args)) => session.attach(args).await,
-        Command::Endpoint(EndpointCommand::Detach { endpoint }) => {
-            let path = format!("/v1/endpoints/{endpoint}/detach");
-            let answer: Detached = session.client.post(&path, &serde_json::json!({})).await?;
+        Command::Endpoint(EndpointCommand::Detach {
+            endpoint,
+            local,
+            interface,
+        }) => {
+            let action = if local || interface.is_some() {
+                "release"
+            } else {
+                "detach"
+            };
+            let path = format!("/v1/endpoints/{endpoint}/{action}");
+            let answer: Detached = session.client.post(&path, &Release { interface }).await?;
             session.show(&answer, tables::detached)
         }
         Command::Drops(args) if args.watch => watch::drops(&session.client, session.output, session.out).await,
@@ -294,6 +303,7 @@ impl<O: Write, E: Write> Session<'_, O, E> {
             netns: args.netns,
             ifname: args.ifname,
             interface: args.interface,
+            standby: args.standby,
         };
         let answer: Attached = self.client.post(&path, &how).await?;
         self.show(&answer, tables::attached)?;

@@ -11,8 +11,9 @@ use membership::record::{Intent, Key};
 use super::Records;
 use crate::object::{EndpointSpec, Kind, Spec};
 use crate::types::name::{EndpointName, NetworkName};
-use crate::types::prefix::Prefix;
 use crate::view::claims;
+use crate::view::fact::Content as _;
+use crate::view::workload::Learned;
 
 /// A thing that one endpoint has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,7 +23,8 @@ pub(super) struct Thing(u64);
 enum What {
     Mac([u8; 6]),
     Address(IpAddr),
-    Prefix(Prefix),
+    /// Prefixes nest, so all endpoints of a network that may share addresses are compiled together.
+    Shared,
 }
 
 impl Thing {
@@ -47,11 +49,24 @@ pub(super) struct Holds {
 }
 
 impl Holds {
-    /// Adds what a version of the endpoint says.
-    pub(super) fn object(&mut self, version: &Intent) {
+    /// Adds what a version of the endpoint says, and what it announced.
+    pub(super) fn object(&mut self, name: &EndpointName, version: &Intent, records: &dyn Records) {
         let body = version.body.as_ref();
         if let Some(Ok(Spec::Endpoint(spec))) = body.map(|body| Spec::decode(Kind::Endpoint, body)) {
             self.things.extend(things(&spec));
+            if !spec.shares() {
+                return;
+            }
+            let key = Learned::key(name);
+            let facts = records
+                .said(&key)
+                .filter_map(|fact| Learned::decode(fact.body.as_ref()?).ok());
+            for announced in facts.flat_map(|learned| learned.0) {
+                self.things
+                    .insert(Thing::of(spec.network.as_str(), What::Mac(announced.mac)));
+                self.things
+                    .extend(announced.address.map(|address| Thing::address(&spec.network, address)));
+            }
         }
     }
 
@@ -74,14 +89,21 @@ pub(super) fn claimed(key: &Key) -> Option<Thing> {
 
 fn things(spec: &EndpointSpec) -> Vec<Thing> {
     let of = |what| Thing::of(spec.network.as_str(), what);
-    let mac = spec.mac.map(|mac| of(What::Mac(mac.octets())));
-    let addresses = spec.addresses.iter().map(|address| of(What::Address(*address)));
-    let prefixes = spec.allowed_addresses.iter();
-    let prefixes = prefixes.flat_map(|&prefix| {
-        let single = prefix.single().map(|address| of(What::Address(address)));
-        std::iter::once(of(What::Prefix(prefix))).chain(single)
-    });
-    mac.into_iter().chain(addresses).chain(prefixes).collect()
+    let macs = spec
+        .mac
+        .iter()
+        .chain(spec.allowed_macs.iter())
+        .map(|mac| of(What::Mac(mac.octets())));
+    let allowed = spec.allowed_addresses.iter().filter_map(|prefix| prefix.single());
+    let addresses = spec
+        .addresses
+        .iter()
+        .copied()
+        .chain(allowed)
+        .map(|address| of(What::Address(address)));
+    macs.chain(addresses)
+        .chain(spec.shares().then(|| of(What::Shared)))
+        .collect()
 }
 
 /// All endpoints of a domain by what they have.
@@ -109,7 +131,7 @@ impl Holdings {
         let mut all: BTreeMap<EndpointName, Holds> = BTreeMap::new();
         for version in records.objects(Kind::Endpoint.as_str()) {
             if let Some((Kind::Endpoint, name)) = Kind::of_key(&version.key) {
-                all.entry(name).or_default().object(version);
+                all.entry(name.clone()).or_default().object(&name, version, records);
             }
         }
         for fact in records.facts() {

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use membership::id::NodeId;
 
 use super::{compile, compile_part};
-use crate::forwarding::{Change, Forwarding, Place};
+use crate::forwarding::{Change, Forwarding, Place, Station};
 use crate::types::name::{DomainName, EndpointName, Mac, NetworkName, Vni};
 use crate::view::View;
 
@@ -33,6 +33,8 @@ pub struct Followed {
     forwarding: Forwarding,
     /// Where the station of each endpoint is.
     placed: BTreeMap<EndpointName, Placed>,
+    /// The stations of additional MAC addresses.
+    secondary: BTreeMap<EndpointName, Vec<(Vni, Mac)>>,
     /// How many stations each other host has in each segment.
     counts: BTreeMap<(Vni, NodeId), u32>,
     holdings: Holdings,
@@ -56,6 +58,7 @@ impl Followed {
             forwarding: Forwarding {
                 stations: BTreeMap::new(),
                 conditions: BTreeMap::new(),
+                names: BTreeMap::new(),
                 domain: forwarding.domain.clone(),
                 default_policy: forwarding.default_policy,
                 encapsulation: forwarding.encapsulation,
@@ -66,11 +69,12 @@ impl Followed {
                 hosts: forwarding.hosts.clone(),
             },
             placed: BTreeMap::new(),
+            secondary: BTreeMap::new(),
             counts: BTreeMap::new(),
             holdings,
         };
         for (at, station) in &forwarding.stations {
-            followed.place(station.endpoint.clone(), *at, station.place);
+            followed.place(*at, station);
         }
         (followed, forwarding)
     }
@@ -95,18 +99,20 @@ impl Followed {
             if let Some(gone) = self.displace(name) {
                 stations.insert((gone.vni, gone.mac), None);
             }
+            stations.extend(self.secondary.remove(name).into_iter().flatten().map(|at| (at, None)));
             self.forwarding.ports.remove(name);
         }
         self.forwarding.ports.extend(compiled.ports);
         self.forwarding.routers = compiled.routers;
         for (at, station) in compiled.stations {
-            self.place(station.endpoint.clone(), at, station.place);
+            self.place(at, &station);
             stations.insert(at, Some(station));
         }
         self.holdings.replace(part.holds);
         self.count(&part.view);
         let forwarding = Forwarding {
             conditions: compiled.conditions,
+            names: compiled.names,
             ..self.forwarding.clone()
         };
         let endpoints = part.names;
@@ -135,7 +141,11 @@ impl Followed {
         numbers(compiled) == numbers(&self.forwarding) && compiled.rules == self.forwarding.rules
     }
 
-    fn place(&mut self, endpoint: EndpointName, (vni, mac): (Vni, Mac), place: Place) {
+    fn place(&mut self, (vni, mac): (Vni, Mac), station: &Station) {
+        let (endpoint, place) = (station.endpoint.clone(), station.place);
+        if station.sharing.as_ref().is_some_and(|sharing| sharing.secondary) {
+            return self.secondary.entry(endpoint).or_default().push((vni, mac));
+        }
         if let Place::Host(host) = place {
             *self.counts.entry((vni, host)).or_default() += 1;
         }

@@ -12,6 +12,7 @@ use crate::object::{Kind, Spec};
 use crate::types::name::EndpointName;
 use crate::view::cluster::Cluster;
 use crate::view::fact::{ADDRESS_CLAIM_KIND, ATTACHMENT_KIND, Attachment};
+use crate::view::workload::{LEARNED_KIND, Learned, STANDBY_KIND, Standby};
 use crate::view::{View, claims};
 
 /// Most endpoints of a part: beyond, all is compiled.
@@ -102,7 +103,7 @@ struct Reach<'a> {
 impl Reach<'_> {
     fn touch(&mut self, key: &Key) -> Option<()> {
         match &*key.kind {
-            ATTACHMENT_KIND => self.waiting.extend(key.name.parse::<EndpointName>()),
+            ATTACHMENT_KIND | STANDBY_KIND | LEARNED_KIND => self.waiting.extend(key.name.parse::<EndpointName>()),
             ADDRESS_CLAIM_KIND => {
                 self.waiting.extend(self.records.said(key).filter_map(claims::claimant));
                 self.everybody(claimed(key));
@@ -160,7 +161,7 @@ impl Reach<'_> {
     fn look(&self, name: &EndpointName) -> Holds {
         let mut holds = Holds::default();
         for version in self.records.object(&Kind::Endpoint.key(name)) {
-            holds.object(version);
+            holds.object(name, version, self.records);
         }
         for key in self.holdings.claims(name).iter().chain(self.claims.iter().copied()) {
             let mut claimants = self.records.said(key).filter_map(claims::claimant);
@@ -173,7 +174,10 @@ impl Reach<'_> {
 
     /// The keys of the facts about the reached ones.
     fn facts(&self) -> BTreeSet<Key> {
-        let attachments = self.holds.keys().map(Attachment::key);
+        let attachments = self
+            .holds
+            .keys()
+            .flat_map(|name| [Attachment::key(name), Standby::key(name), Learned::key(name)]);
         let claims = self.holds.values().flat_map(|holds| holds.claims.iter().cloned());
         attachments.chain(claims).collect()
     }

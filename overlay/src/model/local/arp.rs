@@ -51,13 +51,13 @@ pub(crate) fn answer(
 ) -> Result<Option<Verdict>, Reason> {
     let said = read(packet)?;
     let probe = said.request && said.sender.is_unspecified();
-    if said.mac != sender.port.mac.octets() || !(probe || sender.may_use(IpAddr::V4(said.sender))) {
+    if said.mac != sender.mac.octets() || !(probe || sender.may_use(IpAddr::V4(said.sender))) {
         return Err(Reason::NeighbourSpoof);
     }
     if !said.request || said.target == said.sender {
         let unknown = sender.owner(IpAddr::V4(said.sender)).is_none();
         let asked = !said.request && sender.is_elsewhere(destination);
-        return if asked || (floods && unknown) {
+        return if asked || (unknown && (floods || sender.is_allowed(said.sender.into()))) {
             Ok(None)
         } else {
             Err(Reason::Gratuitous)
@@ -68,10 +68,10 @@ pub(crate) fn answer(
     }
     match sender.owner(IpAddr::V4(said.target)) {
         Some(owner) => {
-            let reply = reply(owner.mac(), said.target, sender.port.mac, said.sender);
+            let reply = reply(owner.mac(), said.target, sender.mac, said.sender);
             Ok(Some(Verdict::Reply(reply)))
         }
-        None if floods => Ok(None),
+        None if floods || sender.is_allowed(said.target.into()) => Ok(None),
         None => Err(Reason::UnknownNeighbour),
     }
 }

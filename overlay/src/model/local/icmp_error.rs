@@ -120,7 +120,7 @@ fn may_be_told(ip: &Ip<'_>) -> bool {
     let silent = match ip.transport().map(|transport| transport.content) {
         Some(Content::Icmp { kind, .. }) if ip.source.is_ipv4() => matches!(kind, 3 | 4 | 5 | 11 | 12),
         Some(Content::Icmp { kind, .. }) => kind < 128 || kind == 137,
-        Some(Content::Ports { .. } | Content::Opaque) | None => false,
+        Some(Content::Ports { .. } | Content::Opaque | Content::Unknown) | None => false,
     };
     let nobody = ip.source.is_unspecified() || ip.source.is_multicast();
     !(later || silent || nobody)

@@ -49,7 +49,7 @@ pub(crate) fn answer(
 ) -> Result<Option<Verdict>, Reason> {
     let target = target(ip, message)?;
     let address = IpAddr::V6(target);
-    let floods = floods || owner::is_link_local64(address);
+    let floods = floods || owner::is_link_local64(address) || sender.is_allowed(address);
     let own = sender.has(address);
     let host = sender.ingress.host_mac.is_some_and(|mac| target == mac.link_local());
     let owner = sender.owner(address);
@@ -61,7 +61,7 @@ pub(crate) fn answer(
         (true, _) if own => Err(Reason::DadProbe),
         (true, _) if host => Err(Reason::HostLink),
         (true, Some(owner)) => {
-            let frame = advertisement(owner, target, sender.port.mac, ip.source);
+            let frame = advertisement(owner, target, sender.mac, ip.source);
             Ok(Some(Verdict::Reply(frame)))
         }
         (true, None) if floods => Ok(None),

@@ -34,6 +34,8 @@ pub(crate) enum Content {
     Icmp { kind: u8, code: u8, identifier: u16 },
     /// Anything else.
     Opaque,
+    /// Not known: the first fragment has not arrived.
+    Unknown,
 }
 
 /// What an ICMP message is to connections.

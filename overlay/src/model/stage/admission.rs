@@ -11,7 +11,7 @@ use crate::forwarding::{Direction, Forwarding};
 use crate::model::Reason;
 use crate::model::account::Account;
 use crate::model::parse::ip::{Fragment, Ip};
-use crate::model::parse::transport::{ACK, FIN, Message, RST, SYN, Transport, Tuple, tcp_flags};
+use crate::model::parse::transport::{ACK, Content, FIN, Message, RST, SYN, TCP, Transport, Tuple, tcp_flags};
 
 /// What a host remembers of packets.
 #[derive(Debug, Clone, Default)]
@@ -72,6 +72,22 @@ impl<'a> Passenger<'a> {
     ) -> Result<(), Reason> {
         if self.transport.message() == Some(Message::Error) {
             return related::check(&memory.connections, self, speaker);
+        }
+        if self.transport.content == Content::Unknown {
+            let tuple = Tuple::of(self.ip.source, self.ip.destination, self.transport);
+            let allowed = |side| {
+                self.allowed(
+                    Standing::of(tuple, side, None),
+                    source,
+                    destination,
+                    &mut memory.account,
+                )
+            };
+            return [Side::Initiator, Side::Responder]
+                .into_iter()
+                .any(allowed)
+                .then_some(())
+                .ok_or(Reason::FragmentState);
         }
         let standing = self.standing(&mut memory.connections)?;
         memory.account.length = self.ip.packet.len();
@@ -140,6 +156,15 @@ impl<'a> Passenger<'a> {
         says(Direction::Egress, (initiator, responder)) && says(Direction::Ingress, (responder, initiator))
     }
 
+    /// C9: whether it is a mid-stream TCP packet of an endpoint that moved here.
+    fn is_resumed(&self) -> bool {
+        let Entrance::Port(endpoint) = &self.entrance else {
+            return false;
+        };
+        let moved = self.domain.ports.get(endpoint).is_some_and(|port| port.options.moved);
+        moved && self.transport.protocol == TCP && tcp_flags(self.ip) != Some(SYN)
+    }
+
     /// The state of its connection behind it; none if it changes nothing.
     fn stepped(&self, standing: Standing) -> Option<State> {
         if matches!(self.transport.message(), Some(Message::Other)) {
@@ -147,6 +172,7 @@ impl<'a> Passenger<'a> {
         }
         Some(match standing.state {
             Some(state) => state.step(standing.side, tcp_flags(self.ip)),
+            None if self.is_resumed() => return None,
             None => State::first(self.transport),
         })
     }

@@ -22,6 +22,8 @@ pub(crate) enum State {
     /// This side sent the first FIN.
     Closing(Side),
     Closed,
+    /// One end sent a RST, which the other may have ignored.
+    Reset,
     OneWay,
     TwoWay,
     Echo,
@@ -63,11 +65,13 @@ impl State {
         match (self, side, step) {
             (Self::OneWay, Responder, _) => Self::TwoWay,
             (Self::OneWay | Self::TwoWay | Self::Echo, ..) => self,
+            (Self::Established | Self::Closing(_) | Self::Reset, _, Reset) => Self::Reset,
             (_, _, Reset) => Self::Closed,
+            (Self::Reset, _, Acknowledge) => Self::Established,
             (Self::Opening, Responder, Finish) => Self::Closing(Responder),
             (Self::Opening, Responder, Synchronize) => Self::Opened,
             (Self::Opening, Responder, Acknowledge) | (Self::Opened, Initiator, Acknowledge) => Self::Established,
-            (Self::Opened | Self::Established, side, Finish) => Self::Closing(side),
+            (Self::Opened | Self::Established | Self::Reset, side, Finish) => Self::Closing(side),
             (Self::Closing(first), side, Finish) if first != side => Self::Closed,
             _ => self,
         }
@@ -77,7 +81,7 @@ impl State {
     fn timeout(self) -> Duration {
         Duration::from_secs(match self {
             Self::Opening | Self::Opened | Self::Echo => 60,
-            Self::Established => 7440,
+            Self::Established | Self::Reset => 7440,
             Self::Closing(_) => 240,
             Self::Closed => 10,
             Self::OneWay => 120,
@@ -89,7 +93,7 @@ impl State {
     fn ends_with(self, side: Side, flags: Option<u8>) -> bool {
         let begins = flags.is_some_and(|flags| flags & (SYN | ACK) == SYN);
         match (self, side) {
-            (Self::Closed, _) | (Self::Closing(_), Side::Initiator) => begins,
+            (Self::Closed | Self::Reset, _) | (Self::Closing(_), Side::Initiator) => begins,
             _ => false,
         }
     }

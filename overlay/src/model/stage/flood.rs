@@ -47,7 +47,10 @@ pub(crate) fn receivers(
     account: &mut Account,
 ) -> BTreeSet<EndpointName> {
     let mut receivers = BTreeSet::new();
-    let ports = domain.ports.iter().filter(|(_, port)| port.vni == segment.vni);
+    let ports = domain
+        .ports
+        .iter()
+        .filter(|(_, port)| port.vni == segment.vni && !port.options.standby);
     for (endpoint, port) in ports.filter(|(_, port)| Some(port.mac) != sender) {
         let station = owner::station(domain, port.vni, port.mac.octets());
         let local = |far: End<'_>| End {
@@ -109,7 +112,7 @@ impl Sender<'_> {
         let destination = ethernet.destination();
         let fits = frame.len() - ETHERNET <= usize::from(segment.mtu);
         if !is_group(destination) {
-            if destination == self.port.mac.octets() {
+            if self.held(destination).is_some() {
                 return Err(Reason::UnknownDestination.into());
             }
             let router = owner::router(self.domain, segment.vni);

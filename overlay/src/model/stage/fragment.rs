@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use crate::model::Reason;
 use crate::model::parse::ip::{Fragment, Ip};
-use crate::model::parse::transport::Transport;
+use crate::model::parse::transport::{Content, Transport};
 use crate::types::name::{DomainName, EndpointName, Vni};
 
 /// How long a first fragment is remembered.
 const LIFETIME: Duration = Duration::from_secs(30);
+
+/// The lowest offset of a fragment that may overtake its first one.
+const EARLY_OFFSET_MIN: usize = 512;
 
 /// Where a packet came into a host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,6 +67,10 @@ impl Fragments {
         match first.filter(|first| now.saturating_sub(first.seen) < LIFETIME) {
             Some(first) if offset < first.header_end => Err(Reason::TinyFragment),
             Some(first) => Ok(first.transport),
+            None if offset >= EARLY_OFFSET_MIN => Ok(Transport {
+                protocol: ip.protocol,
+                content: Content::Unknown,
+            }),
             None => Err(Reason::FragmentState),
         }
     }

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::forwarding::{Forwarding, Group, Router, Station};
+use crate::forwarding::{Forwarding, Group, Router, Station, host_bits};
 use crate::types::name::{Mac, Vni};
 
 /// Of a frame for everybody: it is for nobody in particular.
@@ -94,7 +94,36 @@ pub(crate) fn may_use(domain: &Forwarding, vni: Vni, mac: Mac, address: IpAddr) 
         return false;
     }
     let owned = Owner::of(domain, vni, address).is_some_and(|owner| owner.mac() == mac);
-    owned || (is_link_local64(address) && Owner::exact(domain, vni, address).is_none())
+    let shared = || sharer(domain, vni, address, |other, _| other == mac).is_some();
+    owned || shared() || (is_link_local64(address) && Owner::exact(domain, vni, address).is_none())
+}
+
+/// S2a: the first of the selected stations that shares an address with its owner.
+pub(crate) fn sharer(
+    domain: &Forwarding,
+    vni: Vni,
+    address: IpAddr,
+    select: impl Fn(Mac, &Station) -> bool,
+) -> Option<Mac> {
+    let scope = if Owner::exact(domain, vni, address).is_some() {
+        0
+    } else {
+        let (_, owner) = Owner::by_prefix(domain, vni, address)?.station()?;
+        let prefix = longest(owner.prefixes.iter().map(|prefix| (prefix, *prefix)), address)?;
+        owner
+            .sharing
+            .as_ref()
+            .and_then(|sharing| sharing.scope(prefix))
+            .unwrap_or(0)
+    };
+    stations(domain, vni)
+        .filter(|(mac, station)| select(*mac, station))
+        .find_map(|(mac, station)| {
+            let mut sources = station.sharing.as_ref()?.sources.iter();
+            sources
+                .any(|source| source.contains(&address) && host_bits(*source) <= scope)
+                .then_some(mac)
+        })
 }
 
 /// The router that is a segment's gateway.

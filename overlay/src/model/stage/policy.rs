@@ -25,6 +25,8 @@ pub(crate) struct Spoken {
     port: u16,
     /// Type and code, if it is ICMP of its family.
     icmp: Option<(u8, u8)>,
+    /// F3: ports, type and code are not known.
+    unknown: bool,
 }
 
 impl Spoken {
@@ -34,11 +36,13 @@ impl Spoken {
         let icmp = match transport.content {
             Content::Icmp { .. } if live => Some((request, 0)),
             Content::Icmp { kind, code, .. } => Some((kind, code)),
-            Content::Ports { .. } | Content::Opaque => None,
+            Content::Unknown if initiator.protocol == if request == 8 { 1 } else { 58 } => Some((0, 0)),
+            Content::Ports { .. } | Content::Opaque | Content::Unknown => None,
         };
         Self {
             protocol: initiator.protocol,
             port: initiator.destination.1,
+            unknown: transport.content == Content::Unknown,
             icmp,
         }
     }
@@ -88,7 +92,35 @@ fn matches(rule: &Rule, local: End<'_>, far: End<'_>, what: Spoken) -> bool {
         Peer::Group(group) => far.groups.contains(group),
         Peer::Prefix(prefix) => prefix.contains(&far.address),
     };
-    subject && peer && speaks(&rule.protocol, what)
+    subject
+        && peer
+        && if what.unknown {
+            may_speak(rule, what)
+        } else {
+            speaks(&rule.protocol, what)
+        }
+}
+
+/// F3: an allow rule matches if it covers any port, a deny rule if it covers all.
+fn may_speak(rule: &Rule, what: Spoken) -> bool {
+    let (example, all) = match &rule.protocol {
+        Protocol::Tcp(ports) | Protocol::Udp(ports) | Protocol::Sctp(ports) => (
+            Spoken {
+                port: *ports.start(),
+                ..what
+            },
+            ports.contains(&1) && ports.contains(&u16::MAX),
+        ),
+        Protocol::Icmp(kind, code) => (
+            Spoken {
+                icmp: what.icmp.and(Some((kind.unwrap_or(0), code.unwrap_or(0)))),
+                ..what
+            },
+            kind.is_none(),
+        ),
+        Protocol::Any | Protocol::Number(_) => (what, true),
+    };
+    speaks(&rule.protocol, example) && (rule.action == Action::Allow || rule.action == Action::Deny && all)
 }
 
 fn speaks(protocol: &Protocol, what: Spoken) -> bool {

@@ -55,7 +55,7 @@ pub(crate) fn route<'a>(
     }
     let target = target(sender.domain, router, passenger)?;
     let (mac, station) = target.owner.and_then(Owner::station).ok_or(NOBODY)?;
-    if (target.segment.vni, mac) == (sender.port.vni, sender.port.mac) {
+    if (target.segment.vni, mac) == (sender.port.vni, sender.mac) {
         return Err(Reason::UnknownDestination.into());
     }
     Ok(Routed::On(Onward {
@@ -74,7 +74,7 @@ fn answer(sender: &Sender<'_>, router: &Router, ip: &Ip<'_>, frame: &[u8]) -> Re
     if !request || ip.options || ip.extended || ip.fragment != Fragment::None {
         return Err(Reason::RouterPort);
     }
-    Ok(Verdict::Reply(rewrite::echoed(frame, ip, sender.port.mac, router.mac)))
+    Ok(Verdict::Reply(rewrite::echoed(frame, ip, sender.mac, router.mac)))
 }
 
 struct Target<'a> {
@@ -101,7 +101,7 @@ fn target<'a>(domain: &'a Forwarding, router: &'a Router, passenger: &Passenger<
             let segment = segment(network)?;
             Ok(Target {
                 segment,
-                owner: Owner::exact(domain, segment.vni, *address),
+                owner: Owner::of(domain, segment.vni, *address),
             })
         }
     }

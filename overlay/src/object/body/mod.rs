@@ -281,6 +281,9 @@ impl TryFrom<NetworkV1> for NetworkSpec {
             vni: wire.vni,
             mtu: wire.mtu,
             unknown_unicast: UnknownUnicast::Drop,
+            dhcp: None,
+            dns: None,
+            multicast_rate: None,
             description: Description::default(),
         })
     }
@@ -331,6 +334,9 @@ impl TryFrom<EndpointV1> for EndpointSpec {
             addresses: wire.addresses.try_into()?,
             labels: wire.labels.try_into()?,
             allowed_addresses: AllowedAddresses::default(),
+            allowed_macs: Default::default(),
+            port_security: true,
+            container: None,
             allowed_hosts: wire.allowed_hosts.try_into()?,
             description: Description::default(),
         })

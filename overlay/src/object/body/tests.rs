@@ -14,6 +14,9 @@ fn endpoint() -> Spec {
             .unwrap(),
         allowed_addresses: AllowedAddresses::default(),
         allowed_hosts: vec!["fab1".parse().unwrap()].try_into().unwrap(),
+        allowed_macs: Default::default(),
+        port_security: true,
+        container: None,
     })
 }
 
@@ -83,6 +86,9 @@ fn network() -> Spec {
         vni,
         mtu: None,
         unknown_unicast: UnknownUnicast::Drop,
+        dhcp: None,
+        dns: None,
+        multicast_rate: None,
     })
 }
 
@@ -165,6 +171,9 @@ fn the_largest_objects_fit_into_a_record() {
         labels: labels.try_into().unwrap(),
         allowed_addresses: allowed.try_into().unwrap(),
         allowed_hosts: hosts.try_into().unwrap(),
+        allowed_macs: Default::default(),
+        port_security: true,
+        container: None,
     };
     let description = "\u{10000}".repeat(256).try_into().unwrap();
     let domain = DomainSpec {

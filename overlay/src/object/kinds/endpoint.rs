@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 pub use super::allowed_addresses::{AllowedAddresses, Source};
 use super::domain::Description;
 pub use super::labels::{LabelKey, LabelValue, Labels};
+use crate::object::bounded::Bounded;
 use crate::object::definition::{Cell, Column, Definition, Field};
 use crate::object::{Kind, SpecError};
 use crate::types::name::Mac;
@@ -36,7 +37,7 @@ pub struct EndpointSpec {
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     #[schema(value_type = std::collections::BTreeMap<String, String>)]
     pub labels: Labels,
-    /// More that it may send from, as a router or an appliance does, and that nobody is told it answers for.
+    /// Additional source addresses and prefixes. Several endpoints may list the same one.
     #[serde(default, skip_serializing_if = "AllowedAddresses::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub allowed_addresses: AllowedAddresses,
@@ -48,6 +49,51 @@ pub struct EndpointSpec {
     #[serde(default, skip_serializing_if = "Description::is_empty")]
     #[schema(value_type = String)]
     pub description: Description,
+    /// Additional source MAC addresses, for nested guests or VRRP. Several endpoints may list the same one.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub allowed_macs: Bounded<Mac, 64>,
+    /// If false, it may use any MAC and IP address that no other endpoint has.
+    #[serde(default = "enabled", skip_serializing_if = "Clone::clone")]
+    pub port_security: bool,
+    /// Set on endpoints that `fabric-cni` manages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<Box<Container>>,
+}
+
+fn enabled() -> bool {
+    true
+}
+
+/// The CNI attachment that an endpoint was created for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Container {
+    /// The ID of the node that runs the container.
+    #[schema(value_type = String)]
+    pub node: Description,
+    /// The runtime's container ID.
+    #[schema(value_type = String)]
+    pub id: Description,
+    /// The interface in the container.
+    #[schema(value_type = String)]
+    pub interface: Description,
+    /// The name of the CNI network configuration.
+    #[schema(value_type = String)]
+    pub network: Description,
+}
+
+impl EndpointSpec {
+    /// Whether it may use MAC addresses besides its own.
+    #[must_use]
+    pub fn has_more_macs(&self) -> bool {
+        !self.port_security || !self.allowed_macs.is_empty()
+    }
+
+    /// Whether it may use any address that other endpoints can be permitted too.
+    pub(crate) fn shares(&self) -> bool {
+        self.has_more_macs() || !self.allowed_addresses.is_empty()
+    }
 }
 
 impl Definition for EndpointSpec {
@@ -59,6 +105,9 @@ impl Definition for EndpointSpec {
         Field::new(5, "allowedAddresses"),
         Field::new(6, "allowedHosts"),
         Field::new(7, "description").since(3),
+        Field::new(8, "allowedMacs").since(4),
+        Field::new(9, "portSecurity").since(4),
+        Field::new(10, "container").since(4),
     ];
     const COLUMNS: &[Column] = &[
         ("NETWORK", Cell::Spec("network")),

@@ -7,3 +7,4 @@ pub(crate) mod labels;
 pub mod network;
 pub mod policy;
 pub mod router;
+pub mod services;

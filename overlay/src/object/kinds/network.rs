@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::domain::Description;
+use super::services::{Dhcp, Dns};
 use crate::object::SpecError;
 use crate::object::definition::{Cell, Column, Definition, Field};
 use crate::types::name::{Mtu, Vni};
@@ -46,6 +47,16 @@ pub struct NetworkSpec {
     #[serde(default, skip_serializing_if = "Description::is_empty")]
     #[schema(value_type = String)]
     pub description: Description,
+    /// Off when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dhcp: Option<Box<Dhcp>>,
+    /// Off when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dns: Option<Dns>,
+    /// Broadcast and multicast packets that each endpoint may send per second; 5,000 when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u32>)]
+    pub multicast_rate: Option<PacketRate>,
 }
 
 impl Definition for NetworkSpec {
@@ -55,6 +66,9 @@ impl Definition for NetworkSpec {
         Field::new(3, "mtu"),
         Field::new(4, "unknownUnicast"),
         Field::new(5, "description").since(3),
+        Field::new(6, "dhcp").since(4),
+        Field::new(7, "dns").since(4),
+        Field::new(8, "multicastRate").since(4),
     ];
     const COLUMNS: &[Column] = &[
         ("SUBNETS", Cell::Spec("subnets")),
@@ -80,6 +94,30 @@ impl NetworkSpec {
             .filter(|subnet| subnet.net().contains(&prefix.net()));
         let mut gateways = parted.map(|subnet| (subnet.gateway(), *subnet));
         gateways.find(|(gateway, _)| prefix.contains(*gateway))
+    }
+}
+
+/// 1 to 1,000,000 packets per second.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "u32")]
+pub struct PacketRate(u32);
+
+impl PacketRate {
+    /// Packets per second.
+    #[must_use]
+    pub fn get(self) -> u32 {
+        self.0
+    }
+}
+
+impl TryFrom<u32> for PacketRate {
+    type Error = SpecError;
+
+    fn try_from(rate: u32) -> Result<Self, SpecError> {
+        (1..=1_000_000)
+            .contains(&rate)
+            .then_some(Self(rate))
+            .ok_or(SpecError::Rate(rate))
     }
 }
 

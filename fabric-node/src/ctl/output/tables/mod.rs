@@ -205,7 +205,8 @@ pub(crate) fn attached(attached: &Attached) -> String {
         mac,
         ..
     } = attached;
-    format!("{domain}/{endpoint} attached on {node}: interface {interface}, MAC {mac}, addresses {addresses}")
+    let state = if attached.standby { "on standby" } else { "attached" };
+    format!("{domain}/{endpoint} {state} on {node}: interface {interface}, MAC {mac}, addresses {addresses}")
 }
 
 pub(crate) fn detached(detached: &Detached) -> String {

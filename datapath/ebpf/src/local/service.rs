@@ -1,0 +1,128 @@
+//! Punts to the daemon's own services: DHCP, DNS, migration and address learning. Policy does not apply to them.
+
+use datapath_common::punt::{KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_NEW_MAC, KIND_STANDBY, KIND_UNRESOLVED};
+use datapath_common::{
+    Address, HERE, LIMIT_DNS, LIMIT_LEARN, LIMIT_PUNT, LIMIT_RESOLVE, NEIGHBOUR_LEARNED, NEIGHBOUR_ROUTER,
+    NEIGHBOUR_SHARED, Neighbour, PORT_MORE_MACS, PORT_STANDBY, Port, Reason, SEGMENT_DHCP, SEGMENT_DNS,
+    STATION_SECONDARY, Segment, slot,
+};
+
+use super::punt;
+use crate::base::entry;
+use crate::base::headers::{Ethernet, protocol};
+use crate::base::owner::{self, group, mac_bytes, mac_words, neighbour, prefix, same, station};
+use crate::base::packet::Packet;
+use crate::base::walk::{IP_FRAGMENT, On, Walk};
+use crate::conntrack::limit;
+use crate::parse::icmp;
+
+const DNS_PORT: u32 = 53;
+const DHCP4_PORT: u32 = 67;
+const DHCP6_PORT: u32 = 547;
+const ROUTER_SOLICITATION: u8 = 133;
+
+/// Checks a frame's source MAC. Returns the port with that MAC as its own, so later stages need not know of additional ones.
+#[inline(always)]
+pub fn check_mac(
+    packet: &Packet,
+    walk: &mut Walk,
+    port: &'static Port,
+    frame: &Ethernet,
+) -> Result<&'static Port, Reason> {
+    let own = same(frame.source, mac_words(&port.mac));
+    let more = port.flags & PORT_MORE_MACS != 0;
+    if port.flags & PORT_STANDBY != 0 && (own || more) {
+        send(packet, walk, port.endpoint, KIND_STANDBY);
+        return Err(Reason::Standby);
+    }
+    if own {
+        return Ok(port);
+    }
+    if !more {
+        return Err(Reason::SourceMac);
+    }
+    walk.depends(On::Source, slot::station(port.vni, mac_bytes(frame.source)));
+    match station(port.vni, frame.source) {
+        Some(station) if station.peer == HERE && station.endpoint == port.endpoint => {
+            return entry::port_with_mac(mac_bytes(frame.source)).ok_or(Reason::NoProgram);
+        }
+        Some(station) if station.flags & STATION_SECONDARY == 0 => {}
+        _ => _ = send(packet, walk, port.endpoint, KIND_NEW_MAC),
+    }
+    Err(Reason::SourceMac)
+}
+
+/// Punts a DHCP or DNS request, and returns whether the packet was one.
+#[inline(always)]
+pub fn take(packet: &Packet, walk: &Walk, port: &Port, segment: &Segment) -> Result<bool, Reason> {
+    if segment.flags & (SEGMENT_DHCP | SEGMENT_DNS) == 0 || walk.ip.is(IP_FRAGMENT) {
+        return Ok(false);
+    }
+    let (udp, to) = (walk.key.protocol == protocol::UDP.into(), walk.key.ports & 0xffff);
+    let dns = (udp || walk.key.protocol == protocol::TCP.into()) && to == DNS_PORT;
+    let dhcp = udp && to == if walk.ip.v4() { DHCP4_PORT } else { DHCP6_PORT }
+        || icmp::kind6(&walk.ip) == Some(ROUTER_SOLICITATION);
+    let kind = if dns && segment.flags & SEGMENT_DNS != 0 && is_service(walk) {
+        if !owner::has(port.vni, &walk.key.source, walk.ip.v4(), mac_words(&port.mac)) {
+            return Err(Reason::SourceAddress);
+        }
+        KIND_DNS
+    // A client with an outdated address must get its NAK, so the source is not checked.
+    } else if dhcp
+        && segment.flags & SEGMENT_DHCP != 0
+        && (group(Ethernet::with(walk.flow.frame, 0).destination) || is_service(walk))
+    {
+        KIND_DHCP
+    } else {
+        return Ok(false);
+    };
+    send(packet, walk, port.endpoint, kind)
+        .then_some(true)
+        .ok_or(Reason::RateLimit)
+}
+
+#[inline(never)]
+fn is_service(walk: &Walk) -> bool {
+    neighbour(walk.flow.vni, &walk.key.destination).is_some_and(|owner| owner.flags & NEIGHBOUR_ROUTER != 0)
+}
+
+/// Reports an ARP or ND message in which the port announces a shared address, unless that is known already.
+#[inline(always)]
+pub fn announce(packet: &Packet, walk: &Walk, port: &Port, address: &Address, v4: bool) {
+    if let Some(holder) = shared(port.vni, address, v4)
+        && (holder.flags & NEIGHBOUR_LEARNED == 0 || !same(mac_words(&holder.mac), mac_words(&port.mac)))
+    {
+        send(packet, walk, port.endpoint, KIND_ANNOUNCEMENT);
+    }
+}
+
+/// Reports a routed packet to a shared address that nobody announced, so that the daemon asks for it by ARP or ND.
+#[inline(always)]
+pub fn resolve(packet: &Packet, walk: &Walk) {
+    if shared(walk.flow.vni, &walk.key.destination, walk.ip.v4())
+        .is_some_and(|holder| holder.flags & NEIGHBOUR_LEARNED == 0)
+    {
+        send(packet, walk, walk.flow.endpoint, KIND_UNRESOLVED);
+    }
+}
+
+/// The holder of a shared address.
+#[inline(never)]
+fn shared(vni: u32, address: &Address, v4: bool) -> Option<&'static Neighbour> {
+    if neighbour(vni, address).is_some() {
+        return None;
+    }
+    prefix(vni, address, v4).filter(|holder| holder.flags & NEIGHBOUR_SHARED != 0)
+}
+
+/// Punts the frame within the endpoint's limit for its kind.
+#[inline(never)]
+fn send(packet: &Packet, walk: &Walk, endpoint: u32, kind: u32) -> bool {
+    let limit = match kind {
+        KIND_DHCP => LIMIT_PUNT,
+        KIND_DNS => LIMIT_DNS,
+        KIND_UNRESOLVED => LIMIT_RESOLVE,
+        _ => LIMIT_LEARN,
+    };
+    limit::take(endpoint, limit, walk.nanoseconds) && punt::write(packet, walk, endpoint, kind).is_ok()
+}

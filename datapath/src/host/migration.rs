@@ -1,0 +1,132 @@
+//! Exports and imports the conntrack entries of a migrating endpoint.
+
+use std::collections::HashMap;
+
+use datapath_common::connection::{State, elapsed};
+use datapath_common::{
+    CONNECTIONS_MAX, Connection, ConnectionKey, ESTABLISHED_DOMAIN, ESTABLISHED_MAX, LIMIT_REMOTE, shares,
+};
+use ipnet::IpNet;
+use overlay::forwarding::TrackedConnection;
+use overlay::name::{DomainName, EndpointName};
+
+use super::datapath::Datapath;
+use crate::bpf::maps::Maps;
+use crate::error::Error;
+use crate::monitor::conntrack_gc::{is_over, said, seconds};
+use crate::table::ids::Name;
+use crate::table::tables::{address, ip};
+
+impl Datapath {
+    /// The live connections of a domain that have an end in one of the prefixes. They outlast the endpoint's port.
+    pub fn export_connections(&self, domain: &DomainName, prefixes: &[IpNet]) -> Result<Vec<TrackedConnection>, Error> {
+        let domain = self.state.numbers.number(&Name {
+            domain: domain.clone(),
+            endpoint: None,
+        });
+        let (maps, now, mut found) = (&self.state.maps, seconds(), Vec::new());
+        // The datapath promotes entries in this order, so none is missed.
+        for map in [&maps.crowded, &maps.half_open, &maps.connections] {
+            let entries = map.read_all()?.into_iter().filter(|(key, entry)| {
+                Some(key.domain) == domain
+                    && !is_over(*entry, now)
+                    && (covers(prefixes, key.source) || covers(prefixes, key.destination))
+            });
+            found.extend(entries.map(|(key, entry)| TrackedConnection {
+                tuple: (ip(key.source), ip(key.destination), key.protocol, key.ports),
+                state: entry.state,
+                idle: elapsed(entry.seen, now),
+            }));
+        }
+        Ok(found)
+    }
+
+    /// Adds the connections of an endpoint with these prefixes, before its port is programmed. An entry that this host has
+    /// seen more recently stays.
+    pub fn import_connections(
+        &mut self,
+        (domain, endpoint): (&DomainName, &EndpointName),
+        prefixes: &[IpNet],
+        connections: &[TrackedConnection],
+    ) -> Result<(), Error> {
+        let (numbers, now) = (self.assign_names(domain, [endpoint].into_iter())?, seconds());
+        let entry = |it: &TrackedConnection| {
+            let (source, destination, protocol, ports) = it.tuple;
+            let key = ConnectionKey {
+                domain: numbers.domain,
+                ports,
+                protocol,
+                source: address(source),
+                destination: address(destination),
+            };
+            let endpoint = numbers.endpoints[endpoint] | if covers(prefixes, key.source) { 0 } else { LIMIT_REMOTE };
+            (
+                key,
+                Connection {
+                    seen: now.wrapping_sub(it.idle),
+                    state: it.state,
+                    endpoint,
+                },
+            )
+        };
+        let mut new = connections.iter().map(entry).collect();
+        remove_older(&self.state.maps, &mut new)?;
+        insert(&self.state.maps, new)
+    }
+}
+
+/// Of two entries for one connection, in either direction, removes the older from the maps or from `new`. Conntrack GC
+/// corrects the quota counters.
+fn remove_older(maps: &Maps, new: &mut HashMap<ConnectionKey, Connection>) -> Result<(), Error> {
+    for map in [&maps.crowded, &maps.half_open, &maps.connections] {
+        let mut outdated = Vec::new();
+        for (key, local) in map.read_all()? {
+            let reversed = ConnectionKey {
+                ports: key.ports.rotate_left(16),
+                source: key.destination,
+                destination: key.source,
+                ..key
+            };
+            for same in [key, reversed] {
+                match new.get(&same) {
+                    Some(imported) if elapsed(imported.seen, local.seen) > 0 => drop(new.remove(&same)),
+                    Some(_) => outdated.push(key),
+                    None => {}
+                }
+            }
+        }
+        map.remove(&outdated).map_err(|stopped| stopped.error)?;
+    }
+    Ok(())
+}
+
+/// Writes established connections to the permanent table as far as the quotas allow, and all others to the LRU table.
+fn insert(maps: &Maps, new: HashMap<ConnectionKey, Connection>) -> Result<(), Error> {
+    let (before, mut counters) = (maps.established.read()?, std::collections::BTreeMap::new());
+    let (mut permanent, mut others) = (Vec::new(), Vec::new());
+    for (key, entry) in new {
+        let quotas = [entry.endpoint, ESTABLISHED_DOMAIN | key.domain, ESTABLISHED_DOMAIN];
+        let used @ [endpoint, domain, all] = quotas.map(|quota| {
+            counters
+                .get(&quota)
+                .or_else(|| before.get(&quota))
+                .map_or(0, |count| said(*count))
+        });
+        let fits = endpoint < ESTABLISHED_MAX.into() && shares(domain, u64::from(CONNECTIONS_MAX).saturating_sub(all));
+        if fits && State::from_number(entry.state).is_some_and(State::permanent) {
+            counters.extend(quotas.into_iter().zip(used.map(|count| count + 1)));
+            permanent.push((key, entry));
+        } else {
+            others.push((key, Connection { endpoint: 0, ..entry }));
+        }
+    }
+    maps.connections
+        .put(&permanent)
+        .and_then(|()| maps.half_open.put(&others))
+        .and_then(|()| maps.established.put(&Vec::from_iter(counters)))
+        .map_err(|stopped| stopped.error)
+}
+
+fn covers(prefixes: &[IpNet], address: [u8; 16]) -> bool {
+    prefixes.iter().any(|prefix| prefix.contains(&ip(address)))
+}

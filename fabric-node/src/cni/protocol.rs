@@ -1,0 +1,133 @@
+//! The messages of the CNI specification.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use membership::id::Label;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::api::types::Attached;
+use crate::api::types::error::Code;
+use crate::ctl::Problem;
+
+/// Oldest first.
+pub(super) const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", LATEST];
+pub(super) const LATEST: &str = "1.1.0";
+
+pub(super) const INCOMPATIBLE_VERSION: u32 = 1;
+pub(super) const UNKNOWN_CONTAINER: u32 = 3;
+pub(super) const INVALID_ENVIRONMENT: u32 = 4;
+pub(super) const UNDECODABLE: u32 = 6;
+pub(super) const INVALID_CONFIGURATION: u32 = 7;
+const TRY_AGAIN: u32 = 11;
+pub(super) const UNAVAILABLE: u32 = 50;
+/// Codes from 100 on are the plugin's own.
+pub(super) const FAILED: u32 = 100;
+
+/// The plugin's configuration. Runtimes add keys of their own.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Config {
+    pub(super) cni_version: String,
+    #[serde(default)]
+    pub(super) name: String,
+    pub(super) domain: Label,
+    pub(super) network: Label,
+    #[serde(default)]
+    pub(super) labels: BTreeMap<String, String>,
+    pub(super) api: Option<String>,
+    pub(super) prev_result: Option<Success>,
+    #[serde(rename = "cni.dev/valid-attachments")]
+    pub(super) valid_attachments: Option<Vec<Attachment>>,
+    /// The name of that key in libcni 1.2.0.
+    #[serde(rename = "cni.dev/attachments")]
+    pub(super) attachments: Option<Vec<Attachment>>,
+}
+
+/// One interface of one container.
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+pub(super) struct Attachment {
+    #[serde(rename = "containerID")]
+    pub(super) id: String,
+    pub(super) ifname: String,
+}
+
+/// The result of ADD.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Success {
+    interfaces: Vec<Value>,
+    ips: Vec<Value>,
+    routes: Vec<Value>,
+    dns: serde_json::Map<String, Value>,
+}
+
+impl Success {
+    /// Appends an attachment to the result of the earlier plugins.
+    pub(super) fn new(config: &Config, attached: &Attached, ifname: &str, netns: &str) -> Self {
+        let mut result = config.prev_result.clone().unwrap_or_default();
+        let mut interface = json!({"name": ifname, "mac": attached.mac, "sandbox": netns});
+        if config.cni_version == LATEST {
+            interface["mtu"] = json!(attached.mtu);
+        }
+        result
+            .interfaces
+            .extend([json!({"name": attached.interface}), interface]);
+        for address in attached
+            .addresses
+            .iter()
+            .filter_map(|address| address.parse::<IpNet>().ok())
+        {
+            let mut ip = json!({"address": address, "interface": result.interfaces.len() - 1});
+            if let Some(gateway) = attached.gateways.iter().find(|gateway| address.contains(*gateway)) {
+                ip["gateway"] = json!(gateway);
+            }
+            if config.cni_version.starts_with("0.") {
+                ip["version"] = json!(if address.addr().is_ipv4() { "4" } else { "6" });
+            }
+            result.ips.push(ip);
+        }
+        for (default, v4) in [("0.0.0.0/0", true), ("::/0", false)] {
+            let gateway = attached.gateways.iter().find(|gateway| IpAddr::is_ipv4(gateway) == v4);
+            result
+                .routes
+                .extend(gateway.map(|gateway| json!({"dst": default, "gw": gateway})));
+        }
+        if !attached.resolvers.is_empty() {
+            result.dns.insert("nameservers".into(), json!(attached.resolvers));
+            result
+                .dns
+                .insert("search".into(), json!([format!("{}.internal", attached.domain)]));
+        }
+        result
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Failure {
+    pub(super) code: u32,
+    pub(super) msg: String,
+}
+
+impl Failure {
+    pub(super) fn new(code: u32, message: impl ToString) -> Self {
+        Self {
+            code,
+            msg: message.to_string(),
+        }
+    }
+}
+
+impl From<Problem> for Failure {
+    fn from(problem: Problem) -> Self {
+        let code = match &problem {
+            Problem::Api(error) if error.code == Code::InvalidManifest => INVALID_CONFIGURATION,
+            Problem::Api(error) if error.code == Code::TryAgain => TRY_AGAIN,
+            Problem::NoDaemon(_) | Problem::Silent(_) => TRY_AGAIN,
+            _ => FAILED,
+        };
+        Self::new(code, problem.text().trim())
+    }
+}

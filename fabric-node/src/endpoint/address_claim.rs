@@ -1,0 +1,191 @@
+//! Claims IPv4 addresses for endpoints from the anchors.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use ipnet::{IpNet, Ipv4Net};
+use membership::claim::ClaimError;
+use membership::id::{Label, NodeId, Scope};
+use membership::service::FactWrite;
+use overlay::address::claim_key;
+use overlay::fact::{ADDRESS_CLAIM_KIND, AddressClaim, Content as _};
+use overlay::view::View;
+use tokio::time::Instant;
+
+use super::local::LocalEndpoints;
+use crate::api::types::error::ApiError;
+use crate::display::called;
+
+/// How long a majority of the anchors is waited for, and how often it is looked for.
+const ANCHORS_MAX: Duration = Duration::from_secs(4);
+
+const ANCHORS_AGAIN: Duration = Duration::from_millis(100);
+
+/// Addresses that are asked for in one subnet before it is given up.
+const CLAIMS_MAX: usize = 64;
+
+/// Waits for a majority of the anchors if the endpoint needs an address from them. Asking anchors that are away would take
+/// long, and nobody else could write meanwhile.
+pub(super) async fn witnesses(local: &LocalEndpoints, view: &View, name: &Label) -> Result<(), ApiError> {
+    let given_up = Instant::now() + ANCHORS_MAX;
+    let needs_anchors = |subnet: &Ipv4Net| {
+        !reusable(local, view, name)
+            .iter()
+            .any(|address| IpNet::V4(*subnet).contains(address))
+    };
+    while !local.membership.is_majority_there() && view.unaddressed(name).iter().any(needs_anchors) {
+        if Instant::now() >= given_up {
+            let message = format!(
+                "{}/{name} needs an address that a majority of the anchors witnesses, and too few can be reached (`fabricctl anchor \
+                 list`); try again, or give it one in spec.addresses",
+                view.domain
+            );
+            return Err(ApiError::try_again(message));
+        }
+        tokio::time::sleep(ANCHORS_AGAIN).await;
+    }
+    Ok(())
+}
+
+/// What an endpoint had before it lacked an address.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Before<'a> {
+    /// Its addresses: to be claimed again, if they are free.
+    pub(crate) had: &'a [IpAddr],
+    /// Whether to take no other one while the host that claimed one of these for it is a member and says so still: its claim may
+    /// count again soon.
+    pub(crate) insists: bool,
+}
+
+/// Claims the addresses that an endpoint of this host lacks, if it does still.
+pub(crate) async fn complete(
+    local: &LocalEndpoints,
+    domain: &Label,
+    name: &Label,
+    before: Before<'_>,
+) -> Result<(), ApiError> {
+    let _turn = local.writes.lock().await;
+    let here = local.membership.id();
+    let Some(view) = local.sight.read(domain).view else {
+        return Ok(());
+    };
+    let attachment = view.endpoints.get(name).and_then(|seen| seen.attachment.as_ref());
+    if attachment.is_none_or(|(host, _)| *host != here) {
+        return Ok(());
+    }
+    let writes = claims(local, &view, name, before).await?;
+    if !writes.is_empty() {
+        local
+            .membership
+            .write_facts(Scope::Domain(domain.clone()), writes)
+            .await?;
+        tracing::info!(%domain, endpoint = %name, "claimed an address that it lacked");
+    }
+    Ok(())
+}
+
+/// Claims an address in each subnet in which the endpoint has none.
+pub(super) async fn claims(
+    local: &LocalEndpoints,
+    view: &View,
+    name: &Label,
+    before: Before<'_>,
+) -> Result<Vec<FactWrite>, ApiError> {
+    let mut writes = Vec::new();
+    let Some(network) = view.endpoints.get(name).map(|seen| seen.spec.network.clone()) else {
+        return Ok(writes);
+    };
+    for subnet in view.unaddressed(name) {
+        let preferred = [before.had, &reusable(local, view, name)].concat();
+        let candidates = view.candidates(name, subnet, &preferred);
+        let said = claim_in(local, (&view.domain, name), &network, subnet, (candidates, before)).await?;
+        writes.push(FactWrite {
+            key: said.key(),
+            body: Some(said.encode()?),
+        });
+    }
+    Ok(writes)
+}
+
+/// For a container, the addresses that this host still holds for deleted endpoints. One absent member blocks every release,
+/// so container churn would otherwise exhaust the subnet.
+fn reusable(local: &LocalEndpoints, view: &View, name: &Label) -> Vec<IpAddr> {
+    let Some(seen) = view
+        .endpoints
+        .get(name)
+        .filter(|seen| seen.spec.container.is_some() && view.unreadable.is_empty())
+    else {
+        return Vec::new();
+    };
+    let is_deleted = |endpoint: &str| {
+        endpoint
+            .parse::<Label>()
+            .is_ok_and(|name| !view.endpoints.contains_key(&name))
+    };
+    let claims = claims_of(local, local.membership.id(), &Scope::Domain(view.domain.clone())).into_iter();
+    claims
+        .filter(|claim| claim.network == seen.spec.network.as_str() && is_deleted(&claim.endpoint))
+        .map(|claim| claim.address)
+        .collect()
+}
+
+async fn claim_in(
+    local: &LocalEndpoints,
+    (domain, name): (&Label, &Label),
+    network: &Label,
+    subnet: Ipv4Net,
+    (candidates, before): (impl Iterator<Item = Ipv4Addr>, Before<'_>),
+) -> Result<AddressClaim, ApiError> {
+    let scope = Scope::Domain(domain.clone());
+    for address in candidates.take(CLAIMS_MAX).map(IpAddr::V4) {
+        match local
+            .membership
+            .claim(scope.clone(), &claim_key(network, address))
+            .await
+        {
+            Ok(claim) => {
+                return Ok(AddressClaim {
+                    network: network.to_string(),
+                    endpoint: name.to_string(),
+                    address,
+                    claim,
+                });
+            }
+            Err(ClaimError::Held { holder, .. })
+                if before.insists && before.had.contains(&address) && says(local, holder, &scope, name, address) =>
+            {
+                let host = called(&[holder], &local.sight.names()).concat();
+                let message = format!(
+                    "{domain}/{name} had {address}, which {host} holds for it: that claim may count again soon"
+                );
+                return Err(ApiError::try_again(message));
+            }
+            Err(ClaimError::Held { .. }) => {}
+            Err(error @ ClaimError::Key(_)) => return Err(ApiError::refused(format!("{domain}/{name}: {error}"))),
+            Err(error) => {
+                let message = format!("no address in {subnet} could be claimed for {domain}/{name}: {error}");
+                return Err(ApiError::try_again(message));
+            }
+        }
+    }
+    Err(ApiError::refused(format!(
+        "{domain}/{name}: no address of {subnet} is free; give it one in spec.addresses or the network a larger subnet"
+    )))
+}
+
+/// Whether a host says that it claimed an address for an endpoint.
+fn says(local: &LocalEndpoints, host: NodeId, scope: &Scope, endpoint: &Label, address: IpAddr) -> bool {
+    claims_of(local, host, scope)
+        .iter()
+        .any(|claim| claim.address == address && claim.endpoint == endpoint.as_str())
+}
+
+fn claims_of(local: &LocalEndpoints, host: NodeId, scope: &Scope) -> Vec<AddressClaim> {
+    local.membership.read(|replica| {
+        let facts = replica.facts_from(scope, host);
+        let claims = facts.filter(|fact| &*fact.key.kind == ADDRESS_CLAIM_KIND);
+        claims
+            .filter_map(|fact| AddressClaim::decode(fact.body.as_ref()?).ok())
+            .collect()
+    })
+}

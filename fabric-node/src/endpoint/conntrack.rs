@@ -1,0 +1,116 @@
+//! Fetches the conntrack entries of an endpoint that moves here.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use ipnet::IpNet;
+use membership::id::{Label, NodeId, Scope};
+use overlay::fact::Attachment;
+use overlay::forwarding::TrackedConnection;
+use overlay::view::{SeenEndpoint, View};
+
+use super::attach::Cause;
+use super::local::LocalEndpoints;
+use crate::reconcile::wire::{self, CONNECTIONS_PAGE, Request, Response};
+
+/// How long a host may take for one page. The guest has no network meanwhile.
+const CALL_MAX: Duration = Duration::from_secs(1);
+/// More than the conntrack tables hold.
+const PAGES_MAX: usize = 32;
+
+/// Imports the entries of the previous host. If that does not answer, the hosts of the endpoint's peers have the same
+/// entries. Returns whether the endpoint comes from another host.
+pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, cause: Cause) -> bool {
+    let (domain, here) = (&view.domain, local.membership.id());
+    let Some(seen) = view
+        .endpoints
+        .get(name)
+        .filter(|_| local.require_workload_facts().is_ok())
+    else {
+        return false;
+    };
+    let detached_on = || {
+        local
+            .membership
+            .read(|replica| replica.last_origin(&Scope::Domain(domain.clone()), &Attachment::key(name)))
+    };
+    let source = seen
+        .attachment
+        .as_ref()
+        .map(|(host, _)| *host)
+        .or_else(detached_on)
+        .filter(|host| *host != here);
+    let prefixes = prefixes(seen);
+    let from_source = match source {
+        Some(host) => fetch(local, host, domain, &prefixes).await,
+        None if cause == Cause::Cutover => None,
+        None => return false,
+    };
+    let connections = match from_source {
+        Some(connections) => connections,
+        None => {
+            let peers = local
+                .waiter
+                .hosts(domain)
+                .into_iter()
+                .filter(|host| *host != here && Some(*host) != source);
+            join_all(peers.map(|host| fetch(local, host, domain, &prefixes)))
+                .await
+                .into_iter()
+                .flatten()
+                .flatten()
+                .collect()
+        }
+    };
+    if !connections.is_empty() {
+        let (count, endpoint) = (connections.len(), (domain.clone(), name.clone()));
+        let import = local.waiter.reconcile.with_datapath(move |datapath| {
+            datapath.import_connections((&endpoint.0, &endpoint.1), &prefixes, &connections)
+        });
+        match import.await {
+            Ok(()) => tracing::info!(%domain, endpoint = %name, count, "imported connections"),
+            Err(error) => tracing::warn!(%domain, endpoint = %name, %error, "cannot import connections"),
+        }
+    }
+    true
+}
+
+/// The addresses that the endpoint's connections may have.
+fn prefixes(seen: &SeenEndpoint) -> Vec<IpNet> {
+    if !seen.spec.port_security {
+        return vec![IpNet::V4(Default::default()), IpNet::V6(Default::default())];
+    }
+    let own = seen.addresses().chain(seen.spec.mac.map(|mac| mac.link_local().into()));
+    own.map(IpNet::from)
+        .chain(seen.spec.allowed_addresses.iter().map(|prefix| prefix.net()))
+        .collect()
+}
+
+async fn fetch(
+    local: &LocalEndpoints,
+    host: NodeId,
+    domain: &Label,
+    prefixes: &[IpNet],
+) -> Option<Vec<TrackedConnection>> {
+    let mut all = Vec::new();
+    for _ in 0..PAGES_MAX {
+        let request = Request::Connections {
+            domain: domain.clone(),
+            prefixes: prefixes.to_vec(),
+            after: all.last().copied(),
+        };
+        let answer = local
+            .membership
+            .call(host, wire::encode(&request).ok()?, CALL_MAX)
+            .await;
+        let answer = answer.inspect_err(|error| tracing::warn!(%domain, %host, %error, "cannot fetch connections"));
+        let Response::Connections(page) = wire::decode(&answer.ok()?).ok()? else {
+            return None;
+        };
+        all.extend_from_slice(&page);
+        if page.len() < CONNECTIONS_PAGE {
+            break;
+        }
+    }
+    Some(all)
+}

@@ -1,0 +1,87 @@
+//! Detaches endpoints and removes standby ports.
+
+use membership::id::{Label, Scope};
+use membership::service::FactWrite;
+use overlay::fact::{Attachment, Binding};
+use overlay::object::Kind;
+use tokio::time::Instant;
+
+use super::attach::HERE_MAX;
+use super::local::LocalEndpoints;
+use super::placement::bound_to;
+use crate::api::types::Detached;
+use crate::api::types::Release;
+use crate::api::types::error::ApiError;
+use crate::display::title;
+use crate::reconcile::withdraw::Own;
+use overlay::view::workload::Standby;
+
+/// As [`release`], but fails if the endpoint is attached elsewhere or does not exist.
+pub(crate) async fn detach(local: &LocalEndpoints, domain: &Label, name: &Label) -> Result<Detached, ApiError> {
+    let released = release(local, domain, name, &Release::default()).await?;
+    if released.was_attached {
+        return Ok(released);
+    }
+    let seen = local.sight.read(domain);
+    let endpoint = seen.view.as_ref().and_then(|view| view.endpoints.get(name));
+    let endpoint = endpoint.ok_or_else(|| {
+        let what = title(Kind::Endpoint, domain, name);
+        ApiError::not_found(format!("there is no {what}, so it is attached nowhere"))
+    })?;
+    match &endpoint.attachment {
+        Some((host, _)) => {
+            let host = local
+                .sight
+                .names()
+                .get(host)
+                .map_or_else(|| host.to_string(), ToString::to_string);
+            Err(ApiError::refused(format!(
+                "{domain}/{name} is attached on {host}; detach it there"
+            )))
+        }
+        None => Ok(released),
+    }
+}
+
+/// Withdraws this host's attachment or standby port, if it has one.
+pub(crate) async fn release(
+    local: &LocalEndpoints,
+    domain: &Label,
+    name: &Label,
+    only: &Release,
+) -> Result<Detached, ApiError> {
+    let turn = local.writes.lock().await;
+    let (scope, here) = (Scope::Domain(domain.clone()), local.membership.id());
+    let only = only.interface.clone().map(|name| Binding::Interface { name });
+    let writes: Vec<FactWrite> = local.membership.read(|replica| {
+        let own = Own {
+            replica,
+            scope: &scope,
+            here,
+        };
+        let binding = |key: &_| replica.fact(&scope, here, key).and_then(bound_to);
+        let standby = Some(Standby::key(name)).filter(|key| binding(key).is_some());
+        let writes = own
+            .detach(&Attachment::key(name))
+            .into_iter()
+            .chain(standby.map(|key| FactWrite { key, body: None }));
+        writes
+            .filter(|write| only.is_none() || binding(&write.key) == only)
+            .collect()
+    });
+    let was_attached = !writes.is_empty();
+    if was_attached {
+        let mark = local.membership.write_facts(scope, writes).await?;
+        drop(turn);
+        if !local.waiter.here(&[mark], Instant::now() + HERE_MAX).await {
+            return Err(ApiError::try_again(
+                "withdrawn, but its interface is not detached yet; see `fabricctl status`",
+            ));
+        }
+    }
+    Ok(Detached {
+        domain: domain.to_string(),
+        endpoint: name.to_string(),
+        was_attached,
+    })
+}

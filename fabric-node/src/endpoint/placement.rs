@@ -1,0 +1,84 @@
+//! Checks that an endpoint may be bound to an interface or namespace of this host.
+
+use membership::id::{Label, Scope};
+use membership::record::Fact;
+use overlay::fact::{ATTACHMENT_KIND, Attachment, Binding, Content as _};
+use overlay::object::Kind;
+use overlay::view::{SeenEndpoint, View};
+
+use super::binding;
+use super::local::LocalEndpoints;
+use crate::api::types::error::ApiError;
+use crate::display::missing;
+use overlay::view::workload::{STANDBY_KIND, Standby};
+
+/// The endpoint, if this host may have it, and with this binding.
+pub(super) fn check<'a>(
+    local: &LocalEndpoints,
+    view: &'a View,
+    name: &Label,
+    binding: &Binding,
+) -> Result<&'a SeenEndpoint, ApiError> {
+    let domain = &view.domain;
+    let seen = view
+        .endpoints
+        .get(name)
+        .ok_or_else(|| missing(Kind::Endpoint, domain, name))?;
+    allowed(local, domain, name, seen)?;
+    match other_user(local, view, name, binding) {
+        None => Ok(seen),
+        Some(other) => Err(ApiError::refused(format!(
+            "{} carries endpoint {other} already; detach that first or give another interface name",
+            binding::describe(binding)
+        ))),
+    }
+}
+
+fn allowed(local: &LocalEndpoints, domain: &Label, name: &Label, seen: &SeenEndpoint) -> Result<(), ApiError> {
+    let names = local.sight.names();
+    if seen.spec.allowed_hosts.allow(names.get(&local.membership.id())) {
+        return Ok(());
+    }
+    let hosts: Vec<String> = seen.spec.allowed_hosts.iter().map(ToString::to_string).collect();
+    Err(ApiError::refused(format!(
+        "{domain}/{name} may not be attached on {}: its allowedHosts are {}",
+        local.sight.name(),
+        hosts.join(", ")
+    )))
+}
+
+/// The other endpoint that has the binding. In other domains every fact of this host counts, because it would take the
+/// workload as soon as the interface is free.
+fn other_user(local: &LocalEndpoints, view: &View, name: &Label, binding: &Binding) -> Option<String> {
+    let here = local.membership.id();
+    let uses = |seen: &SeenEndpoint| {
+        seen.standby.get(&here) == Some(binding)
+            || seen
+                .attachment
+                .as_ref()
+                .is_some_and(|(host, it)| *host == here && it.binding == *binding)
+    };
+    if let Some((other, _)) = view.endpoints.iter().find(|(other, seen)| *other != name && uses(seen)) {
+        return Some(format!("{}/{other}", view.domain));
+    }
+    local.membership.read(|replica| {
+        replica.scopes().find_map(|scope| match scope {
+            Scope::Domain(other) if *other != view.domain => {
+                let fact = replica
+                    .facts_from(scope, here)
+                    .find(|fact| bound_to(fact).as_ref() == Some(binding))?;
+                Some(format!("{other}/{}", fact.key.name))
+            }
+            _ => None,
+        })
+    })
+}
+
+/// The binding of an attachment or a standby port.
+pub(super) fn bound_to(fact: &Fact) -> Option<Binding> {
+    match &*fact.key.kind {
+        ATTACHMENT_KIND => Some(Attachment::decode(fact.body.as_ref()?).ok()?.binding),
+        STANDBY_KIND => Some(Standby::decode(fact.body.as_ref()?).ok()?.binding),
+        _ => None,
+    }
+}

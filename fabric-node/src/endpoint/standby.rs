@@ -1,0 +1,84 @@
+//! Standby ports: the destination of a live migration. Hypervisors have no hook at cutover, so the guest's first frame
+//! triggers the move. QEMU sends none until the guest runs there.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use membership::id::{Label, Scope};
+use membership::service::FactWrite;
+use overlay::fact::{Binding, Content as _};
+use overlay::view::workload::Standby;
+use tokio::time::Instant;
+
+use super::attach::{self, Cause, HERE_MAX};
+use super::local::LocalEndpoints;
+use super::{binding, detach, placement};
+use crate::api::types::error::ApiError;
+use crate::api::types::{Attached, Release};
+use crate::display::no_domain;
+use crate::reconcile::directory::Workload;
+
+/// Programs a port and its domain's tables, and leaves the endpoint where it is.
+pub(super) async fn prepare(
+    local: &LocalEndpoints,
+    domain: &Label,
+    name: &Label,
+    binding: Binding,
+) -> Result<Attached, ApiError> {
+    let Binding::Interface { name: interface } = binding.clone() else {
+        return Err(ApiError::bad_request("standby goes with interface only"));
+    };
+    local.require_workload_facts()?;
+    let turn = local.writes.lock().await;
+    let view = local.sight.read(domain).view.ok_or_else(|| no_domain(domain))?;
+    let seen = placement::check(local, &view, name, &binding)?;
+    match seen
+        .attachment
+        .as_ref()
+        .filter(|(host, _)| *host == local.membership.id())
+    {
+        Some((_, here)) if here.binding == binding => return attach::result(local, &view, name, interface),
+        Some((_, here)) => {
+            return Err(ApiError::refused(format!(
+                "{domain}/{name} is already attached on this host, to {}",
+                binding::describe(&here.binding)
+            )));
+        }
+        None => {}
+    }
+    let write = FactWrite {
+        key: Standby::key(name),
+        body: Some(Standby { binding }.encode()?),
+    };
+    local
+        .membership
+        .write_facts(Scope::Domain(domain.clone()), vec![write])
+        .await?;
+    drop(turn);
+    if let Err(error) = attach::local_port(local, domain, name, Instant::now() + HERE_MAX).await {
+        detach::release(
+            local,
+            domain,
+            name,
+            &Release {
+                interface: Some(interface),
+            },
+        )
+        .await?;
+        return Err(error);
+    }
+    attach::result(local, &view, name, interface)
+}
+
+/// Moves the endpoint of a standby port here.
+pub(crate) async fn activate(local: Arc<LocalEndpoints>, workload: Arc<Workload>) {
+    let Workload { domain, name, port, .. } = &*workload;
+    match attach::bind(&local, domain, name, port.binding.clone(), Cause::Cutover).await {
+        Ok(_) => tracing::info!(%domain, endpoint = %name, "migrated here"),
+        Err(error) => {
+            tracing::warn!(%domain, endpoint = %name, error = error.message, "cannot complete the migration");
+            // The first frame after this pause tries again.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! What DHCP, DNS and address learning know about the programmed ports. The reconciler writes it.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::IpAddr;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+
+use datapath::PortId;
+use overlay::forwarding::{Forwarding, Place, Port, Segment, Services, Station};
+use overlay::name::{DomainName, EndpointName, NetworkName};
+use overlay::object::services::Record;
+
+use super::incremental::Order;
+
+/// Clones share their content.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Directory(Arc<RwLock<Content>>);
+
+#[derive(Debug, Default)]
+pub(crate) struct Content {
+    /// By the endpoint's local ID.
+    pub(crate) workloads: HashMap<u32, Arc<Workload>>,
+    pub(crate) domains: BTreeMap<DomainName, Domain>,
+}
+
+/// A programmed port.
+#[derive(Debug)]
+pub(crate) struct Workload {
+    pub(crate) id: PortId,
+    pub(crate) domain: DomainName,
+    pub(crate) name: EndpointName,
+    pub(crate) port: Port,
+    pub(crate) network: Arc<Network>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Network {
+    pub(crate) mtu: u16,
+    /// The MAC address of the service addresses.
+    pub(crate) mac: [u8; 6],
+    pub(crate) services: Arc<Services>,
+    /// `DOMAIN.internal`.
+    pub(crate) zone: String,
+    /// Static records by qualified name.
+    pub(crate) records: HashMap<String, Vec<Record>>,
+}
+
+/// A MAC address, or an IP address at it.
+pub(crate) type Learnable = ([u8; 6], Option<IpAddr>);
+
+#[derive(Debug, Default)]
+pub(crate) struct Domain {
+    pub(crate) networks: BTreeMap<NetworkName, Arc<Network>>,
+    pub(crate) addresses: BTreeMap<EndpointName, Box<[IpAddr]>>,
+    pub(crate) names: BTreeMap<IpAddr, EndpointName>,
+    /// The shared addresses that local endpoints hold.
+    held: BTreeMap<EndpointName, BTreeSet<Learnable>>,
+}
+
+impl Directory {
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Content> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn find(&self, domain: &DomainName, name: &EndpointName) -> Option<Arc<Workload>> {
+        self.read()
+            .workloads
+            .values()
+            .find(|it| it.name == *name && it.domain == *domain)
+            .cloned()
+    }
+
+    /// Whether the datapath sends traffic for a shared address to this workload.
+    pub(crate) fn holds(&self, workload: &Workload, address: Learnable) -> bool {
+        let content = self.read();
+        let held = content
+            .domains
+            .get(&workload.domain)
+            .and_then(|domain| domain.held.get(&workload.name));
+        held.is_some_and(|held| held.contains(&address))
+    }
+
+    /// Records what the datapath has applied. `id` finds an endpoint's programmed port.
+    pub(crate) fn update(&self, name: &DomainName, order: &Order, id: impl Fn(&EndpointName) -> Option<PortId>) {
+        let whole = match order {
+            Order::Whole(forwarding) => Some(Domain::new(forwarding)),
+            Order::Change(_) | Order::Remove => None,
+        };
+        let mut content = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        content.workloads.retain(|_, workload| workload.domain != *name);
+        let mut domain = whole.or(content.domains.remove(name)).unwrap_or_default();
+        let forwarding = match order {
+            Order::Remove => return,
+            Order::Whole(forwarding) => forwarding,
+            Order::Change(change) => {
+                change.endpoints.iter().for_each(|endpoint| domain.remove(endpoint));
+                domain.add(
+                    &change.forwarding,
+                    change
+                        .stations
+                        .iter()
+                        .filter_map(|((_, mac), station)| Some((mac.octets(), station.as_ref()?))),
+                );
+                &change.forwarding
+            }
+        };
+        content
+            .workloads
+            .extend(forwarding.ports.iter().filter_map(|(endpoint, port)| {
+                let workload = Workload {
+                    id: id(endpoint)?,
+                    domain: name.clone(),
+                    name: endpoint.clone(),
+                    port: port.clone(),
+                    network: domain.networks.get(&port.network)?.clone(),
+                };
+                Some((workload.id.endpoint, Arc::new(workload)))
+            }));
+        content.domains.insert(name.clone(), domain);
+    }
+}
+
+impl Domain {
+    fn new(forwarding: &Forwarding) -> Self {
+        let networks = forwarding
+            .networks
+            .iter()
+            .map(|(name, segment)| (name.clone(), Arc::new(Network::new(forwarding, segment))));
+        let mut domain = Self {
+            networks: networks.collect(),
+            ..Self::default()
+        };
+        domain.add(
+            forwarding,
+            forwarding
+                .stations
+                .iter()
+                .map(|((_, mac), station)| (mac.octets(), station)),
+        );
+        domain
+    }
+
+    fn add<'a>(&mut self, forwarding: &Forwarding, stations: impl Iterator<Item = ([u8; 6], &'a Station)>) {
+        for (name, addresses) in &forwarding.names {
+            self.names
+                .extend(addresses.iter().map(|address| (*address, name.clone())));
+            self.addresses.insert(name.clone(), addresses.clone());
+        }
+        for (mac, station) in stations.filter(|(_, station)| station.place == Place::Here) {
+            if let Some(sharing) = &station.sharing {
+                let learned = sharing.learned.keys().map(|address| (mac, Some(*address)));
+                self.held
+                    .entry(station.endpoint.clone())
+                    .or_default()
+                    .extend(learned.chain([(mac, None)]));
+            }
+        }
+    }
+
+    fn remove(&mut self, endpoint: &EndpointName) {
+        self.held.remove(endpoint);
+        for address in self.addresses.remove(endpoint).into_iter().flatten() {
+            self.names.remove(&address);
+        }
+    }
+}
+
+impl Network {
+    fn new(forwarding: &Forwarding, segment: &Segment) -> Self {
+        let mut records: HashMap<String, Vec<Record>> = HashMap::new();
+        for record in segment.services.dns.iter().flat_map(|dns| dns.records.iter()) {
+            records
+                .entry(record.name().qualified(forwarding.domain.as_str()))
+                .or_default()
+                .push(record.clone());
+        }
+        let router = segment.router.as_ref().and_then(|name| forwarding.routers.get(name));
+        Self {
+            mtu: segment.mtu,
+            mac: router.map_or([0; 6], |router| router.mac.octets()),
+            services: segment.services.clone(),
+            zone: format!("{}.internal", forwarding.domain),
+            records,
+        }
+    }
+
+    /// The service address in the subnet of an on-link address.
+    pub(crate) fn server(&self, address: IpAddr) -> Option<IpAddr> {
+        self.services
+            .subnets
+            .iter()
+            .find(|subnet| subnet.contains(address))
+            .map(|subnet| subnet.gateway())
+    }
+
+    /// The search domain to offer.
+    pub(crate) fn search(&self) -> Option<&str> {
+        self.services.dns.as_ref().map(|_| self.zone.as_str())
+    }
+}
+
+impl Workload {
+    /// The resolvers to offer: the configured ones, or else the network's own, one per family.
+    pub(crate) fn resolvers(&self) -> Vec<IpAddr> {
+        let services = &self.network.services;
+        if let Some(dhcp) = services.dhcp.as_ref().filter(|dhcp| !dhcp.dns_servers.is_empty()) {
+            return dhcp.dns_servers.to_vec();
+        }
+        let addresses = self.port.addresses.keys().filter(|_| services.dns.is_some());
+        let mut own: Vec<IpAddr> = addresses.filter_map(|address| self.network.server(*address)).collect();
+        own.dedup_by_key(|address| address.is_ipv4());
+        own
+    }
+}

@@ -1,0 +1,197 @@
+//! The resolver at each subnet's first address: its transports and per-endpoint limits.
+
+mod forward;
+pub(super) mod zone;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use datapath::{Reason, ServiceSender};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use smoltcp::socket::tcp::State;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use self::zone::Answer;
+use super::frame::{Envelope, Payload, Request};
+use super::tcp::Connection;
+use crate::reconcile::directory::{Directory, Workload};
+
+/// Per endpoint.
+const CONNECTIONS_MAX: usize = 32;
+const FORWARDS_MAX: usize = 128;
+/// Each forwarded query has a socket, and the daemon must not run out of file descriptors.
+static HOST_FORWARDS: Semaphore = Semaphore::const_new(8192);
+/// Per connection: queries in progress, and packets waiting.
+const PIPELINE: usize = 16;
+const PACKETS: usize = 64;
+/// A connection without an answer for this long is closed (RFC 7766 section 6.2.3).
+const IDLE: Duration = Duration::from_secs(10);
+
+pub(super) struct Resolver {
+    directory: Directory,
+    sender: Arc<ServiceSender>,
+    /// By endpoint.
+    clients: HashMap<u32, Client>,
+}
+
+struct Client {
+    forwards: Arc<Semaphore>,
+    connections: HashMap<Envelope, mpsc::Sender<Vec<u8>>>,
+}
+
+/// What a task needs to answer one workload.
+struct Session {
+    directory: Directory,
+    sender: Arc<ServiceSender>,
+    workload: Arc<Workload>,
+    forwards: Arc<Semaphore>,
+}
+
+impl Resolver {
+    pub(super) fn new(directory: Directory, sender: Arc<ServiceSender>) -> Self {
+        Self {
+            directory,
+            sender,
+            clients: HashMap::new(),
+        }
+    }
+
+    pub(super) fn handle(&mut self, workload: Arc<Workload>, request: &Request<'_>) -> Result<(), Reason> {
+        let client = self.clients.entry(workload.id.endpoint).or_insert_with(|| Client {
+            forwards: Arc::new(Semaphore::new(FORWARDS_MAX)),
+            connections: HashMap::new(),
+        });
+        let session = Session {
+            directory: self.directory.clone(),
+            sender: self.sender.clone(),
+            workload,
+            forwards: client.forwards.clone(),
+        };
+        match request.payload {
+            Payload::Udp(query) => session.serve_datagram(query, request.reply),
+            Payload::Tcp { packet, syn } => {
+                client.connections.retain(|_, connection| !connection.is_closed());
+                if let Some(connection) = client.connections.get(&request.reply) {
+                    return connection.try_send(packet.to_vec()).map_err(|_| Reason::ServiceBusy);
+                }
+                if client.connections.len() == CONNECTIONS_MAX {
+                    return Err(Reason::ServiceBusy);
+                }
+                let mut connection = Connection::listen(self.sender.clone(), session.workload.id, request.reply)
+                    .ok_or(Reason::ServiceMalformed)?;
+                connection.poll(Some(packet.to_vec()));
+                if syn {
+                    let (packets, received) = mpsc::channel(PACKETS);
+                    client.connections.insert(request.reply, packets);
+                    tokio::spawn(session.serve_stream(connection, received));
+                }
+                Ok(())
+            }
+            Payload::Icmp6 => Err(Reason::ServiceMalformed),
+        }
+    }
+
+    pub(super) fn forget_idle(&mut self) {
+        self.clients.retain(|_, client| Arc::strong_count(&client.forwards) > 1);
+    }
+}
+
+impl Session {
+    fn serve_datagram(self, query: &[u8], envelope: Envelope) -> Result<(), Reason> {
+        let answer = self.look_up(query).ok_or(Reason::ServiceMalformed)?;
+        if answer.remaining.is_none() {
+            self.sender.send(self.workload.id, &envelope.udp(&answer.datagram()));
+        } else {
+            tokio::spawn(async move {
+                let answer = self.complete(answer).await;
+                self.sender.send(self.workload.id, &envelope.udp(&answer.datagram()));
+            });
+        }
+        Ok(())
+    }
+
+    async fn serve_stream(self, mut connection: Connection, mut packets: mpsc::Receiver<Vec<u8>>) {
+        let (mut input, mut output, mut pending) = (Vec::new(), Vec::new(), FuturesUnordered::new());
+        let mut deadline = Instant::now() + IDLE;
+        while connection.socket().is_active() {
+            let socket = connection.socket();
+            let sent = socket.send_slice(&output).unwrap_or(0);
+            output.drain(..sent);
+            while output.is_empty()
+                && pending.len() < PIPELINE
+                && let Some(query) = next_message(socket, &mut input)
+            {
+                match self.look_up(&query) {
+                    Some(answer) => pending.push(self.complete(answer)),
+                    None => self
+                        .sender
+                        .count_drop(self.workload.id, Reason::ServiceMalformed, query.len()),
+                }
+            }
+            if socket.state() == State::CloseWait && output.is_empty() && pending.is_empty() {
+                socket.close();
+            }
+            let timer = connection.poll(None).unwrap_or(IDLE);
+            tokio::select! {
+                Some(packet) = packets.recv() => drop(connection.poll(Some(packet))),
+                Some(answer) = pending.next() => {
+                    output.extend(framed(&answer.encode(u16::MAX)));
+                    deadline = Instant::now() + IDLE;
+                }
+                () = sleep(timer) => {}
+                () = sleep_until(deadline) => break,
+            }
+        }
+        connection.socket().close();
+        connection.poll(None);
+    }
+
+    /// Answers from the current state, which may have changed during a connection.
+    fn look_up(&self, query: &[u8]) -> Option<Answer> {
+        let directory = self.directory.read();
+        let domain = directory.domains.get(&self.workload.domain)?;
+        let answer = zone::answer(domain, domain.networks.get(&self.workload.port.network)?, query)?;
+        if answer.is_format_error() {
+            self.sender
+                .count_drop(self.workload.id, Reason::ServiceMalformed, query.len());
+        }
+        Some(answer)
+    }
+
+    /// Adds the forwarders' part. Without it the answer stays a SERVFAIL.
+    async fn complete(&self, mut answer: Answer) -> Answer {
+        if let Some((query, forwarders)) = answer.remaining.take() {
+            match (self.forwards.try_acquire(), HOST_FORWARDS.try_acquire()) {
+                (Ok(_endpoint), Ok(_host)) => forward::resolve(query, &forwarders, &mut answer.response).await,
+                _ => self.sender.count_drop(self.workload.id, Reason::ServiceBusy, 0),
+            }
+        }
+        answer
+    }
+}
+
+/// Reads on until `input` holds a whole message.
+fn next_message(socket: &mut smoltcp::socket::tcp::Socket<'_>, input: &mut Vec<u8>) -> Option<Vec<u8>> {
+    loop {
+        let end = 2 + input
+            .first_chunk()
+            .map_or(0, |length| usize::from(u16::from_be_bytes(*length)));
+        if input.len() >= end {
+            return Some(input.drain(..end).skip(2).collect());
+        }
+        input.extend(
+            socket
+                .recv(|data| (data.len(), data.to_vec()))
+                .ok()
+                .filter(|data| !data.is_empty())?,
+        );
+    }
+}
+
+/// A message with the length prefix of DNS over TCP.
+fn framed(message: &[u8]) -> Vec<u8> {
+    [&(message.len() as u16).to_be_bytes(), message].concat()
+}

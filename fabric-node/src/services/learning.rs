@@ -1,0 +1,252 @@
+//! Publishes the shared MAC and IP addresses that local workloads announce.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use datapath::{KIND_NEW_MAC, Punted, ServiceSender};
+use etherparse::{LaxNetSlice, LaxSlicedPacket, TransportSlice};
+use membership::id::Scope;
+use membership::service::FactWrite;
+use overlay::fact::Content as _;
+use overlay::name::Mac;
+use overlay::view::workload::{Announcement, Learned};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+
+use super::frame::{BROADCAST, nd};
+use super::ra::{SOURCE_LINK_ADDRESS, option};
+use crate::api::types::error::ApiError;
+use crate::endpoint::local::LocalEndpoints;
+use crate::reconcile::directory::{Learnable, Workload};
+
+/// The shortest time between two facts of one endpoint.
+const WRITE_INTERVAL: Duration = Duration::from_millis(200);
+/// How long other hosts are awaited before dropped frames are replayed.
+const CONFIRM_MAX: Duration = Duration::from_millis(500);
+/// How long an address that the endpoint did not get is ignored.
+const HOLD_DOWN: Duration = Duration::from_secs(2);
+/// Frames that wait per endpoint.
+const BACKLOG: usize = 256;
+
+const SOLICITATION: u8 = 135;
+const ADVERTISEMENT: u8 = 136;
+
+struct Observation {
+    address: Learnable,
+    /// The frame, if the datapath dropped it for its source MAC.
+    dropped: Option<Vec<u8>>,
+}
+
+/// One task for each endpoint that has announced anything.
+pub(super) struct Learners {
+    local: Arc<LocalEndpoints>,
+    sender: Arc<ServiceSender>,
+    tasks: HashMap<u32, mpsc::Sender<Observation>>,
+}
+
+impl Learners {
+    pub(super) fn new(local: Arc<LocalEndpoints>, sender: Arc<ServiceSender>) -> Self {
+        Self {
+            local,
+            sender,
+            tasks: HashMap::new(),
+        }
+    }
+
+    pub(super) fn observe(&mut self, workload: Arc<Workload>, punted: &Punted) {
+        let Some(address) = announced(&workload, &punted.frame) else {
+            return;
+        };
+        let whole = punted.frame.len() == punted.length as usize;
+        let dropped = (punted.kind == KIND_NEW_MAC && whole).then(|| punted.frame.clone());
+        let task = self.tasks.entry(workload.id.endpoint).or_insert_with(|| {
+            let (task, observations) = mpsc::channel(BACKLOG);
+            tokio::spawn(learn(
+                self.local.clone(),
+                self.sender.clone(),
+                workload.id.endpoint,
+                observations,
+            ));
+            task
+        });
+        // With a full backlog, the address is learned from a later frame.
+        let _ = task.try_send(Observation { address, dropped });
+    }
+
+    /// Asks the local ports of a network who has the destination of a routed frame. Their answer is an announcement.
+    pub(super) fn solicit(&self, workload: &Workload, frame: &[u8]) {
+        let Some(request) = solicitation(workload, frame) else {
+            return;
+        };
+        let directory = self.local.waiter.reconcile.directory.read();
+        let bridges = directory.workloads.values().filter(|it| {
+            it.port.vni == workload.port.vni
+                && it.domain == workload.domain
+                && it.port.options.has_more_macs()
+                && it.id != workload.id
+        });
+        for port in bridges.map(|bridge| bridge.id).chain([workload.id]) {
+            self.sender.send(port, &request);
+        }
+    }
+
+    pub(super) fn forget_idle(&mut self) {
+        let directory = self.local.waiter.reconcile.directory.read();
+        self.tasks
+            .retain(|endpoint, _| directory.workloads.contains_key(endpoint));
+    }
+}
+
+async fn learn(
+    local: Arc<LocalEndpoints>,
+    sender: Arc<ServiceSender>,
+    endpoint: u32,
+    mut observations: mpsc::Receiver<Observation>,
+) {
+    let directory = &local.waiter.reconcile.directory;
+    let (mut batch, mut refused) = (Vec::new(), HashMap::new());
+    while observations.recv_many(&mut batch, BACKLOG).await > 0 {
+        let (batch, now) = (std::mem::take(&mut batch), Instant::now());
+        let Some(workload) = directory.read().workloads.get(&endpoint).cloned() else {
+            continue;
+        };
+        refused.retain(|_, until| *until > now);
+        let missing = |address: &Learnable| !directory.holds(&workload, *address);
+        let new: Vec<_> = batch
+            .iter()
+            .map(|it| it.address)
+            .filter(|it| missing(it) && !refused.contains_key(it))
+            .collect();
+        if !new.is_empty()
+            && let Err(error) = publish(&local, &workload, &new).await
+        {
+            tracing::warn!(domain = %workload.domain, endpoint = %workload.name, error = error.message, "cannot publish learned addresses");
+        }
+        refused.extend(
+            new.iter()
+                .copied()
+                .filter(missing)
+                .map(|address| (address, now + HOLD_DOWN)),
+        );
+        // Without this, two VRRP masters would take the virtual MAC from each other and never hear each other.
+        for frame in batch
+            .iter()
+            .filter(|it| !missing(&(it.address.0, None)))
+            .filter_map(|it| it.dropped.as_ref())
+        {
+            sender.replay(workload.id, frame);
+        }
+        if !new.is_empty() {
+            sleep_until(now + WRITE_INTERVAL).await;
+        }
+    }
+}
+
+/// Adds addresses to the endpoint's fact, and waits until the domain's hosts have applied it.
+async fn publish(local: &LocalEndpoints, workload: &Workload, addresses: &[Learnable]) -> Result<(), ApiError> {
+    local.require_workload_facts()?;
+    let (scope, key, here) = (
+        Scope::Domain(workload.domain.clone()),
+        Learned::key(&workload.name),
+        local.membership.id(),
+    );
+    let learned = local
+        .membership
+        .read(|replica| Learned::decode(replica.fact(&scope, here, &key)?.body.as_ref()?).ok());
+    let mut learned = learned.unwrap_or_default();
+    for &(mac, address) in addresses {
+        learned.insert(Announcement {
+            mac,
+            address,
+            stamp: local.membership.stamp(),
+        });
+    }
+    let marks = [local
+        .membership
+        .write_facts(
+            scope,
+            vec![FactWrite {
+                key,
+                body: Some(learned.encode()?),
+            }],
+        )
+        .await?];
+    local.waiter.here(&marks, Instant::now() + HOLD_DOWN).await;
+    local
+        .waiter
+        .everywhere(
+            &marks,
+            &local.waiter.hosts(&workload.domain),
+            Instant::now() + CONFIRM_MAX,
+        )
+        .await;
+    Ok(())
+}
+
+/// The frame's source MAC if the port may take it, with the on-link address that an ARP or ND message binds to it.
+fn announced(workload: &Workload, frame: &[u8]) -> Option<Learnable> {
+    let (port, octets): (_, [u8; 6]) = (&workload.port, *frame.get(6..)?.first_chunk()?);
+    let mac = Mac::try_from(octets).ok()?;
+    let address =
+        sender_address(frame).filter(|it| workload.network.server(*it).is_some() && !port.addresses.contains_key(it));
+    let permitted = if mac == port.mac {
+        address.is_some()
+    } else {
+        port.options.any_mac || port.options.allowed_macs.contains(&mac)
+    };
+    permitted.then_some((octets, address))
+}
+
+fn sender_address(frame: &[u8]) -> Option<IpAddr> {
+    let packet = LaxSlicedPacket::from_ethernet(frame).ok()?;
+    match (packet.net?, packet.transport) {
+        (LaxNetSlice::Arp(arp), _) => Some(<[u8; 4]>::try_from(arp.sender_protocol_addr()).ok()?.into()),
+        (LaxNetSlice::Ipv6(ip), Some(TransportSlice::Icmpv6(icmp))) => match icmp.type_u8() {
+            SOLICITATION => Some(ip.header().source().into()),
+            ADVERTISEMENT => Some((*icmp.payload().first_chunk::<16>()?).into()),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// The router's ARP request or neighbour solicitation for a frame's destination, if that is on-link.
+fn solicitation(workload: &Workload, frame: &[u8]) -> Option<Vec<u8>> {
+    /// Ethertype, then: Ethernet, IPv4, their address lengths, request (RFC 826).
+    const ARP_REQUEST: [u8; 10] = [0x08, 0x06, 0, 1, 0x08, 0x00, 6, 4, 0, 1];
+    let target: IpAddr = match LaxSlicedPacket::from_ethernet(frame).ok()?.net? {
+        LaxNetSlice::Ipv4(ip) => ip.header().destination().into(),
+        LaxNetSlice::Ipv6(ip) => ip.header().destination().into(),
+        LaxNetSlice::Arp(_) => return None,
+    };
+    let mac = workload.network.mac;
+    match (workload.network.server(target)?, target) {
+        (IpAddr::V4(router), IpAddr::V4(target)) => Some(
+            [
+                &BROADCAST[..],
+                &mac,
+                &ARP_REQUEST,
+                &mac,
+                &router.octets(),
+                &[0; 6],
+                &target.octets(),
+            ]
+            .concat(),
+        ),
+        (IpAddr::V6(router), IpAddr::V6(target)) => {
+            let [.., a, b, c] = target.octets();
+            let solicited_node = Ipv6Addr::from([0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, a, b, c]);
+            let body = [&target.octets()[..], &option(SOURCE_LINK_ADDRESS, &[&mac])].concat();
+            Some(nd(
+                (mac, router),
+                ([0x33, 0x33, 0xff, a, b, c], solicited_node),
+                SOLICITATION,
+                [0; 4],
+                &body,
+            ))
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,169 @@
+//! Answers the frames that the datapath punts: DHCP, router solicitations, DNS, announcements of shared addresses, and a
+//! migrated guest's first frame.
+
+mod dhcp4;
+mod dhcp6;
+mod dns;
+mod frame;
+mod learning;
+mod queue;
+mod ra;
+mod tcp;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use datapath::{
+    KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_NEW_MAC, KIND_STANDBY, KIND_UNRESOLVED, PortId, Punted, Reason,
+    ServiceReceiver, ServiceSender,
+};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, MissedTickBehavior};
+use tokio_util::sync::CancellationToken;
+
+use self::frame::{Payload, Request};
+use self::queue::FairQueue;
+use crate::endpoint::local::LocalEndpoints;
+use crate::endpoint::standby;
+use crate::reconcile::directory::{Directory, Workload};
+
+/// How often due router advertisements are sent and finished tasks are forgotten.
+const TICK: Duration = Duration::from_secs(1);
+/// Frames that are answered before the ring is read again.
+const BATCH: usize = 32;
+
+struct Server {
+    local: Arc<LocalEndpoints>,
+    directory: Directory,
+    sender: Arc<ServiceSender>,
+    queue: FairQueue<Punted>,
+    resolver: dns::Resolver,
+    learners: learning::Learners,
+    advertiser: ra::Advertiser,
+    /// The moves in progress, by endpoint.
+    moves: HashMap<u32, JoinHandle<()>>,
+}
+
+/// Serves until stopped.
+pub(crate) async fn run(
+    local: Arc<LocalEndpoints>,
+    (mut receiver, sender): (ServiceReceiver, ServiceSender),
+    stop: CancellationToken,
+) {
+    let mut server = Server::new(local, Arc::new(sender));
+    let mut ticks = tokio::time::interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut stopped = std::pin::pin!(stop.cancelled());
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut stopped => return,
+            now = ticks.tick() => server.tick(now),
+            punted = receiver.receive(), if server.queue.is_empty() => match punted {
+                Ok(punted) => server.enqueue(punted),
+                Err(error) => return tracing::error!(%error, "cannot read punted frames"),
+            },
+            () = tokio::task::yield_now(), if !server.queue.is_empty() => {}
+        }
+        // Reading outpaces answering, so a flood fills its sender's queue and not the shared ring.
+        std::iter::from_fn(|| receiver.try_receive())
+            .take(BATCH * BATCH)
+            .for_each(|punted| server.enqueue(punted));
+        for _ in 0..BATCH {
+            let Some(punted) = server.queue.pop() else { break };
+            if let Err(reason) = server.handle(&punted) {
+                server.count_drop(&punted, reason);
+            }
+        }
+    }
+}
+
+impl Server {
+    fn new(local: Arc<LocalEndpoints>, sender: Arc<ServiceSender>) -> Self {
+        let directory = local.waiter.reconcile.directory.clone();
+        Self {
+            resolver: dns::Resolver::new(directory.clone(), sender.clone()),
+            learners: learning::Learners::new(local.clone(), sender.clone()),
+            advertiser: ra::Advertiser::default(),
+            queue: FairQueue::default(),
+            moves: HashMap::new(),
+            local,
+            directory,
+            sender,
+        }
+    }
+
+    fn enqueue(&mut self, punted: Punted) {
+        if let Err(punted) = self.queue.push(punted.endpoint, punted) {
+            self.count_drop(&punted, Reason::ServiceBusy);
+        }
+    }
+
+    /// Frames of the other kinds are copies, or the datapath has counted them.
+    fn count_drop(&self, punted: &Punted, reason: Reason) {
+        if matches!(punted.kind, KIND_DHCP | KIND_DNS) {
+            let port = PortId {
+                domain: punted.domain,
+                endpoint: punted.endpoint,
+                ifindex: 0,
+            };
+            self.sender.count_drop(port, reason, punted.length as usize);
+        }
+    }
+
+    fn handle(&mut self, punted: &Punted) -> Result<(), Reason> {
+        let workload = self
+            .directory
+            .read()
+            .workloads
+            .get(&punted.endpoint)
+            .cloned()
+            .ok_or(Reason::ServiceRefused)?;
+        match punted.kind {
+            KIND_DNS => self.resolver.handle(workload, &Request::parse(&punted.frame)?)?,
+            KIND_DHCP => {
+                if let Some(reply) = configure(&workload, &Request::parse(&punted.frame)?)? {
+                    self.sender.send(workload.id, &reply);
+                }
+            }
+            KIND_STANDBY => self.activate(workload),
+            KIND_NEW_MAC | KIND_ANNOUNCEMENT => self.learners.observe(workload, punted),
+            KIND_UNRESOLVED => self.learners.solicit(&workload, &punted.frame),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn activate(&mut self, workload: Arc<Workload>) {
+        let endpoint = workload.id.endpoint;
+        if workload.port.options.standby && self.moves.get(&endpoint).is_none_or(JoinHandle::is_finished) {
+            self.moves
+                .insert(endpoint, tokio::spawn(standby::activate(self.local.clone(), workload)));
+        }
+    }
+
+    fn tick(&mut self, now: Instant) {
+        self.moves.retain(|_, task| !task.is_finished());
+        self.resolver.forget_idle();
+        self.learners.forget_idle();
+        let workloads: Vec<_> = self.directory.read().workloads.values().cloned().collect();
+        self.advertiser
+            .advertise(&workloads, now, |port, frame| self.sender.send(port, frame));
+    }
+}
+
+/// The reply to a DHCP request or router solicitation, if it needs one.
+fn configure(workload: &Workload, request: &Request<'_>) -> Result<Option<Vec<u8>>, Reason> {
+    let dhcp = workload.network.services.dhcp.as_ref().ok_or(Reason::ServiceRefused)?;
+    match request.payload {
+        Payload::Icmp6 => Ok(ra::frame(workload, request.reply.to_mac)),
+        // The endpoint's addresses are not for the machines behind it.
+        Payload::Udp(_) if request.reply.to_mac != workload.port.mac.octets() => Err(Reason::ServiceRefused),
+        Payload::Udp(message) if request.reply.to.is_ipv4() => dhcp4::answer(workload, dhcp, message),
+        Payload::Udp(message) => dhcp6::answer(workload, dhcp, request.reply, message).map(Some),
+        Payload::Tcp { .. } => Err(Reason::ServiceMalformed),
+    }
+}

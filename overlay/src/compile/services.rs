@@ -1,0 +1,60 @@
+//! The addresses at which DHCP and DNS answer, and the names that DNS resolves.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use super::endpoints::Admitted;
+use crate::forwarding::{Router, SERVICE_LINK_LOCAL, Segment};
+use crate::types::address::router_mac;
+use crate::types::name::{DomainName, EndpointName, NetworkName, RouterName};
+
+/// Makes each network with a service answer ARP and ND for the service addresses. A network without a Router gets a
+/// router without routes for that.
+pub(super) fn add_addresses(
+    domain: &DomainName,
+    networks: &mut BTreeMap<NetworkName, Segment>,
+    routers: &mut BTreeMap<RouterName, Router>,
+) {
+    for (network, segment) in networks
+        .iter_mut()
+        .filter(|(_, it)| it.services.dhcp.is_some() || it.services.dns.is_some())
+    {
+        let mut names = (0_u32..).filter_map(|attempt| format!("services-{}-{attempt}", segment.vni).parse().ok());
+        let Some(name) = segment
+            .router
+            .clone()
+            .or_else(|| names.find(|name| !routers.contains_key(name)))
+        else {
+            continue;
+        };
+        let router = routers.entry(name.clone()).or_insert_with(|| Router {
+            mac: router_mac(domain, &name),
+            addresses: BTreeMap::new(),
+            routes: BTreeMap::new(),
+        });
+        let addresses = router.addresses.entry(network.clone()).or_default();
+        addresses.extend(
+            segment
+                .services
+                .subnets
+                .iter()
+                .map(|subnet| (subnet.gateway(), subnet.net().prefix_len())),
+        );
+        addresses.insert(SERVICE_LINK_LOCAL.into(), 128);
+        segment.router = Some(name);
+    }
+}
+
+/// The addresses of all endpoints, if a network on this host has a resolver.
+pub(super) fn names(
+    networks: &BTreeMap<NetworkName, Segment>,
+    admitted: &BTreeMap<EndpointName, Admitted<'_>>,
+) -> BTreeMap<EndpointName, Box<[IpAddr]>> {
+    if networks.values().all(|segment| segment.services.dns.is_none()) {
+        return BTreeMap::new();
+    }
+    admitted
+        .iter()
+        .map(|(name, endpoint)| (name.clone(), endpoint.own().collect()))
+        .collect()
+}

@@ -1,0 +1,152 @@
+//! Decides which endpoint holds each shared or learned MAC address, IP address and prefix.
+//!
+//! `allowedAddresses` and `allowedMacs` are permissions, which several endpoints may have. The latest announcement decides
+//! where traffic goes. Without one, the oldest attached endpoint gets it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+
+use super::endpoints::Admitted;
+use crate::forwarding::host_bits;
+use crate::types::name::{EndpointName, Mac, NetworkName};
+use crate::view::{SeenEndpoint, View};
+
+/// What an endpoint holds.
+#[derive(Debug, Default)]
+pub(super) struct Held {
+    /// Its MAC addresses besides its own.
+    pub(super) macs: BTreeSet<Mac>,
+    /// The prefixes that it may send from, and that another endpoint or MAC address may hold.
+    pub(super) sources: BTreeSet<IpNet>,
+    /// Learned addresses, with their MAC address and the host bits of the prefix that permits them.
+    pub(super) learned: BTreeMap<IpAddr, (Mac, u8)>,
+}
+
+/// An endpoint with any permission beyond its own addresses.
+struct Member<'a, 'b> {
+    seen: &'a SeenEndpoint,
+    endpoint: &'b mut Admitted<'a>,
+    permitted: BTreeSet<IpNet>,
+}
+
+/// Reduces each endpoint's `prefixes` from those that it is permitted to those that it holds, and fills `held`.
+pub(super) fn resolve<'a>(
+    view: &'a View,
+    is_primary: impl Fn(&'a NetworkName, Mac) -> bool,
+    admitted: &mut BTreeMap<EndpointName, Admitted<'a>>,
+) {
+    let mut networks: BTreeMap<&NetworkName, Vec<Member<'_, '_>>> = BTreeMap::new();
+    for (name, endpoint) in admitted {
+        let Some(seen) = view.endpoints.get(name).filter(|seen| seen.spec.shares()) else {
+            continue;
+        };
+        let mut permitted = std::mem::take(&mut endpoint.prefixes);
+        if !seen.spec.port_security {
+            permitted.extend([IpNet::V4(Ipv4Net::default()), IpNet::V6(Ipv6Net::default())]);
+        }
+        networks.entry(endpoint.network).or_default().push(Member {
+            seen,
+            endpoint,
+            permitted,
+        });
+    }
+    for (network, mut members) in networks {
+        members.sort_by_key(|member| member.seen.stamp);
+        let macs = assign_macs(&mut members, |mac| is_primary(network, mac));
+        let prefixes = assign_prefixes(&mut members);
+        assign_addresses(&mut members, &macs, &prefixes);
+    }
+}
+
+/// Returns the index of the member that holds each MAC address.
+fn assign_macs(members: &mut [Member<'_, '_>], is_primary: impl Fn(Mac) -> bool) -> BTreeMap<Mac, usize> {
+    let listed: BTreeSet<Mac> = members
+        .iter()
+        .flat_map(|member| member.seen.spec.allowed_macs.iter().copied())
+        .collect();
+    let mut bids = Vec::new();
+    for (index, Member { seen, .. }) in members
+        .iter()
+        .enumerate()
+        .rev()
+        .filter(|(_, member)| member.seen.attachment.is_some())
+    {
+        let may_use =
+            |mac: &Mac| seen.spec.allowed_macs.contains(mac) || !(seen.spec.port_security || listed.contains(mac));
+        bids.extend(seen.spec.allowed_macs.iter().map(|mac| (None, *mac, index)));
+        let announced = seen.learned.0.iter();
+        bids.extend(
+            announced.filter_map(|it| Some((Some(it.stamp), Mac::try_from(it.mac).ok().filter(may_use)?, index))),
+        );
+    }
+    bids.retain(|(_, mac, _)| !is_primary(*mac));
+    bids.sort_by_key(|(stamp, ..)| *stamp);
+    let mut holders = BTreeMap::new();
+    holders.extend(bids.into_iter().map(|(_, mac, index)| (mac, index)));
+    for (mac, index) in &holders {
+        members[*index].endpoint.held.macs.insert(*mac);
+    }
+    holders.extend(
+        members
+            .iter()
+            .enumerate()
+            .map(|(index, member)| (member.endpoint.mac, index)),
+    );
+    holders
+}
+
+/// Returns the indexes of the members that are permitted each prefix.
+fn assign_prefixes(members: &mut [Member<'_, '_>]) -> BTreeMap<IpNet, Vec<usize>> {
+    let mut prefixes: BTreeMap<IpNet, Vec<usize>> = BTreeMap::new();
+    for (index, member) in members.iter().enumerate() {
+        for prefix in &member.permitted {
+            prefixes.entry(*prefix).or_default().push(index);
+        }
+    }
+    for (prefix, sharers) in &prefixes {
+        // A bridge comes first: an unannounced on-link address is more likely behind it than at a next hop.
+        let attached = sharers
+            .iter()
+            .filter(|index| members[**index].seen.attachment.is_some());
+        if let Some(&holder) = attached.min_by_key(|index| members[**index].seen.spec.port_security) {
+            members[holder].endpoint.prefixes.insert(*prefix);
+        }
+        for &index in sharers {
+            if sharers.len() > 1 || members[index].seen.spec.has_more_macs() {
+                members[index].endpoint.held.sources.insert(*prefix);
+            }
+        }
+    }
+    prefixes
+}
+
+/// An address follows its MAC address, so it moves with a virtual MAC without a new announcement.
+fn assign_addresses(
+    members: &mut [Member<'_, '_>],
+    macs: &BTreeMap<Mac, usize>,
+    prefixes: &BTreeMap<IpNet, Vec<usize>>,
+) {
+    let mut announcements: Vec<_> = members.iter().flat_map(|member| &member.seen.learned.0).collect();
+    announcements.sort_by_key(|it| it.stamp);
+    let mut latest = BTreeMap::new();
+    latest.extend(announcements.into_iter().filter_map(|it| {
+        let (mac, address) = (Mac::try_from(it.mac).ok()?, it.address?);
+        let mut covering = std::iter::successors(Some(IpNet::from(address)), IpNet::supernet);
+        let (longest, index) = (covering.find(|prefix| prefixes.contains_key(prefix))?, *macs.get(&mac)?);
+        let member = &members[index];
+        let permitted = member.seen.attachment.is_some() && member.endpoint.held.sources.contains(&longest);
+        permitted.then_some((address, (index, mac, longest)))
+    }));
+    for (address, (index, mac, prefix)) in latest {
+        for &sharer in prefixes.get(&address.into()).into_iter().flatten() {
+            members[sharer].endpoint.prefixes.remove(&address.into());
+        }
+        members[index]
+            .endpoint
+            .held
+            .learned
+            .insert(address, (mac, host_bits(prefix)));
+    }
+}

@@ -1,0 +1,97 @@
+//! The parts of [`super::Forwarding`] for DHCP, DNS, migration and shared addresses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+use crate::object::kinds::network::PacketRate;
+use crate::object::kinds::services::{Dhcp, Dns};
+use crate::types::name::Mac;
+use crate::types::subnet::Subnet;
+
+/// The source of router advertisements and DHCPv6 replies on every host.
+pub const SERVICE_LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
+
+/// The services of a segment.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Services {
+    /// The services answer at the first address of each.
+    pub subnets: Vec<Subnet>,
+    /// Set if enabled.
+    pub dhcp: Option<Dhcp>,
+    /// Set if enabled.
+    pub dns: Option<Dns>,
+    /// The limit on each endpoint's BUM frames, unless it is the default.
+    pub multicast_rate: Option<PacketRate>,
+}
+
+/// What a port needs besides its addresses.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct PortOptions {
+    /// The prefixes behind its router, except default routes.
+    pub routes: Arc<BTreeSet<IpNet>>,
+    /// The endpoint is still elsewhere. The port forwards nothing, and its first frame triggers the move.
+    pub standby: bool,
+    /// The endpoint came from another host, so it may be the responder of connections that this host does not know.
+    pub moved: bool,
+    /// The additional MAC addresses that it may take.
+    pub allowed_macs: Vec<Mac>,
+    /// It may take any unused MAC address.
+    pub any_mac: bool,
+}
+
+impl PortOptions {
+    /// Whether it may use MAC addresses besides its own.
+    #[must_use]
+    pub fn has_more_macs(&self) -> bool {
+        self.any_mac || !self.allowed_macs.is_empty()
+    }
+}
+
+/// A conntrack entry on its way to another host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrackedConnection {
+    /// Initiator, responder, protocol, and the initiator's port << 16 | the responder's.
+    pub tuple: (IpAddr, IpAddr, u32, u32),
+    /// The number of its state.
+    pub state: u32,
+    /// Seconds since its last packet.
+    pub idle: u32,
+}
+
+/// How a station shares addresses.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Sharing {
+    /// Its MAC address is an additional one of its endpoint.
+    pub secondary: bool,
+    /// It may send from these whoever holds them, except from addresses that a longer prefix reserves for others.
+    pub sources: BTreeSet<IpNet>,
+    /// The learned addresses among its prefixes, with the host bits of the prefix that permits each.
+    pub learned: BTreeMap<IpAddr, u8>,
+}
+
+impl Sharing {
+    /// Whether a prefix that the station holds is a learned address.
+    #[must_use]
+    pub fn is_learned(&self, prefix: IpNet) -> bool {
+        host_bits(prefix) == 0 && self.learned.contains_key(&prefix.addr())
+    }
+
+    /// For a prefix that the station holds and shares, the host bits of the prefix that others need among their sources.
+    #[must_use]
+    pub fn scope(&self, prefix: IpNet) -> Option<u8> {
+        match self.is_learned(prefix) {
+            true => self.learned.get(&prefix.addr()).copied(),
+            false => self.sources.contains(&prefix).then(|| host_bits(prefix)),
+        }
+    }
+}
+
+/// The number of address bits that a prefix leaves open.
+#[must_use]
+pub fn host_bits(prefix: IpNet) -> u8 {
+    prefix.max_prefix_len() - prefix.prefix_len()
+}

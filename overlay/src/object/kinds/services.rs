@@ -1,0 +1,301 @@
+//! The DHCP and DNS settings of a Network.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::object::bounded::Bounded;
+
+/// DHCPv4, DHCPv6 and router advertisements.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Dhcp {
+    /// Whether the network's hosts answer.
+    pub enabled: bool,
+    /// Resolvers to offer instead of the network's own.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub dns_servers: Bounded<IpAddr, 8>,
+    /// Time servers to offer.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub ntp_servers: Bounded<IpAddr, 8>,
+    /// The TFTP server for PXE.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub next_server: Option<Ipv4Addr>,
+    /// The boot file for PXE. A URL is also offered by DHCPv6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub boot_file: Option<BootFile>,
+}
+
+/// The resolver at each subnet's first address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Dns {
+    /// Whether the network's hosts answer.
+    pub enabled: bool,
+    /// Resolvers for all other names, as `ADDRESS` or `ADDRESS:PORT`. The host queries them from its own address.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub forwarders: Bounded<Forwarder, 4>,
+    /// Static records.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<DnsRecord>)]
+    pub records: Bounded<Record, 256>,
+}
+
+/// Why a DHCP or DNS setting is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("expected {expected}, not {given:?}")]
+pub struct ServiceError {
+    expected: &'static str,
+    given: String,
+}
+
+/// A name that fits the `file` field of a DHCP message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub struct BootFile(String);
+
+impl BootFile {
+    /// The name.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl TryFrom<String> for BootFile {
+    type Error = ServiceError;
+
+    fn try_from(given: String) -> Result<Self, ServiceError> {
+        if (1..128).contains(&given.len()) && !given.contains(char::is_control) {
+            return Ok(Self(given));
+        }
+        Err(ServiceError {
+            expected: "a file name or URL of 1 to 127 bytes",
+            given,
+        })
+    }
+}
+
+/// An upstream resolver.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Forwarder(SocketAddr);
+
+impl Forwarder {
+    /// Its address and port.
+    #[must_use]
+    pub fn address(self) -> SocketAddr {
+        self.0
+    }
+}
+
+impl TryFrom<String> for Forwarder {
+    type Error = ServiceError;
+
+    fn try_from(given: String) -> Result<Self, ServiceError> {
+        match given
+            .parse()
+            .or_else(|_| given.parse().map(|ip| SocketAddr::new(ip, 53)))
+        {
+            Ok(at) if at.port() != 0 && !at.ip().is_unspecified() && !at.ip().is_multicast() => Ok(Self(at)),
+            _ => Err(ServiceError {
+                expected: "a unicast address with an optional port, such as 192.0.2.53 or [2001:db8::53]:5353",
+                given,
+            }),
+        }
+    }
+}
+
+impl From<Forwarder> for String {
+    fn from(Forwarder(at): Forwarder) -> Self {
+        if at.port() == 53 {
+            at.ip().to_string()
+        } else {
+            at.to_string()
+        }
+    }
+}
+
+/// A static record as a manifest gives it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct DnsRecord {
+    /// A name without a dot, or one such as `_http._tcp`, is relative to `DOMAIN.internal`.
+    name: String,
+    /// A, AAAA, CNAME, MX, PTR, SRV or TXT. Optional for addresses.
+    #[serde(rename = "type", default, skip_serializing_if = "Option::is_none")]
+    kind: Option<String>,
+    /// The data, as in a zone file but without quotes.
+    value: String,
+    /// In seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ttl: Option<u32>,
+}
+
+/// A valid static record.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "DnsRecord", into = "DnsRecord")]
+pub struct Record {
+    given: DnsRecord,
+    name: DnsName,
+    data: RecordData,
+}
+
+/// The type and data of a record.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RecordData {
+    /// A or AAAA.
+    Address(IpAddr),
+    /// An alias.
+    Cname(DnsName),
+    /// Preference and mail server.
+    Mx(u16, DnsName),
+    /// A reverse mapping.
+    Ptr(DnsName),
+    /// Priority, weight and port; target.
+    Srv([u16; 3], DnsName),
+    /// Text.
+    Txt(String),
+}
+
+impl Record {
+    /// The owner name.
+    #[must_use]
+    pub fn name(&self) -> &DnsName {
+        &self.name
+    }
+
+    /// The type and data.
+    #[must_use]
+    pub fn data(&self) -> &RecordData {
+        &self.data
+    }
+
+    /// The TTL in seconds, if the manifest gives one.
+    #[must_use]
+    pub fn ttl(&self) -> Option<u32> {
+        self.given.ttl
+    }
+}
+
+impl TryFrom<DnsRecord> for Record {
+    type Error = ServiceError;
+
+    fn try_from(given: DnsRecord) -> Result<Self, ServiceError> {
+        let invalid = |expected, given: &str| ServiceError {
+            expected,
+            given: given.to_owned(),
+        };
+        let value = given.value.as_str();
+        let (expected, data) = match given.kind.as_deref().map(str::to_ascii_uppercase).as_deref() {
+            None => (
+                "an IP address, or a record with a type",
+                value.parse().ok().map(RecordData::Address),
+            ),
+            Some("A") => (
+                "an IPv4 address",
+                value.parse().ok().map(|ip: Ipv4Addr| RecordData::Address(ip.into())),
+            ),
+            Some("AAAA") => (
+                "an IPv6 address",
+                value.parse().ok().map(|ip: Ipv6Addr| RecordData::Address(ip.into())),
+            ),
+            Some("CNAME") => (NAME, DnsName::parse(value).map(RecordData::Cname)),
+            Some("PTR") => (NAME, DnsName::parse(value).map(RecordData::Ptr)),
+            Some("MX") => (
+                "PREFERENCE NAME",
+                numbers_and_name(value).map(|([n], name)| RecordData::Mx(n, name)),
+            ),
+            Some("SRV") => (
+                "PRIORITY WEIGHT PORT NAME",
+                numbers_and_name(value).map(|(n, name)| RecordData::Srv(n, name)),
+            ),
+            Some("TXT") => (
+                "text without control characters",
+                (!value.is_empty() && !value.contains(char::is_control)).then(|| RecordData::Txt(value.to_owned())),
+            ),
+            Some(other) => return Err(invalid("the type A, AAAA, CNAME, MX, PTR, SRV or TXT", other)),
+        };
+        Ok(Self {
+            name: DnsName::parse(&given.name).ok_or_else(|| invalid(NAME, &given.name))?,
+            data: data.ok_or_else(|| invalid(expected, value))?,
+            given,
+        })
+    }
+}
+
+impl From<Record> for DnsRecord {
+    fn from(record: Record) -> Self {
+        record.given
+    }
+}
+
+fn numbers_and_name<const N: usize>(value: &str) -> Option<([u16; N], DnsName)> {
+    let (numbers, name) = value.rsplit_once(' ')?;
+    let numbers: Option<Vec<u16>> = numbers.split_whitespace().map(|number| number.parse().ok()).collect();
+    Some((numbers?.try_into().ok()?, DnsName::parse(name)?))
+}
+
+const NAME: &str = "a DNS name of at most 180 letters, digits, '-', '_' and '.'";
+
+/// A lower-case DNS name, short enough for any `DOMAIN.internal` to be appended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DnsName(String);
+
+impl DnsName {
+    fn parse(text: &str) -> Option<Self> {
+        let valid = |label: &str| {
+            (1..64).contains(&label.len()) && label.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_".contains(&c))
+        };
+        let mut labels = text.strip_suffix('.').unwrap_or(text).split('.');
+        (text.len() <= 180 && labels.all(valid)).then(|| Self(text.to_ascii_lowercase()))
+    }
+
+    /// The fully qualified name in a domain, without a final dot.
+    #[must_use]
+    pub fn qualified(&self, domain: &str) -> String {
+        match self.0.rsplit_once('.') {
+            Some((absolute, "")) => absolute.to_owned(),
+            Some((_, last)) if !last.starts_with('_') => self.0.clone(),
+            _ => format!("{}.{domain}.internal", self.0),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_settings_say_what_is_expected() {
+        let cases = [
+            ("forwarders: [dns.example]", "a unicast address"),
+            ("forwarders: ['192.0.2.1:0']", "a unicast address"),
+            ("records: [{name: a, value: b}]", "a record with a type"),
+            ("records: [{name: a, type: A, value: 'fd00::1'}]", "an IPv4 address"),
+            (
+                "records: [{name: a, type: srv, value: 80 b}]",
+                "PRIORITY WEIGHT PORT NAME",
+            ),
+            ("records: [{name: a..b, value: 10.0.0.2}]", "a DNS name"),
+        ];
+        for (setting, expected) in cases {
+            let error = serde_norway::from_str::<Dns>(&format!("{{enabled: true, {setting}}}"))
+                .unwrap_err()
+                .to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn only_short_names_and_service_names_are_relative() {
+        let names = ["DB", "_a._tcp", "db.", "example.org"].map(|name| DnsName::parse(name).unwrap().qualified("red"));
+        assert_eq!(names, ["db.red.internal", "_a._tcp.red.internal", "db", "example.org"]);
+    }
+}

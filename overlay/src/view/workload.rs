@@ -1,0 +1,126 @@
+//! The facts that a host publishes about a workload besides its attachment: standby ports and learned addresses.
+
+use std::net::IpAddr;
+
+use membership::hlc::Stamp;
+use membership::record::{Fact, Key};
+use serde::{Deserialize, Serialize};
+
+use super::View;
+use super::cluster::Cluster;
+use super::fact::{Binding, Content, FactError};
+use crate::types::name::EndpointName;
+
+/// The cluster version that introduced these facts, shared addresses and conntrack transfer.
+pub const SINCE: u16 = 4;
+/// Key kind of [`Standby`], in the domain's scope; the key's name is the endpoint's.
+pub const STANDBY_KIND: &str = "Standby";
+/// Key kind of [`Learned`], likewise.
+pub const LEARNED_KIND: &str = "Learned";
+/// The most entries that an endpoint keeps. They must fit one record.
+pub const LEARNED_MAX: usize = 384;
+
+/// This host expects the endpoint to migrate here.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standby {
+    /// The interface on which the guest will appear.
+    pub binding: Binding,
+}
+
+/// The MAC and IP addresses that an endpoint announced, oldest first.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Learned(pub Vec<Announcement>);
+
+/// One use of a MAC address. Compilation decides whether the endpoint is entitled to it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Announcement {
+    /// The frame's source.
+    pub mac: [u8; 6],
+    /// The address that ARP or ND bound to it.
+    pub address: Option<IpAddr>,
+    /// The latest announcement wins.
+    pub stamp: Stamp,
+}
+
+impl Standby {
+    /// The key of an endpoint's standby port.
+    #[must_use]
+    pub fn key(endpoint: &EndpointName) -> Key {
+        Key::new(STANDBY_KIND, endpoint.as_str())
+    }
+}
+
+impl Learned {
+    /// The key of an endpoint's learned addresses.
+    #[must_use]
+    pub fn key(endpoint: &EndpointName) -> Key {
+        Key::new(LEARNED_KIND, endpoint.as_str())
+    }
+
+    /// Adds an entry in place of those that it supersedes, and evicts the oldest above the quota.
+    pub fn insert(&mut self, new: Announcement) {
+        self.0.retain(|old| match old.address {
+            Some(_) => old.address != new.address,
+            None => old.mac != new.mac,
+        });
+        self.0.push(new);
+        self.0.drain(..self.0.len().saturating_sub(LEARNED_MAX));
+    }
+}
+
+impl Content for Standby {
+    fn check(&self) -> Result<(), FactError> {
+        self.binding.check()
+    }
+}
+
+impl Content for Learned {
+    fn check(&self) -> Result<(), FactError> {
+        Ok(())
+    }
+}
+
+impl View {
+    /// Reads a fact of this module. Attachments must be settled, because only an endpoint's host learns for it.
+    pub(super) fn read_workload_fact(&mut self, fact: &Fact, cluster: &Cluster) -> Option<()> {
+        let kind = [STANDBY_KIND, LEARNED_KIND]
+            .into_iter()
+            .find(|kind| **kind == *fact.key.kind)?;
+        let endpoint = self.endpoints.get_mut(&fact.key.name.parse::<EndpointName>().ok()?)?;
+        let is_host = endpoint
+            .attachment
+            .as_ref()
+            .is_some_and(|(host, _)| *host == fact.origin);
+        if kind == LEARNED_KIND && is_host {
+            endpoint.learned = Learned::decode(fact.body.as_ref()?).ok()?;
+        } else if kind == STANDBY_KIND && !is_host && endpoint.spec.allowed_hosts.allow(cluster.names.get(&fact.origin))
+        {
+            endpoint
+                .standby
+                .insert(fact.origin, Standby::decode(fact.body.as_ref()?).ok()?.binding);
+        }
+        Some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_table_evicts_the_oldest_entry_and_fits_a_record() {
+        let stamp = Stamp {
+            millis: 1 << 43,
+            logical: 1000,
+        };
+        let entry = |n: usize| Announcement {
+            mac: [2; 6],
+            address: Some((n as u128).to_be_bytes().into()),
+            stamp,
+        };
+        let mut learned = Learned::default();
+        (0..=LEARNED_MAX).chain([5]).for_each(|n| learned.insert(entry(n)));
+        assert_eq!((learned.0.len(), learned.0[0]), (LEARNED_MAX, entry(1)));
+        assert!(learned.encode().unwrap().bytes.len() < membership::record::RECORD_MAX - 1024);
+    }
+}
