@@ -1,6 +1,6 @@
 //! The messages of the CNI specification.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -75,11 +75,13 @@ impl Success {
         result
             .interfaces
             .extend([json!({"name": attached.interface}), interface]);
-        for address in attached
+        // Sorted, because runtimes take the first address as the primary one and expect IPv4 there.
+        let addresses: BTreeSet<IpNet> = attached
             .addresses
             .iter()
-            .filter_map(|address| address.parse::<IpNet>().ok())
-        {
+            .filter_map(|address| address.parse().ok())
+            .collect();
+        for address in addresses {
             let mut ip = json!({"address": address, "interface": result.interfaces.len() - 1});
             if let Some(gateway) = attached.gateways.iter().find(|gateway| address.contains(*gateway)) {
                 ip["gateway"] = json!(gateway);

@@ -30,6 +30,7 @@ use crate::endpoint::local::LocalEndpoints;
 use crate::exit::Exit;
 use crate::metrics::Work;
 use crate::objects::store::ObjectStore;
+use crate::reconcile::arp_refresh::ArpRefresh;
 use crate::reconcile::programmed::Waiter;
 use crate::reconcile::quarantine::Quarantine;
 use crate::reconcile::views::Sight;
@@ -107,7 +108,8 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         strict_vxlan: config.underlay.strict_vxlan,
     };
     let datapath = Datapath::open(kernel.clone()).await.map_err(Failure::datapath)?;
-    let channel = datapath.services().map_err(Failure::datapath)?;
+    let (punts, sender) = datapath.services().map_err(Failure::datapath)?;
+    let sender = Arc::new(sender);
     let prober = Prober::open(&kernel).map_err(Failure::datapath)?;
     let (stop_server, stop_reconciler) = (CancellationToken::new(), CancellationToken::new());
     let (wish, paths) = paths::start(prober, stop_reconciler.clone());
@@ -117,7 +119,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
     let (reconciler, reconcile) = Reconciler::new(
         sight.clone(),
         membership.clone(),
-        (datapath, wish),
+        (datapath, wish, ArpRefresh::new(sender.clone())),
         addresses.clone(),
         port,
         (work.clone(), quarantine.clone()),
@@ -164,7 +166,12 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
     first_pass(&reconcile).await;
     let node = Arc::new(node);
     let claims = tokio::spawn(address_release::run(node.endpoints.clone(), stop_reconciler.clone()));
-    let services = tokio::spawn(services::run(node.endpoints.clone(), channel, stop_reconciler.clone()));
+    let services = tokio::spawn(services::run(
+        node.endpoints.clone(),
+        punts,
+        sender,
+        stop_reconciler.clone(),
+    ));
     let changes = TaskTracker::new();
     let router = router(node, changes.clone());
     let https = match tcp {

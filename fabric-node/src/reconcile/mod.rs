@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::applied::{Force, InForce};
+use self::arp_refresh::ArpRefresh;
 use self::directory::Directory;
 use self::handle::{ANSWER_MAX, Question};
 pub(crate) use self::handle::{FunctionFile, Handle};
@@ -31,6 +32,7 @@ use crate::config::resolve::Addresses;
 use crate::metrics::Work;
 
 pub(crate) mod applied;
+pub(crate) mod arp_refresh;
 pub(crate) mod directory;
 mod handle;
 pub(crate) mod incremental;
@@ -103,6 +105,7 @@ pub(crate) struct Reconciler {
     checks: Arc<Semaphore>,
     quarantine: Quarantine,
     directory: Directory,
+    arp: ArpRefresh,
 }
 
 impl Reconciler {
@@ -110,7 +113,7 @@ impl Reconciler {
     pub(crate) fn new(
         sight: Sight,
         membership: Membership,
-        (datapath, paths): (Datapath, Wish),
+        (datapath, paths, arp): (Datapath, Wish, ArpRefresh),
         addresses: Addresses,
         port: u16,
         (work, quarantine): (Work, Quarantine),
@@ -143,6 +146,7 @@ impl Reconciler {
                 work,
                 checks: Arc::new(Semaphore::new(CHECKS)),
                 directory: handle.directory.clone(),
+                arp,
                 quarantine,
             },
             handle,
@@ -365,6 +369,7 @@ impl Reconciler {
             Order::Remove => {
                 self.paths.want(domain, &BTreeMap::new());
                 self.directory.update(domain, order, |_| None);
+                self.arp.applied(domain, order, &self.directory);
                 return self.datapath.remove(domain).await.map(|()| BTreeMap::new());
             }
             Order::Whole(wanted) => {
@@ -381,6 +386,7 @@ impl Reconciler {
                 PortState::Programmed { ifindex, .. } => self.datapath.port_id(*ifindex),
                 PortState::Waiting(_) => None,
             });
+        self.arp.applied(domain, order, &self.directory);
         self.work.applied(begun.elapsed(), applied.operations);
         if applied.operations > 0 {
             tracing::debug!(%domain, operations = applied.operations, "in force");

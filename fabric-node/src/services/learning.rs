@@ -15,10 +15,11 @@ use overlay::view::workload::{Announcement, Learned};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use super::frame::{BROADCAST, nd};
+use super::frame::nd;
 use super::ra::{SOURCE_LINK_ADDRESS, option};
 use crate::api::types::error::ApiError;
 use crate::endpoint::local::LocalEndpoints;
+use crate::reconcile::arp_refresh::arp_request;
 use crate::reconcile::directory::{Learnable, Workload};
 
 /// The shortest time between two facts of one endpoint.
@@ -214,8 +215,6 @@ fn sender_address(frame: &[u8]) -> Option<IpAddr> {
 
 /// The router's ARP request or neighbour solicitation for a frame's destination, if that is on-link.
 fn solicitation(workload: &Workload, frame: &[u8]) -> Option<Vec<u8>> {
-    /// Ethertype, then: Ethernet, IPv4, their address lengths, request (RFC 826).
-    const ARP_REQUEST: [u8; 10] = [0x08, 0x06, 0, 1, 0x08, 0x00, 6, 4, 0, 1];
     let target: IpAddr = match LaxSlicedPacket::from_ethernet(frame).ok()?.net? {
         LaxNetSlice::Ipv4(ip) => ip.header().destination().into(),
         LaxNetSlice::Ipv6(ip) => ip.header().destination().into(),
@@ -223,18 +222,7 @@ fn solicitation(workload: &Workload, frame: &[u8]) -> Option<Vec<u8>> {
     };
     let mac = workload.network.mac;
     match (workload.network.server(target)?, target) {
-        (IpAddr::V4(router), IpAddr::V4(target)) => Some(
-            [
-                &BROADCAST[..],
-                &mac,
-                &ARP_REQUEST,
-                &mac,
-                &router.octets(),
-                &[0; 6],
-                &target.octets(),
-            ]
-            .concat(),
-        ),
+        (IpAddr::V4(router), IpAddr::V4(target)) => Some(arp_request(mac, router, target)),
         (IpAddr::V6(router), IpAddr::V6(target)) => {
             let [.., a, b, c] = target.octets();
             let solicited_node = Ipv6Addr::from([0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, a, b, c]);

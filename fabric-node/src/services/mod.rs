@@ -50,10 +50,11 @@ struct Server {
 /// Serves until stopped.
 pub(crate) async fn run(
     local: Arc<LocalEndpoints>,
-    (mut receiver, sender): (ServiceReceiver, ServiceSender),
+    mut receiver: ServiceReceiver,
+    sender: Arc<ServiceSender>,
     stop: CancellationToken,
 ) {
-    let mut server = Server::new(local, Arc::new(sender));
+    let mut server = Server::new(local, sender);
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut stopped = std::pin::pin!(stop.cancelled());
