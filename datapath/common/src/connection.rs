@@ -188,7 +188,7 @@ pub const fn elapsed(then: u32, now: u32) -> u32 {
 mod tests {
     use super::*;
 
-    const ALL: [State; 9] = [
+    const ALL: [State; 10] = [
         State::Opening,
         State::Opened,
         State::Established,
@@ -198,6 +198,7 @@ mod tests {
         State::OneWay,
         State::TwoWay,
         State::Echo,
+        State::Reset,
     ];
 
     #[track_caller]
@@ -214,7 +215,7 @@ mod tests {
         for state in ALL {
             assert_eq!(State::from_number(state as u32), Some(state));
         }
-        assert_eq!((State::from_number(0), State::from_number(10)), (None, None));
+        assert_eq!((State::from_number(0), State::from_number(11)), (None, None));
     }
 
     #[test]
@@ -269,7 +270,8 @@ mod tests {
     fn a_reset_ends_it_and_a_syn_starts_anew() {
         for state in ALL.into_iter().filter(|state| *state < State::OneWay) {
             for reply in [false, true] {
-                assert_eq!(state.step(RST, reply), State::Closed, "{state:?}");
+                let expected = if state.permanent() { State::Reset } else { State::Closed };
+                assert_eq!(state.step(RST, reply), expected, "{state:?}");
             }
         }
         assert_eq!(State::Closed.step(SYN, true), State::Opening, "the responder may, too");
@@ -279,6 +281,16 @@ mod tests {
             State::Established.step(SYN, false),
             State::Established,
             "a stale or forged SYN"
+        );
+    }
+
+    #[test]
+    fn an_idle_connection_outlives_an_ignored_reset() {
+        let reset = State::Established.step(RST, false);
+        assert_eq!(reset.timeout(), State::Established.timeout());
+        assert_eq!(
+            (reset.step(ACK, true), reset.step(SYN, true)),
+            (State::Established, State::Opening)
         );
     }
 
@@ -307,7 +319,7 @@ mod tests {
         }
     }
 
-    /// Until it opens anew, which ends what is remembered of it.
+    /// Until it opens anew or is reset, which ends what is remembered of it.
     #[test]
     fn nothing_the_other_end_sends_gives_a_meaning_to_plain_packets_of_a_settled_one() {
         for (state, reply) in ALL.into_iter().flat_map(|state| [(state, false), (state, true)]) {
@@ -317,7 +329,7 @@ mod tests {
                 for at in ALL.into_iter().filter(|at| before[*at as usize - 1]) {
                     assert_eq!(at.step(ACK, reply), at, "{state:?}, reply: {reply}, by way of {at:?}");
                     for to in (0..=FLAGS).map(|flags| at.step(flags, !reply)) {
-                        reached[to as usize - 1] |= to != State::Opening;
+                        reached[to as usize - 1] |= !matches!(to, State::Opening | State::Reset);
                     }
                 }
             }

@@ -125,7 +125,7 @@ fn the_life_of_a_tcp_connection() {
         ("the last ACK", true, ACK, State::Closed, false, 1),
         ("SYN of another connection", false, SYN, State::Opening, false, 0),
         ("an ACK that may mean more", true, ACK, State::Established, true, 0),
-        ("a reset", true, RST | ACK, State::Closed, false, 0),
+        ("a reset", true, RST | ACK, State::Reset, false, 0),
     ] {
         let fate = if reply {
             bench.fate(

@@ -110,12 +110,13 @@ fn arp_of_what_is_not_known() {
         Outcome::Dropped(Reason::UnknownNeighbour),
     );
     extra(&mut bench, &WEB);
-    expect(
+    let (outcome, ..) = send(
         &bench,
-        "an answer where nobody asks",
+        "from_endpoint",
+        "the holder of an allowed address answers",
         &tell(&WEB, API.mac),
-        Outcome::Dropped(Reason::Gratuitous),
     );
+    assert!(matches!(outcome, Outcome::One(frame, _) if frame == tell(&WEB, API.mac)));
     flooding(&mut bench);
     let question = ask(&WEB, EXTRA);
     let (outcome, out, _) = send(&bench, "from_endpoint", "unknown, flooded", &question);

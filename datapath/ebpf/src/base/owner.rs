@@ -2,8 +2,8 @@
 
 use aya_ebpf::maps::lpm_trie::Key;
 use datapath_common::{
-    Address, HERE, NEIGHBOUR_SCOPE_SHIFT, Neighbour, NeighbourKey, PrefixKey, ROUTER, Reason, Station, StationKey,
-    sharer_family,
+    Address, HERE, Hop, NEIGHBOUR_LEARNED, NEIGHBOUR_SCOPE_SHIFT, Neighbour, NeighbourKey, PrefixKey, ROUTER, Reason,
+    Station, StationKey, sharer_family,
 };
 
 use super::headers::MacWords;
@@ -91,6 +91,14 @@ pub fn allowed(vni: u32, address: &Address, v4: bool) -> bool {
 #[inline(never)]
 pub fn holder(vni: u32, address: &Address, v4: bool) -> Option<&'static Neighbour> {
     neighbour(vni, address).or_else(|| prefix(vni, address, v4))
+}
+
+/// The station that has a next hop's address exactly, or has announced it.
+#[inline(never)]
+pub fn next_hop(hop: &Hop) -> Option<&'static Neighbour> {
+    neighbour(hop.vni, &hop.address).or_else(|| {
+        prefix(hop.vni, &hop.address, address::pretends(&hop.address)).filter(|it| it.flags & NEIGHBOUR_LEARNED != 0)
+    })
 }
 
 /// Whether a MAC address is the holder of an address, or shares the address with it.

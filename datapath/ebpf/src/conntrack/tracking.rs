@@ -141,7 +141,7 @@ pub fn commit(walk: &mut Walk, tunnel: bool, here: bool) {
         // The reply to a SYN overwrites any stale cache entry itself.
         None => !walk.turns(),
     };
-    if anew && matches!(next, State::Opening) {
+    if anew && matches!(next, State::Opening | State::Reset) {
         flow::forget_both(walk);
     }
     let share = Share {

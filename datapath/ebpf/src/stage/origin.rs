@@ -7,7 +7,7 @@ use aya_ebpf::helpers::generated::bpf_loop;
 use datapath_common::{HERE, NEIGHBOUR_ROUTER, ROUTE_CONNECTED, ROUTE_VIA, Route, peer_mac, sharer_family, slot};
 
 use super::route::{hop, lookup};
-use crate::base::owner::{holder, mac_words, neighbour, prefix, same, sharer, station};
+use crate::base::owner::{holder, mac_words, neighbour, next_hop, prefix, same, sharer, station};
 use crate::base::walk::{On, Walk};
 use crate::base::{address, words};
 
@@ -107,7 +107,7 @@ unsafe extern "C" fn ask_hop(index: u32, search: *mut Search) -> i64 {
     // SAFETY: as above.
     let walk = unsafe { &mut *search.walk };
     let Some(hop) = hop(search.set, index) else { return 0 };
-    let behind = holder(hop.vni, &hop.address, address::pretends(&hop.address)).and_then(|station| {
+    let behind = next_hop(hop).and_then(|station| {
         prefix(hop.vni, &walk.key.source, walk.ip.v4())
             .filter(|owner| same(mac_words(&owner.mac), mac_words(&station.mac)))
     });

@@ -8,10 +8,10 @@ use datapath_common::{
 
 use super::answer;
 use super::switch::segment_of;
+use crate::base::entry;
 use crate::base::maps::ROUTES;
-use crate::base::owner::{family, holder, mac_words, neighbour, prefix, same, station};
+use crate::base::owner::{family, mac_words, neighbour, next_hop, prefix, same, station};
 use crate::base::walk::{ANSWER_ECHO, IP_EXTENDED, IP_FRAGMENT, On, Walk};
-use crate::base::{address, entry};
 use crate::parse::icmp::{self, Kind};
 use crate::parse::transport;
 
@@ -174,7 +174,7 @@ fn via(walk: &mut Walk, route: &Route) -> Result<(), Reason> {
 /// The MAC address of the station that a hop is.
 #[inline(always)]
 fn station_mac(hop: &Hop) -> Option<[u8; 6]> {
-    let station = holder(hop.vni, &hop.address, address::pretends(&hop.address))?;
+    let station = next_hop(hop)?;
     if station.flags & NEIGHBOUR_ROUTER == 0 {
         Some(station.mac)
     } else {

@@ -53,9 +53,7 @@ fn routers_and_sources_among_other_objects() {
             &[
                 "0 spec.allowedAddresses: 10.1.0.0/25 holds 10.1.0.1, which is kept for the gateway of 10.1.0.0/24",
                 "0 spec.allowedAddresses: 10.1.0.1 holds 10.1.0.1, which is kept for the gateway of 10.1.0.0/24",
-                "0 spec.allowedAddresses: 10.1.0.7 is allowed to endpoint out",
                 "0 spec.allowedAddresses: 10.1.0.9 is endpoint out's",
-                "0 spec.allowedAddresses: 10.1.0.128/25 is allowed to endpoint out",
             ],
         ),
     ];
@@ -200,4 +198,29 @@ fn what_a_router_joins_is_deleted_after_it() {
             .get(Kind::SecurityPolicy, &"p".parse().unwrap())
             .is_some()
     );
+}
+
+#[test]
+fn sharing_an_address_needs_a_new_cluster() {
+    let sharer = objects("{kind: Endpoint, domain: red, name: e, spec: {network: dmz, allowedAddresses: [10.1.0.7]}}");
+    let mut catalogue = routed();
+    assert!(admit(&catalogue, &sharer).values().all(Result::is_ok));
+    catalogue.exclusive_sources = true;
+    assert!(shown(&admit(&catalogue, &sharer))[0].contains("needs cluster version 4"));
+}
+
+#[test]
+fn unusable_dns_settings_are_refused() {
+    let cases = [
+        ("forwarders: [10.1.0.9]", "is inside this domain"),
+        (
+            "records: [{name: a, type: CNAME, value: b}, {name: A.red.internal, value: 10.9.0.2}]",
+            "is a CNAME",
+        ),
+    ];
+    for (setting, expected) in cases {
+        let spec = format!("{{subnets: [10.9.0.0/24], dns: {{enabled: true, {setting}}}}}");
+        let network = objects(&format!("{{kind: Network, domain: red, name: n, spec: {spec}}}"));
+        assert!(shown(&admit(&routed(), &network))[0].contains(expected), "{setting}");
+    }
 }

@@ -215,6 +215,11 @@ mod tests {
                 [Closing(Responder); 4],
             ),
             (Closed, [Closed; 4], [Closed; 4]),
+            (
+                State::Reset,
+                [Closing(Initiator), State::Reset, State::Reset, Established],
+                [Closing(Responder), State::Reset, State::Reset, Established],
+            ),
         ];
         for (state, initiator, responder) in table {
             for (side, expected) in [(Initiator, initiator), (Responder, responder)] {
@@ -226,7 +231,16 @@ mod tests {
                     );
                 }
                 for flags in [reset, reset | ACK] {
-                    assert_eq!(state.step(side, Some(flags)), Closed, "{state:?} {side:?} {flags:02x}");
+                    let expected = if matches!(state, Opening | Opened | Closed) {
+                        Closed
+                    } else {
+                        State::Reset
+                    };
+                    assert_eq!(
+                        state.step(side, Some(flags)),
+                        expected,
+                        "{state:?} {side:?} {flags:02x}"
+                    );
                 }
             }
         }
