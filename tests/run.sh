@@ -14,6 +14,8 @@ source "$repo/tests/run/cargo.sh"
 source "$repo/tests/run/lint.sh"
 # shellcheck source=tests/run/report.sh
 source "$repo/tests/run/report.sh"
+# shellcheck source=tests/run/background.sh
+source "$repo/tests/run/background.sh"
 
 readonly -a LINTS=(format shellcheck structure dependencies advisories ansible-lint clippy)
 target=${CARGO_TARGET_DIR:-$repo/target}
@@ -42,11 +44,11 @@ select_stages() {
     local name flag
     local -a all=("${LINTS[@]}")
     while read -r name flag; do
-        all+=("$name")
+        [[ $name == scenarios ]] || all+=("$name")
         suites[$name]=$flag
     done < <(list_suites)
     ((${#suites[@]})) || die "cargo lists no test suite"
-    all+=(doc demo ansible kernels ${FABRIC_LONG:+guests})
+    all+=(doc "${BACKGROUND[@]}" scenarios demo ${FABRIC_LONG:+libvirt guests})
     selected=()
     for name in "${all[@]}"; do
         if [[ -z $1 || $1 == "$name" || $1 == "${name%/*}" ]] || { [[ $1 == lint ]] && is_lint "$name"; }; then
@@ -63,7 +65,7 @@ run_build() {
     local -A flags=()
     for name in "${selected[@]}"; do
         [[ -z ${suites[$name]:-} ]] || flags[${suites[$name]}]=1
-        [[ ! $name =~ ^(scenarios|demo|ansible|guests)$ ]] || daemon=yes
+        [[ ! $name =~ ^(scenarios|demo|ansible|libvirt|guests)$ ]] || daemon=yes
     done
     # Cargo builds a crate's programs along with any of its integration tests.
     [[ -z $daemon ]] || flags[--test=process]=1
@@ -90,6 +92,7 @@ run_suite() (
 run_doc() { cargo test --workspace --locked --doc; }
 run_demo() { privileged demo; }
 run_ansible() { privileged tests/ansible/namespaces.sh; }
+run_libvirt() { privileged tests/libvirt/run.sh; }
 run_guests() { privileged tests/ansible/guests.sh; }
 run_kernels() { tests/kernels/run.sh "${kernel_flags[@]}"; }
 
@@ -97,6 +100,7 @@ demo() {
     local id="t$$-demo" status=0
     deploy/lab.sh --id "$id" up || return
     deploy/lab.sh --id "$id" workload red-web-1 -- ping -n -c 1 -W 2 10.0.0.12 || status=$?
+    deploy/lab.sh --id "$id" vm || status=$?
     deploy/lab.sh --id "$id" down || status=$?
     if [[ $(ip netns list) == *"$id-"* || -e /run/fabric-lab/$id ]]; then
         echo "down left something"
@@ -122,6 +126,7 @@ remove_leftovers() {
 # Whatever ends the run, nothing of it stays.
 after_all() {
     undisturbed
+    stop_background
     ((EUID != 0)) || remove_leftovers
     rm -rf "$logs"
 }
@@ -135,7 +140,7 @@ privileged() {
     "$1"
 }
 
-# A failed lint or build ends the run; a failed test does not.
+# run_stages [STAGE]: a failed lint or build ends the run; a failed test does not.
 run_stages() {
     local name built=
     for name in "${selected[@]}"; do
@@ -144,9 +149,12 @@ run_stages() {
             stage build run_build
             ((failed == 0)) || return 0
             passed=$((passed - 1))
+            [[ -n $1 || -n ${FABRIC_LONG:-} ]] || start_background
         fi
         if [[ -n ${suites[$name]:-} ]]; then
             stage "$name" run_suite "$name"
+        elif runs_in_background "$name"; then
+            stage "$name" await_background "$name"
         else
             stage "$name" "run_${name//-/_}"
         fi
@@ -198,7 +206,7 @@ main() {
     trap after_all EXIT
     if [[ -z $list ]]; then
         say "FABRIC_SEED=$FABRIC_SEED"
-        run_stages
+        run_stages "$only"
         summary
     elif [[ -n $only ]]; then
         list_tests
