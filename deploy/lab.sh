@@ -4,7 +4,7 @@
 set -euo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-for part in say toolchain state net daemon demo fault; do
+for part in say toolchain state net daemon demo fault vm; do
     # shellcheck source=/dev/null
     source "$repo/deploy/lab/$part.sh"
 done
@@ -14,6 +14,8 @@ usage() {
 usage: lab.sh [--id LAB] COMMAND
   up [--hosts 3] [--underlay ipv4|ipv6|routed|cable] [--cluster-version N]
                                           install what is missing, build, make hosts fab1…, show the demo
+  vm                                      boot a QEMU guest with DHCP and DNS, and live-migrate it during a download;
+                                          uses the lab if it is up, otherwise a temporary one
   exec HOST -- CMD…                       run CMD in the host's namespace, FABRIC_API set, our binaries on the path
   workload NAME -- CMD…                   run CMD in a workload's namespace (red-web-1, …)
   attach HOST DOMAIN/ENDPOINT             make a workload DOMAIN-ENDPOINT on the host, for an endpoint that was applied;
@@ -75,7 +77,7 @@ show_logs() {
 }
 
 lab_up() {
-    local count=3 underlay=ipv4 version='' number
+    local count=3 underlay=ipv4 version=''
     while (($#)); do
         case $1 in
             --hosts) need_value "$@" && count=$2 && shift 2 ;;
@@ -93,6 +95,18 @@ lab_up() {
     [[ $underlay != cable ]] || ((count == 2)) || usage_error "a cable joins two hosts: --hosts 2 --underlay cable"
     [[ ! -e $(state) ]] || die "lab '$lab_id' is there already; remove it with: $(script) down"
 
+    make_lab "$count" "$underlay" "$version"
+    apply_demo
+    attach_demo
+    write_list
+    show_demo || die "the demo did not hold; see the lines marked FAILED"
+    trap - EXIT
+    say "up. Try: $(script) workload red-web-1 -- ping 10.0.0.12; remove it with: $(script) down"
+}
+
+# make_lab HOSTS UNDERLAY VERSION|'': a cluster without objects. Sets an EXIT trap that removes it on failure.
+make_lab() {
+    local count=$1 underlay=$2 version=$3 number
     mkdir -p "$STATE_ROOT"
     mkdir -m 0700 "$(state)"
     trap after_up EXIT
@@ -105,12 +119,6 @@ lab_up() {
         make_host "fab$number"
     done
     make_cluster "$count" "$version"
-    apply_demo
-    attach_demo
-    write_list
-    show_demo || die "the demo did not hold; see the lines marked FAILED"
-    trap - EXIT
-    say "up. Try: $(script) workload red-web-1 -- ping 10.0.0.12; remove it with: $(script) down"
 }
 
 lab_down() {
@@ -202,7 +210,7 @@ main() {
     command=$1
     shift
     case $command in
-        up) ;;
+        up | vm) ;;
         exec | workload | attach | kill | stop | off | start | cut | loss | heal | list | down) need_root "$0" && need_lab ;;
         *) usage >&2 && usage_error "unknown command $command" ;;
     esac

@@ -24,6 +24,8 @@ USAGE
 stage() {
     local share=$tree/share program section
     install -D -t "$tree/bin" "$bin/fabric-node" "$bin/fabricctl"
+    install -D -t "$tree/lib/cni" "$bin/fabric-cni"
+    install -D "$repo/deploy/libvirt/hook.sh" "$tree/lib/fabric/libvirt-hook"
     install -D -m 644 -t "$tree/lib/systemd/system" "$repo/deploy/systemd/fabric-node.service"
     install -D -m 644 -t "$doc/guide" "$repo"/deploy/guide/*.md "$repo"/datapath/{CARRIERS,DROPS,TABLES}.md \
         "$repo/membership/ALGORITHM.md"
@@ -94,7 +96,8 @@ if [[ -z ${FABRIC_BIN:-} ]]; then
     "$repo/deploy/setup.sh"
     (use_toolchain && cargo build --manifest-path "$repo/Cargo.toml" --release --locked -p fabric-node)
 fi
-[[ -x $bin/fabric-node && -x $bin/fabricctl ]] || die "'$bin' does not contain fabric-node and fabricctl"
+[[ -x $bin/fabric-node && -x $bin/fabricctl && -x $bin/fabric-cni ]] ||
+    die "'$bin' does not contain fabric-node, fabricctl and fabric-cni"
 
 : "${SOURCE_DATE_EPOCH:=$(git -C "$repo" log -1 --format=%ct 2>/dev/null || date +%s)}"
 export SOURCE_DATE_EPOCH

@@ -33,7 +33,7 @@ readonly -a BUILD=(ca-certificates git gcc g++ libc6-dev make clang
     rustc-web cargo-web rust-web-src libstd-rust-web-dev zlib1g-dev libzstd-dev protobuf-compiler libprotobuf-dev)
 readonly -a LAB=(iproute2 nftables iputils-ping jq procps)
 readonly -a TESTS=(tcpdump tshark ethtool openvswitch-switch etcd-server bpftool xz-utils
-    shellcheck curl python3 isc-dhcp-client dhcpcd-base bind9-dnsutils dnsmasq-base keepalived podman crun)
+    shellcheck curl python3 isc-dhcp-client dhcpcd-base bind9-dnsutils dnsmasq-base keepalived podman runc)
 readonly -a BENCH=(iperf3 sockperf ethtool bpftool dnsperf dnsmasq-base)
 readonly -a VM=(qemu-system-x86 busybox-static cpio)
 readonly -a LIBVIRT=(libvirt-daemon libvirt-clients libxml2-utils)
@@ -114,7 +114,7 @@ install_lints() {
 
 # Guest kernels are downloaded with apt, which needs the package lists.
 fetch_package_lists() {
-    [[ -z $(apt-cache policy linux-image-cloud-amd64 2>/dev/null) ]] || return 0
+    ! compgen -G '/var/lib/apt/lists/*_main_binary-*_Packages*' >/dev/null || return 0
     say "fetching Debian's package lists"
     quietly "$log" retry 3 apt update || die "the package lists cannot be fetched; is the network there?"
 }

@@ -9,7 +9,13 @@ readonly NOT_A_MEMBER='test ! -e /var/lib/fabric/node.json'
 
 prepare() {
     "$repo/deploy/setup.sh" --for ansible ${FABRIC_LONG:+--for long}
-    "$repo/deploy/package.sh" --no-deb --fast --out "$work" >/dev/null
+    local bin=$FABRIC_BIN
+    # Symbols are a third of a debug build, and every host copies, unpacks and hashes the programs.
+    if [[ -z ${FABRIC_LONG:-} ]]; then
+        bin=$work/bin
+        install -D --strip -t "$bin" "$FABRIC_BIN"/{fabric-node,fabricctl,fabric-cni}
+    fi
+    FABRIC_BIN=$bin "$repo/deploy/package.sh" --no-deb --fast --out "$work" >/dev/null
 }
 
 daemon_pids() {
@@ -23,6 +29,7 @@ install_twice() {
     printed 'Join with the token'
     ! grep -F fabric1. "$work/output" || fail "the output contains a token"
     expect 1 'fabricctl token create | grep -F fabric1.'
+    expect 1 'test -x /etc/libvirt/hooks/qemu.d/fabric && test -x /usr/lib/cni/fabric-cni'
     reports 3 status '.node.name == "host3" and .peers.live == 2 and (.cluster.anchors | length) == 3'
     play site
     unchanged

@@ -33,6 +33,7 @@
       -o DPkg::Lock::Timeout=300 -o DPkg::Options::=--force-confold {{ fabric_cached_package }}
     {% else %}
     tar -xzf {{ fabric_cached_package }} -C /usr --strip-components=1
+    [ ! -e /usr/lib/fabric/libvirt-hook ] || install -D /usr/lib/fabric/libvirt-hook /etc/libvirt/hooks/qemu.d/fabric
     systemctl daemon-reload
     {% endif %}
     sha256sum {{ fabric_cached_package }} /usr/bin/fabric-node /usr/bin/fabricctl >{{ fabric_checksums }}
