@@ -24,6 +24,7 @@ mod traffic;
 mod underlay6;
 mod upgrade;
 mod upkeep;
+mod workloads;
 
 use std::process::ExitCode;
 
@@ -35,6 +36,9 @@ const PARALLEL: &[Scenario] = &[
     ("endurance", endurance::main),
     ("upkeep", upkeep::main),
     ("endpoints", endpoints::main),
+    ("services", workloads::services),
+    ("mobility", workloads::mobility),
+    ("appliances", workloads::appliances),
     ("history", history::main),
     ("kills", kills::main),
     ("churn", churn::main),

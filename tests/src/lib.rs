@@ -23,12 +23,17 @@
 //! | [`guest`] | a tap with segmentation offload and a machine behind it |
 //! | [`machine`] | QEMU with a tap, which can be killed and started again |
 //! | [`peer`] | a daemon of its own, outside a lab |
+//! | [`tenant`], [`vm`] | a domain for one test, and guests in it that can migrate |
+//! | [`sandbox`] | system daemons with a private `/etc` and host name |
+//! | [`cni`], [`dhcp`] | direct calls of the CNI plugin and the DHCP server |
 
 pub mod api;
 pub mod capture;
 pub mod chatter;
 pub mod clients;
+pub mod cni;
 pub mod deadline;
+pub mod dhcp;
 pub mod dice;
 pub mod fault;
 pub mod flow;
@@ -42,7 +47,10 @@ pub mod numbered;
 pub mod peer;
 pub mod places;
 pub mod runner;
+pub mod sandbox;
 pub mod scenario;
 pub mod stage;
+pub mod tenant;
 pub mod tshark;
+pub mod vm;
 pub mod wire;

@@ -116,7 +116,7 @@ fn silence(socket: &UdpSocket) -> Result<()> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "it measures")]
-fn now() -> Instant {
+pub(crate) fn now() -> Instant {
     Instant::now()
 }
 

@@ -5,10 +5,13 @@
 //! | [`connections`] | opening and closing TCP connections as fast as it can |
 //! | [`change`] | writing to a node's API, and how long after it a first packet arrives |
 //! | [`spread`] | writing to a node's API, and how long after it all others show it |
+//! | [`workloads`], [`migration`] | latencies of failover, DHCP, CNI and live migration |
 
 mod change;
 mod connections;
+mod migration;
 mod spread;
+mod workloads;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -85,6 +88,20 @@ enum Command {
         #[arg(long, default_value_t = 100)]
         times: u32,
     },
+    /// Measures a row of `tests/bench.sh workloads`; prints a name and a value on each line.
+    Workloads {
+        /// What to measure.
+        row: workloads::Row,
+        /// The ID of a running lab with three hosts.
+        #[arg(long)]
+        lab: String,
+        /// How many times.
+        #[arg(long)]
+        rounds: usize,
+        /// The number of connections, leases or attached endpoints.
+        #[arg(long, default_value_t = 500)]
+        size: usize,
+    },
 }
 
 fn main() -> Result<()> {
@@ -106,5 +123,6 @@ fn main() -> Result<()> {
             writers,
         } => change::changes(&api, &manifests, rate, seconds, writers),
         Command::Spread { write, read, times } => spread::spread(&write, &read, times),
+        Command::Workloads { row, lab, rounds, size } => workloads::measure(row, lab, rounds, size),
     }
 }

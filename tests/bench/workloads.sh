@@ -1,0 +1,161 @@
+# shellcheck shell=bash
+# tests/bench.sh workloads: live migration, address failover, DHCP, DNS and CNI in a lab of three hosts.
+# shellcheck disable=SC2154,SC2034 # set by bench.sh and the files beside this one, or for them
+
+# name  comparison  goal  description
+readonly WORKLOAD_GOALS=(
+    'migration_ms <= 100 standby migration: first frame until all probe flows answer, ms'
+    'migration_lost <= 0 standby migration: TCP connections lost in all rounds'
+    'failover_ms <= 1000 failover: gratuitous ARP to first routed reply, ms'
+    'dhcp_ms <= 5 DHCP: DISCOVER to ACK, p99, ms'
+    'dns_fabric - - DNS: Fabric, queries/s'
+    'dns_dnsmasq - - DNS: dnsmasq as a workload on the same host, queries/s'
+    'dns_ratio >= 1 DNS: Fabric / dnsmasq'
+    'dns_fabric_lost - - DNS: Fabric, queries lost'
+    'dns_dnsmasq_lost - - DNS: dnsmasq, queries lost'
+    'cni_ms <= 100 CNI: ADD, p99, ms'
+)
+readonly WORKLOAD_ROWS=(migration failover dhcp dns cni)
+# Queries per second of one client, below the limit of 5,000 per endpoint.
+readonly DNS_CLIENT_RATE=4500
+
+workloads_usage() {
+    cat <<'USAGE'
+usage: tests/bench.sh workloads [--rounds 3] [--seconds 5] [--rows ROW,…] [--json FILE] [--markdown FILE]
+                                [--connections 10000] [--clients 32] [--endpoints 500]
+Measures the services for VMs and containers, and prints the median of the rounds beside each goal.
+--rows         only these: migration, failover, dhcp, dns, cni
+--seconds      duration of a DHCP or DNS round
+--connections  TCP connections of the migrating guest
+--clients      endpoints that run dnsperf, at most 200
+--endpoints    endpoints that are attached before CNI ADD is timed
+--json         all samples and verdicts; --markdown: the table
+The exit code is 0 even if a goal is missed. Environment: FABRIC_BIN=DIR uses built binaries.
+USAGE
+}
+
+workloads() {
+    local json='' markdown='' rows='' connections=10000 clients=32 endpoints=500 row
+    rounds=3 seconds=5
+    while (($#)); do
+        case $1 in
+            --rows | --json | --markdown) need_value "$@" ;;
+            --rounds | --seconds | --connections | --clients | --endpoints)
+                [[ ${2:-} =~ ^[1-9][0-9]*$ ]] || usage_error "$1 takes a number from 1"
+                ;;
+            -h | --help) workloads_usage && return 0 ;;
+            *) workloads_usage >&2 && usage_error "unknown argument $1" ;;
+        esac
+        printf -v "${1#--}" %s "$2"
+        shift 2
+    done
+    ((clients <= 200)) || usage_error "--clients takes at most 200"
+    for row in ${rows//,/ }; do
+        [[ " ${WORKLOAD_ROWS[*]} " == *" $row "* ]] || usage_error "--rows takes ${WORKLOAD_ROWS[*]}, not $row"
+    done
+    need_root "$0"
+    "$repo/deploy/setup.sh" --for bench
+    trap workloads_clean_up EXIT
+    build_load
+    lab up --hosts 3 >&2
+    ! wants migration || measure_workload migration --size "$connections"
+    ! wants failover || measure_workload failover
+    ! wants dhcp || measure_workload dhcp --size $((seconds * 45))
+    ! wants dns || measure_dns
+    ! wants cni || measure_workload cni --size "$endpoints"
+    workloads_report >"$samples.json"
+    workloads_cells | awk -F '\t' '{ printf "%-66s %8s %10s  %-8s %s\n", $1, $2, $3, $4, $5 }'
+    [[ -z $markdown ]] || workloads_cells | sed 's/\t/ | /g; s/.*/| & |/; 1a|---|---|---|---|---|' >"$markdown"
+    keep_report "$json"
+}
+
+# An interrupted fabric-load leaves its namespaces behind.
+workloads_clean_up() {
+    local path
+    clean_up
+    for path in "/run/netns/$id"-*; do
+        [[ ! -e $path ]] || ip netns delete "${path##*/}"
+    done
+}
+
+# measure_workload ROW [OPTION…]
+measure_workload() {
+    say "measuring $1"
+    "$load_tool" workloads "$@" --lab "$id" --rounds "$rounds" >>"$samples" || die "the row $1 failed"
+}
+
+measure_dns() {
+    local round fabric dnsmasq
+    say "measuring dns"
+    make_dns_domain
+    nsenter --net="/run/netns/$id-dns-0" dnsmasq --keep-in-foreground --conf-file=/dev/null --pid-file --no-resolv \
+        --no-hosts --user=root --addn-hosts="$samples.hosts" --log-facility=- 2>"$samples.dnsmasq" &
+    servers+=("$!")
+    within 10 grep -q ' read ' "$samples.dnsmasq" || die "dnsmasq did not start: $(<"$samples.dnsmasq")"
+    for ((round = 1; round <= rounds; round++)); do
+        fabric=$(dns_rate fabric 10.1.0.1)
+        dnsmasq=$(dns_rate dnsmasq 10.1.0.10)
+        state_sample dns_ratio "$(jq -n "$fabric / $dnsmasq")"
+    done
+    stop_servers
+}
+
+# Endpoint 0 runs dnsmasq and the others run dnsperf. Both servers know the same names.
+make_dns_domain() {
+    local n
+    {
+        printf '{kind: Domain, name: dns, spec: {defaultPolicy: allow}}\n---\n'
+        printf '{kind: Network, domain: dns, name: lan, spec: {subnets: [10.1.0.0/24], dns: {enabled: true}}}\n'
+        for ((n = 0; n <= clients; n++)); do
+            printf -- '---\n{kind: Endpoint, domain: dns, name: e-%d, spec: {network: lan, addresses: [10.1.0.%d]}}\n' \
+                "$n" $((10 + n))
+            echo "10.1.0.$((10 + n)) e-$n.dns.internal" >>"$samples.hosts"
+            echo "e-$n.dns.internal A" >>"$samples.queries"
+        done
+    } >"$samples.domain"
+    lab exec fab1 -- fabricctl apply --wait -f "$samples.domain" >/dev/null
+    for ((n = 0; n <= clients; n++)); do
+        namespace "$id-dns-$n"
+        lab exec fab1 -- fabricctl endpoint attach "dns/e-$n" --netns "$id-dns-$n" >/dev/null
+    done
+}
+
+# dns_rate NAME ADDRESS: records and prints the successful queries per second of all clients together.
+dns_rate() {
+    local n rate lost began=$EPOCHREALTIME
+    for ((n = 1; n <= clients; n++)); do
+        in_namespace "$id-dns-$n" dnsperf -s "$2" -d "$samples.queries" -l "$seconds" -Q "$DNS_CLIENT_RATE" -q 4 -t 0.5 \
+            >"$samples.dnsperf-$n" &
+    done
+    wait
+    read -r rate lost < <(awk -v began="$began" -v ended="$EPOCHREALTIME" '
+        $3 == "NOERROR" { good += $4 } /Queries lost:/ { lost += $3 }
+        END { printf "%d %d\n", good / (ended - began), lost }' "$samples".dnsperf-*)
+    ((rate > 0)) || die "$1 answered no query"
+    ((rate < clients * DNS_CLIENT_RATE * 9 / 10)) || say "the clients limit the rate of $1: raise --clients"
+    state_sample "dns_$1" "$rate"
+    state_sample "dns_$1_lost" "$lost"
+    echo "$rate"
+}
+
+workloads_report() {
+    jq -Rn --arg kernel "$(uname -r)" --arg goals "$(printf '%s\n' "${WORKLOAD_GOALS[@]}")" --argjson rounds "$rounds" \
+        --argjson connections "$connections" --argjson clients "$clients" --argjson endpoints "$endpoints" '
+        def median: sort | (.[(length - 1) / 2 | floor] + .[length / 2 | floor]) / 2;
+        def verdict: if .goal == null then "-"
+            elif (if .comparison == "<=" then .measured <= .goal else .measured >= .goal end) then "met" else "missed" end;
+        [inputs | split(" ")] as $all
+        | {$kernel, $rounds, $connections, $clients, $endpoints,
+           rows: [$goals | split("\n")[] | split(" ") as $row
+              | [$all[] | select(.[0] == $row[0]) | .[1] | tonumber] | select(length > 0)
+              | {name: $row[0], what: ($row[3:] | join(" ")), comparison: $row[1],
+                 goal: (if $row[2] == "-" then null else $row[2] | tonumber end), measured: median, samples: .}
+              | .verdict = verdict]}' <"$samples"
+}
+
+workloads_cells() {
+    jq -r 'def cut: . * 100 | round / 100;
+        ["what", "goal", "measured", "verdict", "lowest–highest"],
+        (.rows[] | [.what, if .goal then "\(.comparison) \(.goal)" else "-" end, (.measured | cut), .verdict,
+                    (.samples | "\(min | cut)–\(max | cut)")]) | @tsv' "$samples.json"
+}

@@ -1,0 +1,207 @@
+//! DHCPv4, DHCPv6 and router advertisements, with dhclient, udhcpc and dhcpcd. All domains deny by default.
+
+use anyhow::Result;
+use fabric_tests::deadline::eventually;
+use fabric_tests::lab::Lab;
+use fabric_tests::sandbox::{Sandbox, contains, lacks};
+use fabric_tests::scenario::{Step, step};
+use fabric_tests::tenant::{Tenant, back, ingress, lan, router};
+use fabric_tests::vm::{Vm, reaches};
+
+use super::{CLIENT, FAR, output};
+
+pub(super) fn steps() -> Vec<Step<Lab>> {
+    vec![
+        step("dhcp_configures_dhclient", dhclient),
+        step("dhcp_configures_dhcpcd", dhcpcd),
+        step("dhcp_configures_udhcpc_and_renews_after_a_move", renewal),
+        step("dhcp_without_a_router_offers_no_route", no_router),
+        step("dhcp_serves_only_enabled_networks_and_the_endpoints_mac", unserved),
+    ]
+}
+
+const ALL_OPTIONS: &str =
+    "mtu: 1400, dns: {enabled: true}, dhcp: {enabled: true, ntpServers: [10.1.0.123, 'fd01::123'],
+    nextServer: 10.1.0.69, bootFile: 'tftp://boot.test/ipxe'}";
+
+/// Runs after the client's stock script.
+const HOOK: &str = "{ env; cat /etc/resolv.conf; echo \"host $(hostname)\"; echo \"done $reason\"; } >>/run/log\n";
+
+const DHCLIENT_CONF: &str = "
+option rfc3442-classless-static-routes code 121 = array of unsigned integer 8;
+option dhcp6.ntp code 56 = string;
+also request interface-mtu, domain-search, ntp-servers, rfc3442-classless-static-routes, tftp-server-name, bootfile-name,
+    dhcp6.fqdn, dhcp6.ntp, dhcp6.bootfile-url;
+";
+
+const DHCPCD_CONF: &str = "
+duid
+nodelay
+noarp
+slaac private
+option domain_name_servers, domain_name, domain_search, host_name, classless_static_routes, interface_mtu, ntp_servers
+option rapid_commit
+require dhcp_server_identifier
+";
+
+const UDHCPC_SCRIPT: &str = "#!/bin/sh
+[ $1 != bound ] || ip address replace $ip/$mask dev eth0
+env
+echo done $1 $ip
+";
+
+fn routed<'a>(lab: &'a Lab, domain: &'a str) -> Result<Tenant<'a>> {
+    Tenant::create(
+        lab,
+        domain,
+        "deny",
+        &[
+            lan(ALL_OPTIONS),
+            back(),
+            router(""),
+            CLIENT.endpoint(""),
+            FAR.endpoint(""),
+        ],
+    )
+}
+
+fn start_dhclient(vm: &Vm<'_>, family: u8) -> Result<Sandbox> {
+    let files = [
+        ("dhcp/dhclient.conf", DHCLIENT_CONF),
+        ("dhcp/dhclient-exit-hooks", HOOK),
+    ];
+    Sandbox::start(&vm.netns.name, &files, &format!("dhclient -{family} -d eth0"))
+}
+
+/// The client renews on [`Sandbox::resume`].
+fn start_udhcpc(vm: &Vm<'_>, flags: &str) -> Result<Sandbox> {
+    let script = format!("busybox udhcpc -f -i eth0 -s /etc/hook {flags} & read line; kill -USR1 $!; wait");
+    Sandbox::start(&vm.netns.name, &[("hook", UDHCPC_SCRIPT)], &script)
+}
+
+fn shows(vm: &Vm<'_>, arguments: &str, texts: &[&str]) -> Result<()> {
+    eventually(format!("ip {arguments}"), || {
+        contains(&output(&vm.netns, "ip", arguments)?, texts)
+    })
+}
+
+/// The guest has no SLAAC address, and reaches another network once a rule allows it.
+fn is_configured(tenant: Tenant<'_>, vm: &Vm<'_>) -> Result<()> {
+    shows(vm, "address", &["10.1.0.12/24", "fd01::c/128"])?;
+    shows(vm, "-4 route", &["default via 10.1.0.1 "])?;
+    shows(
+        vm,
+        "-6 route",
+        &["fd01::/64 dev eth0", "default via fe80::1 ", "mtu 1400"],
+    )?;
+    lacks(&output(&vm.netns, "ip", "-6 address show scope global")?, &["/64"])?;
+    tenant.apply(&[ingress("{action: allow}")])?;
+    reaches(&vm.netns, &Vm::start(tenant, FAR, "fab2")?.netns, &FAR.addresses())
+}
+
+fn dhclient(lab: &Lab) -> Result<()> {
+    let tenant = routed(lab, "isc")?;
+    let vm = Vm::unconfigured(tenant, CLIENT, "fab1")?;
+    start_dhclient(&vm, 4)?.logs(&[
+        "done BOUND\n",
+        "new_dhcp_server_identifier=10.1.0.1\n",
+        "new_dhcp_lease_time=86400\n",
+        "new_interface_mtu=1400\n",
+        "new_routers=10.1.0.1\n",
+        "new_rfc3442_classless_static_routes=",
+        "new_domain_name=isc.internal\n",
+        "new_domain_search=isc.internal",
+        "new_ntp_servers=10.1.0.123\n",
+        "new_next_server=10.1.0.69\n",
+        "new_tftp_server_name=10.1.0.69\n",
+        "new_filename=tftp://boot.test/ipxe\n",
+        "new_bootfile_name=tftp://boot.test/ipxe\n",
+        "nameserver 10.1.0.1\n",
+        "host client\n",
+    ])?;
+    shows(&vm, "-6 address show -tentative", &["fe80::"])?;
+    start_dhclient(&vm, 6)?.logs(&[
+        "done BOUND6\n",
+        "new_dhcp6_ntp=0:1:0:10:fd:1:0:0:0:0:0:0:0:0:0:0:0:0:1:23\n",
+        "new_dhcp6_bootfile_url=tftp://boot.test/ipxe\n",
+        "nameserver fd01::1\n",
+        "search isc.internal",
+    ])?;
+    is_configured(tenant, &vm)
+}
+
+fn dhcpcd(lab: &Lab) -> Result<()> {
+    let tenant = routed(lab, "dhcpcd")?;
+    let vm = Vm::unconfigured(tenant, CLIENT, "fab1")?;
+    let files = [("dhcpcd.conf", DHCPCD_CONF), ("dhcpcd.exit-hook", HOOK)];
+    let script = "dhcpcd -B eth0 & read line; dhcpcd --renew eth0; wait";
+    let client = Sandbox::start(&vm.netns.name, &files, script)?;
+    client.logs(&[
+        "done BOUND\n",
+        "done BOUND6\n",
+        "nd1_flags=M",
+        "nd1_prefix_information1_flags=L\n",
+        "nd1_rdnss1_servers=fd01::1\n",
+        "nd1_dnssl1_search=dhcpcd.internal\n",
+        "new_dhcp6_fqdn=client.dhcpcd.internal\n",
+        "nameserver 10.1.0.1\n",
+        "nameserver fd01::1\n",
+        "host client",
+    ])?;
+    vm.relocate("fab1", "fab2")?;
+    client.resume()?;
+    lacks(&client.logs(&["done RENEW\n", "done RENEW6\n"])?, &["NAK"])?;
+    is_configured(tenant, &vm)
+}
+
+fn renewal(lab: &Lab) -> Result<()> {
+    let vm = Vm::unconfigured(routed(lab, "busybox")?, CLIENT, "fab1")?;
+    let client = start_udhcpc(&vm, "-O mtu -O search -O staticroutes")?;
+    client.logs(&[
+        "done bound 10.1.0.12\n",
+        "mask=24\n",
+        "mtu=1400\n",
+        "router=10.1.0.1\n",
+        "0.0.0.0/0 10.1.0.1",
+        "10.2.0.0/24 10.1.0.1",
+        "dns=10.1.0.1\n",
+        "search=busybox.internal\n",
+        "hostname=client\n",
+        "siaddr=10.1.0.69\n",
+    ])?;
+    vm.relocate("fab1", "fab2")?;
+    client.resume()?;
+    lacks(
+        &client.logs(&["done renew 10.1.0.12\n"])?,
+        &["NAK", "broadcasting renew"],
+    )
+}
+
+fn no_router(lab: &Lab) -> Result<()> {
+    let network = lan("dhcp: {enabled: true, dnsServers: [10.1.0.53, 'fd01::53']}");
+    let tenant = Tenant::create(lab, "flat", "deny", &[network, CLIENT.endpoint("")])?;
+    let vm = Vm::unconfigured(tenant, CLIENT, "fab1")?;
+    let client = start_udhcpc(&vm, "-O search -O staticroutes")?;
+    client.logs(&["done bound 10.1.0.12\n", "dns=10.1.0.53\n"])?;
+    client.resume()?;
+    let log = client.logs(&["done renew 10.1.0.12\n"])?;
+    lacks(&log, &["router=", "staticroutes=", ".internal", "broadcasting renew"])?;
+    shows(&vm, "-6 address show -tentative", &["fe80::"])?;
+    start_dhclient(&vm, 6)?.logs(&["new_ip6_address=fd01::c\n", "nameserver fd01::53\n"])?;
+    shows(&vm, "-6 route", &["fd01::/64 dev eth0"])?;
+    lacks(&output(&vm.netns, "ip", "-6 route")?, &["default"])
+}
+
+fn unserved(lab: &Lab) -> Result<()> {
+    let endpoint = CLIENT.endpoint("allowedMacs: ['02:00:00:00:01:32']");
+    let tenant = Tenant::create(lab, "static", "deny", &[lan(""), back(), router(""), endpoint])?;
+    let vm = Vm::unconfigured(tenant, CLIENT, "fab1")?;
+    start_udhcpc(&vm, "-n -t 2 -T 1")?.logs(&["no lease, failing"])?;
+    lacks(&output(&vm.netns, "ip", "-6 route")?, &["fd01::", "default"])?;
+    tenant.apply(&[lan("dhcp: {enabled: true}")])?;
+    start_udhcpc(&vm, "")?.logs(&["done bound 10.1.0.12\n"])?;
+    vm.netns.ip("link set eth0 address 02:00:00:00:01:32")?;
+    start_udhcpc(&vm, "-n -t 1 -T 1")?
+        .logs(&["no lease, failing"])
+        .map(drop)
+}
