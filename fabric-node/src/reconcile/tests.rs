@@ -134,10 +134,11 @@ async fn reconciler() -> Reconciler {
         ipv6: None,
     };
     let sight = Sight::new(membership.clone());
+    let arp = super::ArpRefresh::new(datapath.services().unwrap().1.into());
     Reconciler::new(
         sight,
         membership,
-        (datapath, wish),
+        (datapath, wish, arp),
         addresses,
         4789,
         (Work::default(), quarantine),
