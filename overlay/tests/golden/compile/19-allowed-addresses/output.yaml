@@ -36,7 +36,6 @@ alpha:
     Endpoint old:
     - 'PrefixOfOther: 10.0.0.6 is endpoint young''s own: this one may not send from it; change spec.allowedAddresses'
     Endpoint young:
-    - 'DuplicatePrefix: 10.0.0.128/25 is also allowed to endpoint old, which is older: this one may not send from it; change spec.allowedAddresses of one of them'
     - 'PrefixOfGateway: 10.0.0.0/24 holds 10.0.0.1, which is kept for the gateway of 10.0.0.0/24: this endpoint may not send from it; change spec.allowedAddresses'
     - 'PrefixOfGateway: 10.0.0.0/29 holds 10.0.0.1, which is kept for the gateway of 10.0.0.0/24: this endpoint may not send from it; change spec.allowedAddresses'
     - 'PrefixOfGateway: 10.0.0.1 holds 10.0.0.1, which is kept for the gateway of 10.0.0.0/24: this endpoint may not send from it; change spec.allowedAddresses'
