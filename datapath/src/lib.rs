@@ -33,6 +33,8 @@ pub use self::host::purge::purge;
 pub use self::host::status::{COUNTED_FOR, Counts, Hook, Status};
 pub use self::monitor::audits::AuditCount;
 pub use self::monitor::drops::{DropCount, reasons};
+pub use self::monitor::gateway::{GATEWAY_INTERVAL, GatewayMonitor, UplinkStatus, WantedUplink};
+pub use self::monitor::nat_gc::{NatTables, PortUse};
 pub use self::monitor::probe::{PROBE_INTERVAL, PathState, PathVerdict, Prober};
 pub use self::monitor::selftest::SelfTest;
 pub use self::port::setup::PortState;
@@ -41,8 +43,8 @@ pub use self::underlay::interfaces::UnderlayMtu;
 pub use config::Config;
 pub use datapath_common::Reason;
 pub use datapath_common::punt::{
-    KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_NEW_MAC, KIND_STANDBY, KIND_UNRESOLVED, PUNT_COPY, PUNT_TAKE, PuntKey,
-    PuntRule,
+    HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_NEW_MAC, KIND_STANDBY,
+    KIND_UNRESOLVED, PUNT_COPY, PUNT_TAKE, PuntKey, PuntRule,
 };
 pub use error::Error;
 pub use lower::Interface;

@@ -16,6 +16,7 @@ mod endpoint;
 pub mod exit;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod gateway;
 mod metrics;
 mod objects;
 mod reconcile;

@@ -11,6 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use membership::id::Scope;
+use overlay::forwarding::backends::BackendState;
+use overlay::forwarding::edge::Edge;
+use overlay::name::DomainName;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelValue, EncodeMetric, LabelValueEncoder};
@@ -21,6 +24,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
+use crate::api::types::edge::Report;
 use crate::api::types::{Audit, Direction, Drop, Path, Peer, PeerState, Status};
 
 /// What bringing domains into force took, since the start. Clones count together.
@@ -77,6 +81,8 @@ pub(crate) struct Said {
     pub(crate) peers: Vec<Peer>,
     /// Objects and facts.
     pub(crate) records: BTreeMap<Scope, (usize, usize)>,
+    pub(crate) gateways: Vec<Report>,
+    pub(crate) edges: BTreeMap<DomainName, Arc<Edge>>,
 }
 
 impl Said {
@@ -237,6 +243,49 @@ impl Said {
         let help = "Whether what this node holds of a domain is in force in its datapath";
         page.gauges("domain_programmed", help, programmed)
     }
+
+    fn edge(&self, page: &mut Page<'_>) -> fmt::Result {
+        let gateways = self
+            .gateways
+            .iter()
+            .map(|it| ([("domain", it.domain.as_str()), ("gateway", it.gateway.as_str())], it));
+        let active = gateways.clone().map(|(labels, it)| (labels, f64::from(it.announces)));
+        page.gauges("gateway_active", "Whether this node is the active gateway", active)?;
+        let ports = gateways.flat_map(|([domain, gateway], it)| {
+            it.ports
+                .iter()
+                .map(move |it| ([domain, gateway, ("endpoint", &*it.endpoint)], it))
+        });
+        page.gauges(
+            "nat_ports_used",
+            "SNAT ports of open connections",
+            ports.clone().map(|(labels, it)| (labels, it.used as f64)),
+        )?;
+        page.gauges(
+            "nat_ports_allocated",
+            "SNAT ports in port blocks",
+            ports.map(|(labels, it)| (labels, it.allocated as f64)),
+        )?;
+        let balancers = self
+            .edges
+            .iter()
+            .flat_map(|(domain, edge)| edge.health.backends(edge).into_iter().map(move |it| (domain, it)));
+        let backends = balancers.flat_map(|(domain, (name, backends))| {
+            BackendState::ALL.map(|state| {
+                let labels = [
+                    ("domain", domain.as_str()),
+                    ("load_balancer", name.as_str()),
+                    ("state", state.as_str()),
+                ];
+                (labels, backends.iter().filter(|it| it.state == state).count() as f64)
+            })
+        });
+        page.gauges(
+            "load_balancer_backends",
+            "Backends that this node can use, by state",
+            backends,
+        )
+    }
 }
 
 impl Collector for Said {
@@ -245,6 +294,7 @@ impl Collector for Said {
         self.node(&mut page)?;
         self.domains(&mut page)?;
         self.traffic(&mut page)?;
+        self.edge(&mut page)?;
         self.others(&mut page)
     }
 }
@@ -339,6 +389,8 @@ mod tests {
                 (Scope::Domain("red".parse().expect("a label")), (5, 3)),
             ]
             .into(),
+            gateways: Vec::new(),
+            edges: BTreeMap::new(),
         }
     }
 

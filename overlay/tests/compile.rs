@@ -1,5 +1,5 @@
 //! Golden cases: `golden/compile/NN-name/input.yaml` says what is in the replica, `output.yaml` what each host has to do.
-//! `UPDATE_GOLDEN=1` writes the outputs; read them before committing them.
+//! `BLESS=1` writes the outputs; read them before committing them.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -34,7 +34,7 @@ fn run(case: &Path) -> Option<String> {
     let input = std::fs::read_to_string(case.join("input.yaml")).unwrap();
     let output = output(&lab::Input::read(&input));
     let file = case.join("output.yaml");
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+    if std::env::var_os("BLESS").is_some() {
         std::fs::write(&file, &output).unwrap();
     }
     let expected = std::fs::read_to_string(&file).unwrap_or_default();
@@ -103,6 +103,7 @@ fn show(forwarding: &Forwarding) -> Mapping {
         hosts,
         conditions,
         names: _,
+        edge: _,
     } = forwarding;
     let networks = networks.iter().map(|(name, s)| {
         let router = s.router.as_ref().map(|router| format!(", router {router}"));
@@ -206,6 +207,7 @@ fn show_router(router: &Router) -> Value {
     let routes = router.routes.iter().map(|(prefix, route)| {
         let to = match route {
             Route::Connected(network) => format!("network {network}"),
+            Route::Gateway => "gateway".to_owned(),
             Route::Blackhole => "blackhole".to_owned(),
             Route::Via(hops) if hops.is_empty() => "nobody".to_owned(),
             Route::Via(hops) => {

@@ -33,6 +33,9 @@ objects:
 - {stamp: 2, kind: Network, domain: red, name: n1, spec: {subnets: [10.0.1.0/28], vni: 2, unknownUnicast: flood}}
 - {stamp: 3, kind: Network, domain: red, name: n2, spec: {subnets: [10.0.0.0/28], vni: 3, dhcp: {enabled: true}}}
 - {stamp: 1, kind: Router, domain: red, name: core, spec: {networks: [n0, n1], routes: [{prefix: 0.0.0.0/0, via: [10.0.0.3, 10.0.1.4]}, {prefix: 10.9.0.0/16, via: [10.0.0.5]}]}}
+- {stamp: 1, kind: Gateway, domain: red, name: out, spec: {router: core, mode: nat, nodes: [gamma], interface: ext0, nextHops: [203.0.113.1], addressPool: [203.0.113.16/28]}}
+- {stamp: 1, kind: FloatingIP, domain: red, name: ip, spec: {gateway: out, address: 203.0.113.17, endpoint: e1}}
+- {stamp: 1, kind: LoadBalancer, domain: red, name: lb, spec: {addresses: [10.0.0.14, 203.0.113.18], ports: [{port: 80}], backends: {selector: {matchLabels: {app: a1}}, addresses: [10.0.0.4]}}}
 - {stamp: 1, kind: SecurityPolicy, domain: red, name: web, spec: {appliesTo: {matchLabels: {app: a1}}, ingress: [{action: allow, from: {selector: {matchLabels: {app: a2}}}}]}}
 ";
 

@@ -104,6 +104,7 @@ fn model() -> (Model, Ingress, NodeId) {
         hosts: BTreeMap::from([(there, vtep(2))]),
         conditions: BTreeMap::new(),
         names: Default::default(),
+        edge: Default::default(),
     };
     let host = Host {
         vtep: Some(vtep(1)),

@@ -233,7 +233,7 @@ proptest! {
 fn hops(route: &Route) -> Vec<&(Label, IpAddr)> {
     match route {
         Route::Via(hops) => hops.iter().collect(),
-        Route::Connected(_) | Route::Blackhole => Vec::new(),
+        Route::Connected(_) | Route::Blackhole | Route::Gateway => Vec::new(),
     }
 }
 

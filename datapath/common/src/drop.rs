@@ -147,6 +147,18 @@ reasons! {
     ProbeRate = 61, "probe_rate";
     /// An answer to a path probe that nobody here sent.
     ProbeUnexpected = 62, "probe_unexpected";
+    /// No SNAT port is free for this destination.
+    PortsExhausted = 63, "ports_exhausted";
+    /// Nothing uses this external address and port.
+    NoTranslation = 64, "no_translation";
+    /// The load balancer has no backend.
+    NoBackend = 65, "no_backend";
+    /// The gateway node has no external interface or no next hop.
+    NoGateway = 66, "no_gateway";
+    /// An inner source from outside, or an outbound source without a translation.
+    GatewaySource = 67, "gateway_source";
+    /// An outbound packet to a node or a tunnel port.
+    GatewayDestination = 68, "gateway_destination";
 }
 
 #[cfg(test)]

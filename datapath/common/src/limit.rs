@@ -28,6 +28,10 @@ pub const LIMIT_DNS: u32 = 9;
 pub const LIMIT_LEARN: u32 = 10;
 /// `LimitKey::kind`: packets reported because their destination is not learned yet.
 pub const LIMIT_RESOLVE: u32 = 11;
+/// `LimitKey::kind`: ports tried in an exhaustive search, at the rate of `LIMIT_SLOW`.
+pub const LIMIT_PORTS: u32 = 12;
+/// `LimitKey::kind`: replies to health checks, at the rate of `LIMIT_DNS`.
+pub const LIMIT_HEALTH: u32 = 13;
 
 /// A token bucket's.
 #[derive(Debug, Clone, Copy)]

@@ -37,6 +37,10 @@ pub const PROBE_VERSION: u8 = 1;
 pub const PROBE_REQUEST: u8 = 1;
 /// An answer.
 pub const PROBE_REPLY: u8 = 2;
+/// Asks a gateway node for its readiness. The nonce is a key of `UPLINKS`.
+pub const PROBE_READINESS: u8 = 16;
+/// The reply, with `Uplink::readiness` as its sequence number.
+pub const PROBE_READINESS_REPLY: u8 = 17;
 
 /// VXLAN, Ethernet and probe header: what a UDP datagram of a request starts with, and all of the shortest one.
 pub const PROBE_PAYLOAD: usize = 8 + 14 + size_of::<ProbeHeader>();
@@ -141,6 +145,12 @@ pub const fn request(sequence: u32, nonce: u64, sent: u64) -> [u8; PROBE_PAYLOAD
     let payload = put(payload, 26, &sequence.to_be_bytes());
     let payload = put(payload, 30, &nonce.to_be_bytes());
     put(payload, 38, &sent.to_be_bytes())
+}
+
+/// A datagram of the kind [`PROBE_READINESS`].
+#[must_use]
+pub const fn readiness_request(uplink: u64) -> [u8; PROBE_PAYLOAD] {
+    put(request(0, uplink, 0), 25, &[PROBE_READINESS])
 }
 
 const fn put(mut payload: [u8; PROBE_PAYLOAD], at: usize, bytes: &[u8]) -> [u8; PROBE_PAYLOAD] {

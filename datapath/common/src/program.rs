@@ -16,6 +16,12 @@ pub const SLOT_ROUTER: u32 = 5;
 pub const SLOT_FLOOD: u32 = 6;
 /// What goes into the kernel's tunnel device.
 pub const SLOT_TO_DEVICE: u32 = 7;
+/// What an external interface receives.
+pub const SLOT_FROM_OUTSIDE: u32 = 8;
+/// Pipeline stage: gateway steering, DNAT and SNAT.
+pub const SLOT_TRANSLATE: u32 = 9;
+/// Output of flows with `FLOW_EDGE`.
+pub const SLOT_EMIT: u32 = 10;
 /// Pipeline stage: the domain's functions.
 pub const SLOT_CHAIN: u32 = 11;
 /// Pipeline stage: conntrack lookup, switching or routing, and policy.
@@ -39,12 +45,14 @@ pub const SLOT_SLOW_DEVICE: u32 = SLOT_SLOW_UNDERLAY;
 pub const SLOTS: u32 = 16;
 
 /// The program of each slot that is in use. In the order of filling: who is called comes first.
-pub const SLOT_PROGRAMS: [(u32, &str); 13] = [
+pub const SLOT_PROGRAMS: [(u32, &str); 16] = [
     (SLOT_ROUTER, "router"),
     (SLOT_FLOOD, "flood"),
+    (SLOT_EMIT, "emit"),
     (SLOT_COMMIT, "commit"),
     (SLOT_CHAIN, "chain"),
     (SLOT_FORWARD, "forward"),
+    (SLOT_TRANSLATE, "translate"),
     (SLOT_INGRESS, "ingress"),
     (SLOT_SLOW_ENDPOINT, "egress"),
     (SLOT_SLOW_UNDERLAY, "vtep"),
@@ -53,6 +61,7 @@ pub const SLOT_PROGRAMS: [(u32, &str); 13] = [
     (SLOT_FROM_UNDERLAY, "from_underlay"),
     (SLOT_FROM_DEVICE, "from_device"),
     (SLOT_TO_DEVICE, "to_device"),
+    (SLOT_FROM_OUTSIDE, "from_outside"),
 ];
 
 /// Slots of `CHAIN`.

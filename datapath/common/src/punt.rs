@@ -64,6 +64,10 @@ pub const KIND_NEW_MAC: u32 = KIND_DHCP + 3;
 pub const KIND_ANNOUNCEMENT: u32 = KIND_DHCP + 4;
 /// `PuntHeader::kind`: a copy of a routed frame to a shared address that nobody announced.
 pub const KIND_UNRESOLVED: u32 = KIND_DHCP + 5;
+/// `PuntHeader::kind`: a reply to a health check.
+pub const KIND_HEALTH: u32 = KIND_DHCP + 6;
+/// The lowest source port of health checks.
+pub const HEALTH_FIRST_PORT: u16 = 32_768;
 
 /// The mark with which the daemon sends a frame out of a port to have it received there again. Never zero.
 #[must_use]

@@ -9,7 +9,9 @@ pub const FLOW_NAME: usize = (size_of::<FlowKey>() + size_of::<u32>()) / size_of
 /// See `FLOW_NAME`.
 pub const FLOW_SAID: usize = offset_of!(Flow, told) / size_of::<u64>();
 /// The value of `SECRETS`: a factor for each of them.
-pub type Factors = [u64; FLOW_NAME + FLOW_SAID];
+pub type Factors = [u64; FLOW_NAME + FLOW_SAID + FLOW_ACTIONS];
+/// Words of `Flow::actions`.
+pub const FLOW_ACTIONS: usize = size_of::<crate::Actions>() / size_of::<u64>();
 
 /// `LimitKey::endpoint` of a station of another host. Two have the same with a probability of about 2^-30, whatever their
 /// tenants choose, who do not know the factors.

@@ -21,6 +21,7 @@ mod base;
 mod conntrack;
 mod hook;
 mod local;
+mod nat;
 mod output;
 mod parse;
 mod pipeline;

@@ -27,6 +27,8 @@ pub(crate) enum Hook {
     FromDevice,
     /// Tunnel device of the kernel, egress.
     ToDevice,
+    /// External interface of a gateway, ingress.
+    FromOutside,
 }
 
 /// How a stub is attached.
@@ -39,7 +41,8 @@ pub(crate) enum Mechanism {
 }
 
 impl Hook {
-    pub(crate) const ALL: [Self; 5] = [
+    pub(crate) const ALL: [Self; 6] = [
+        Self::FromOutside,
         Self::FromEndpoint,
         Self::ToEndpoint,
         Self::FromUnderlay,
@@ -60,6 +63,7 @@ impl Hook {
             Self::FromUnderlay => "from_underlay",
             Self::FromDevice => "from_device",
             Self::ToDevice => "to_device",
+            Self::FromOutside => "from_outside",
         }
     }
 
@@ -71,12 +75,13 @@ impl Hook {
             Self::FromUnderlay => "stub_from_underlay",
             Self::FromDevice => "stub_from_device",
             Self::ToDevice => "stub_to_device",
+            Self::FromOutside => "stub_from_outside",
         }
     }
 
     pub(crate) fn direction(self) -> TcAttachType {
         match self {
-            Self::FromEndpoint | Self::FromUnderlay | Self::FromDevice => TcAttachType::Ingress,
+            Self::FromEndpoint | Self::FromUnderlay | Self::FromDevice | Self::FromOutside => TcAttachType::Ingress,
             Self::ToEndpoint | Self::ToDevice => TcAttachType::Egress,
         }
     }
@@ -159,15 +164,20 @@ impl Stubs {
             .collect())
     }
 
-    /// Removes the pins and marks of interfaces that are gone, and takes the stubs off interfaces that are no underlay any
-    /// more. Stubs of workloads' interfaces stay, and deny.
-    pub(crate) fn sweep(&mut self, links: &BTreeMap<u32, Link>, underlay: &BTreeSet<u32>) -> Result<(), Error> {
+    /// Removes the pins and marks of interfaces that are gone, and detaches one hook from the interfaces that do not
+    /// need it. Stubs of workloads' interfaces stay, and deny.
+    pub(crate) fn sweep(
+        &mut self,
+        links: &BTreeMap<u32, Link>,
+        swept: Hook,
+        wanted: &BTreeSet<u32>,
+    ) -> Result<(), Error> {
         for pin in entries(&self.pins.hooks())? {
             let Some((ifindex, hook, mechanism)) = parse_hook(&pin) else {
                 continue;
             };
             let link = links.get(&ifindex);
-            let is_stale = hook == Hook::FromUnderlay && !underlay.contains(&ifindex);
+            let is_stale = hook == swept && !wanted.contains(&ifindex);
             if is_stale || link.is_none() && is_gone(ifindex) {
                 detach(&pin, link.map(|link| link.name.as_str()), hook, mechanism, self.node)?;
                 self.attached.remove(&(ifindex, hook));
@@ -196,7 +206,7 @@ pub(crate) async fn runs(
             Mechanism::Tcx => tcx::runs(pin, &link.name, hook),
             Mechanism::Clsact => {
                 let filters = netlink.filters(link, hook.direction()).await?;
-                filters.contains(&clsact::handle(node).into())
+                filters.contains(&clsact::handle(node, hook).into())
             }
         })
 }

@@ -28,7 +28,7 @@ use crate::error::Error;
 use crate::table::registry::persistent;
 
 /// Version of the tables' layouts in `datapath_common`; raised when existing entries would change size or meaning.
-pub(crate) const LAYOUT: u32 = 5;
+pub(crate) const LAYOUT: u32 = 6;
 /// First letter of the folders of tables.
 const TABLES: char = 'v';
 

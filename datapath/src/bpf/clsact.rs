@@ -19,9 +19,10 @@ use crate::sys::netlink::Link;
 pub(crate) const PRIORITY: u16 = 1;
 
 /// Handle of a node's filters: nodes in one network namespace do not replace each other's.
-pub(crate) fn handle(node: NodeId) -> TcHandle {
+pub(crate) fn handle(node: NodeId, hook: Hook) -> TcHandle {
     let hash = fnv1a(node.as_str().as_bytes()) as u32 & 0x7fff_ffff;
-    TcHandle::from(hash.max(1))
+    // An interface can be both underlay and external.
+    TcHandle::from((hash ^ u32::from(hook == Hook::FromOutside)).max(1))
 }
 
 /// Attaches a stub, or puts it in the place of the one that is there. All that says whose the filter and the qdisc
@@ -38,7 +39,7 @@ pub(crate) fn attach(
     ensure_qdisc(pins, link)?;
     let options = TcAttachOptions::Netlink(NlOptions {
         priority: PRIORITY,
-        handle: handle(node),
+        handle: handle(node, hook),
         classid: None,
     });
     let attached = match stub.attach_with_options(&link.name, hook.direction(), options) {
@@ -65,7 +66,7 @@ pub(crate) fn detach(interface: &str, hook: Hook, node: NodeId) -> Result<(), Er
 }
 
 fn filter(interface: &str, hook: Hook, node: NodeId) -> Result<SchedClassifierLink, ProgramError> {
-    SchedClassifierLink::attached(interface, hook.direction(), PRIORITY, handle(node), None)
+    SchedClassifierLink::attached(interface, hook.direction(), PRIORITY, handle(node, hook), None)
         .map_err(|e| ProgramError::from(TcError::from(e)))
 }
 

@@ -22,7 +22,7 @@ use crate::sys::bpf_syscall::Elements;
 const SEND_BUFFER: usize = 64 << 20;
 
 /// Identifies a programmed port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct PortId {
     /// The domain's local ID.
     pub domain: u32,

@@ -8,7 +8,7 @@ use datapath_common::{Segment, slot};
 
 use super::Change;
 use super::covering::Covering;
-use crate::table::registry::{Entry, Key, Operation, Tables};
+use crate::table::registry::{Key, Operation, Tables};
 use crate::table::tables::vni_of;
 
 /// The slots that these operations concern.
@@ -43,20 +43,7 @@ fn key(operation: &Operation) -> Option<Key> {
     Some(match *operation {
         Operation::Remove(key) => key,
         Operation::Bump(_) => return None,
-        Operation::Put(entry) => match entry {
-            Entry::Port(key, _) => Key::Port(key),
-            Entry::Vtep(key, _) => Key::Vtep(key),
-            Entry::Segment(key, _) => Key::Segment(key),
-            Entry::Station(key, _) => Key::Station(key),
-            Entry::Neighbour(key, _) => Key::Neighbour(key),
-            Entry::Prefix(key, _) => Key::Prefix(key),
-            Entry::Domain(key, _) => Key::Domain(key),
-            Entry::Rule(key, _) => Key::Rule(key),
-            Entry::Route(key, _) => Key::Route(key),
-            Entry::Hop(key, _) => Key::Hop(key),
-            Entry::Flood(key, _) => Key::Flood(key),
-            Entry::Peer(key, _) => Key::Peer(key),
-        },
+        Operation::Put(entry) => entry.key(),
     })
 }
 
@@ -86,5 +73,14 @@ fn concerned(key: &Key, tables: &Tables, covering: &Covering<'_>, slots: &mut BT
         Key::Peer(_) | Key::Vtep(_) => {}
         // See `as_it_was`.
         Key::Flood(_) => {}
+        // `edge::diff` increments their generations.
+        Key::Gateway(_)
+        | Key::External(_)
+        | Key::Floating(_)
+        | Key::PortBlock(_)
+        | Key::PortOwner(_)
+        | Key::Service(_)
+        | Key::Backend(_)
+        | Key::HostRoute(_) => {}
     }
 }

@@ -49,8 +49,19 @@ impl Installed {
     /// Tunnels to stations that are not in `part`.
     pub(crate) fn tunnels_of_others(&self, part: &Tables) -> BTreeSet<u32> {
         let mine = tunnels_in_use(part);
+        let gateways = self
+            .tables
+            .gateways
+            .values()
+            .flat_map(|it| it.nodes)
+            .filter(|peer| is_tunnel(*peer));
         let others = |(peer, all): &(&u32, &usize)| mine.get(peer).unwrap_or(&0) < all;
-        self.stations.iter().filter(others).map(|(peer, _)| *peer).collect()
+        self.stations
+            .iter()
+            .filter(others)
+            .map(|(peer, _)| *peer)
+            .chain(gateways)
+            .collect()
     }
 
     /// Keeps in mind that an operation was done.

@@ -16,6 +16,7 @@
 
 mod bumps;
 pub(crate) mod covering;
+pub(crate) mod edge;
 mod groups;
 pub(crate) mod installed;
 pub(crate) mod scope;

@@ -145,6 +145,7 @@ fn full() -> Tables {
         floods: [].into(),
         peers: [(7, peer(2))].into(),
         vteps: [(VTEP, 7)].into(),
+        ..Tables::default()
     }
 }
 

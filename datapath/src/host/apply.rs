@@ -17,6 +17,7 @@ use crate::bpf::maps::{Maps, NUMBERS_MAX};
 use crate::diff::diff;
 use crate::diff::installed::Installed;
 use crate::error::Error;
+use crate::lower::edge::LocalEdge;
 use crate::lower::{Ground, Interfaces, Tunnels, keep_tunnels_of, lower, number_tunnels};
 use crate::port::binding::Surroundings;
 use crate::port::carrier;
@@ -62,6 +63,10 @@ impl Datapath {
         };
         let mut tables = lower(wanted, ground);
         self.functions.with_functions(numbers.domain, &mut tables);
+        // A full map of the edge must not hold back a change of policy.
+        let edge = self
+            .apply_edge(&wanted.domain, LocalEdge::new(wanted, &numbers, &tunnels))
+            .await;
         let operations = change(&self.state.installed, &mine, &mut tables);
         self.here.remove(&wanted.domain);
         let done = self.state.obey(&operations);
@@ -79,7 +84,7 @@ impl Datapath {
         self.remember(wanted);
         debug!(domain = %wanted.domain, operations = operations.len(), "applied");
         Ok(Applied {
-            operations: operations.len(),
+            operations: operations.len() + edge?,
             ports,
         })
     }
@@ -90,6 +95,7 @@ impl Datapath {
             info!("reading back what is installed");
             self.state.installed = Installed::new(self.state.maps.read()?);
             self.state.maps.bump_all()?;
+            self.edges.protected = None;
             self.find_functions()?;
             self.state.unknown = false;
         }

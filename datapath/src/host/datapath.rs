@@ -11,6 +11,7 @@ use overlay::object::domain::{DefaultPolicy, Encapsulation};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::edge::Edges;
 use super::incremental::Here;
 use super::refresh::Refresh;
 use super::status::{self, Counted, Status};
@@ -52,6 +53,7 @@ pub struct Datapath {
     pub(crate) succession: Succession,
     pub(crate) functions: Functions,
     pub(crate) ports: Ports,
+    pub(crate) edges: Edges,
     /// The stations of this host, of every domain that is as it was applied last.
     pub(crate) here: BTreeMap<DomainName, Here>,
     pub(crate) netlink: Netlink,
@@ -102,6 +104,7 @@ impl Datapath {
             succession,
             functions: Functions::default(),
             ports: Ports::default(),
+            edges: Edges::default(),
             here: BTreeMap::new(),
             netlink: Netlink::connect()?,
             links: BTreeMap::new(),
@@ -144,6 +147,7 @@ impl Datapath {
             hosts: BTreeMap::new(),
             conditions: BTreeMap::new(),
             names: BTreeMap::new(),
+            edge: Default::default(),
         };
         self.apply(&nothing).await.map(|_| ())
     }

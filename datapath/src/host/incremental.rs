@@ -11,6 +11,7 @@ use super::apply::Applied;
 use super::datapath::Datapath;
 use crate::diff::installed::{Installed, StationOf};
 use crate::error::Error;
+use crate::lower::edge::LocalEdge;
 use crate::lower::{Ground, Interfaces, lower_some};
 use crate::port::carrier;
 use crate::port::setup::PortState;
@@ -62,6 +63,9 @@ impl Datapath {
         let mut tables = lower_some(&wanted, ground).ok_or_else(whole)?;
         self.functions.with_functions(numbers.domain, &mut tables);
         let operations = operations(&self.state.installed, &mine, tables, &stations).ok_or_else(whole)?;
+        let edge = self
+            .apply_edge(domain, LocalEdge::new(&wanted, &numbers, &tunnels))
+            .await;
         self.state.obey(&operations)?;
         let peers = self.state.installed.tables().peers.clone();
         let ports = if is_untouched {
@@ -81,7 +85,7 @@ impl Datapath {
         self.remember(&wanted);
         debug!(%domain, operations = operations.len(), "changed");
         Ok(Applied {
-            operations: operations.len(),
+            operations: operations.len() + edge?,
             ports,
         })
     }

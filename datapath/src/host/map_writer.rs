@@ -18,6 +18,7 @@ use crate::bpf::maps::Maps;
 use crate::config::Config;
 use crate::diff::installed::Installed;
 use crate::error::Error;
+use crate::lower::edge::LocalEdge;
 use crate::lower::{Ground, Interface, Local, Tunnels, lower, number_tunnels};
 use crate::monitor::audits::{AuditCount, Audited};
 use crate::monitor::drops::{self, DropCount};
@@ -83,10 +84,13 @@ impl Rehearsal {
             fresh: &mut self.fresh,
         };
         let mut tables = lower(wanted, ground);
+        let edge = self
+            .maps
+            .write_edge(&LocalEdge::new(wanted, &numbers, &tunnels), &mut self.installed)?;
         let operations = change(&self.installed, &mine, &mut tables);
         self.maps.obey(&operations, &mut self.installed)?;
         self.audited.set(wanted);
-        Ok(operations.len())
+        Ok(operations.len() + edge)
     }
 
     fn tunnels(

@@ -1,19 +1,23 @@
 //! Exports and imports the conntrack entries of a migrating endpoint.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 
 use datapath_common::connection::{State, elapsed};
+use datapath_common::nat::{TRANSLATION_INBOUND, TRANSLATION_REPLY, Translation};
 use datapath_common::{
     CONNECTIONS_MAX, Connection, ConnectionKey, ESTABLISHED_DOMAIN, ESTABLISHED_MAX, LIMIT_REMOTE, shares,
 };
 use ipnet::IpNet;
 use overlay::forwarding::TrackedConnection;
+use overlay::forwarding::edge::TrackedTranslation;
 use overlay::name::{DomainName, EndpointName};
 
 use super::datapath::Datapath;
 use crate::bpf::maps::Maps;
 use crate::error::Error;
 use crate::monitor::conntrack_gc::{is_over, said, seconds};
+use crate::monitor::nat_gc::connection_of;
 use crate::table::ids::Name;
 use crate::table::tables::{address, ip};
 
@@ -33,7 +37,7 @@ impl Datapath {
                     && (covers(prefixes, key.source) || covers(prefixes, key.destination))
             });
             found.extend(entries.map(|(key, entry)| TrackedConnection {
-                tuple: (ip(key.source), ip(key.destination), key.protocol, key.ports),
+                tuple: tuple(&key),
                 state: entry.state,
                 idle: elapsed(entry.seen, now),
             }));
@@ -51,14 +55,7 @@ impl Datapath {
     ) -> Result<(), Error> {
         let (numbers, now) = (self.assign_names(domain, [endpoint].into_iter())?, seconds());
         let entry = |it: &TrackedConnection| {
-            let (source, destination, protocol, ports) = it.tuple;
-            let key = ConnectionKey {
-                domain: numbers.domain,
-                ports,
-                protocol,
-                source: address(source),
-                destination: address(destination),
-            };
+            let key = key(numbers.domain, it.tuple);
             let endpoint = numbers.endpoints[endpoint] | if covers(prefixes, key.source) { 0 } else { LIMIT_REMOTE };
             (
                 key,
@@ -73,6 +70,81 @@ impl Datapath {
         remove_older(&self.state.maps, &mut new)?;
         insert(&self.state.maps, new)
     }
+
+    /// The translations that this host makes for these addresses, except those to its own address.
+    pub fn export_translations(
+        &self,
+        domain: &DomainName,
+        prefixes: &[IpNet],
+    ) -> Result<Vec<TrackedTranslation>, Error> {
+        let domain = self.state.numbers.number(&Name {
+            domain: domain.clone(),
+            endpoint: None,
+        });
+        let maps = &self.state.maps;
+        let all = maps
+            .nat_half_open
+            .read_all()?
+            .into_iter()
+            .chain(maps.translations.read_all()?);
+        let all: HashMap<_, _> = all.filter(|(key, _)| Some(key.domain) == domain).collect();
+        let own = all.iter().filter(|(key, entry)| {
+            let workload = if entry.flags & TRANSLATION_INBOUND != 0 {
+                entry.opposite.source
+            } else {
+                key.source
+            };
+            entry.flags & TRANSLATION_REPLY == 0
+                && covers(prefixes, workload)
+                && all.get(&entry.opposite).is_some_and(|it| it.opposite == **key)
+        });
+        Ok(own
+            .map(|(key, entry)| TrackedTranslation {
+                original: tuple(key),
+                reply: tuple(&entry.opposite),
+                real_ports: entry.real_ports,
+                flags: entry.flags,
+            })
+            .collect())
+    }
+
+    /// Installs translations. Their connections must have been imported before.
+    pub fn import_translations(
+        &mut self,
+        domain: &DomainName,
+        translations: &[TrackedTranslation],
+    ) -> Result<(), Error> {
+        let (domain, created) = (self.assign_names(domain, [].into_iter())?.domain, seconds());
+        let (maps, mut permanent, mut others) = (&self.state.maps, Vec::new(), Vec::new());
+        for it in translations {
+            let (original, reply) = (key(domain, it.original), key(domain, it.reply));
+            let entry = Translation {
+                opposite: reply,
+                real_ports: it.real_ports,
+                domain,
+                vni: 0,
+                flags: it.flags,
+                created,
+            };
+            let opposite = Translation {
+                opposite: original,
+                real_ports: it.real_ports.rotate_left(16),
+                flags: it.flags | TRANSLATION_REPLY,
+                ..entry
+            };
+            let into = if maps.connections.get(&connection_of(&original, &entry))?.is_some() {
+                &mut permanent
+            } else {
+                &mut others
+            };
+            into.extend([(original, entry), (reply, opposite)]);
+        }
+        maps.translations
+            .remove(&Vec::from_iter(others.iter().map(|(key, _)| *key)))
+            .and_then(|()| maps.nat_half_open.put(&others))
+            .and_then(|()| maps.translations.put(&permanent))
+            .map_err(|stopped| stopped.error)
+    }
 }
 
 /// Of two entries for one connection, in either direction, removes the older from the maps or from `new`. Conntrack GC
@@ -81,13 +153,7 @@ fn remove_older(maps: &Maps, new: &mut HashMap<ConnectionKey, Connection>) -> Re
     for map in [&maps.crowded, &maps.half_open, &maps.connections] {
         let mut outdated = Vec::new();
         for (key, local) in map.read_all()? {
-            let reversed = ConnectionKey {
-                ports: key.ports.rotate_left(16),
-                source: key.destination,
-                destination: key.source,
-                ..key
-            };
-            for same in [key, reversed] {
+            for same in [key, key.reversed()] {
                 match new.get(&same) {
                     Some(imported) if elapsed(imported.seen, local.seen) > 0 => drop(new.remove(&same)),
                     Some(_) => outdated.push(key),
@@ -129,4 +195,18 @@ fn insert(maps: &Maps, new: HashMap<ConnectionKey, Connection>) -> Result<(), Er
 
 fn covers(prefixes: &[IpNet], address: [u8; 16]) -> bool {
     prefixes.iter().any(|prefix| prefix.contains(&ip(address)))
+}
+
+fn tuple(key: &ConnectionKey) -> (IpAddr, IpAddr, u32, u32) {
+    (ip(key.source), ip(key.destination), key.protocol, key.ports)
+}
+
+fn key(domain: u32, (source, destination, protocol, ports): (IpAddr, IpAddr, u32, u32)) -> ConnectionKey {
+    ConnectionKey {
+        domain,
+        ports,
+        protocol,
+        source: address(source),
+        destination: address(destination),
+    }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod apply;
 pub(crate) mod datapath;
 pub(crate) mod drift;
+pub(crate) mod edge;
 pub(crate) mod functions;
 pub(crate) mod incremental;
 pub(crate) mod map_writer;

@@ -131,7 +131,8 @@ impl Datapath {
         {
             self.stubs.attach(link, Hook::FromUnderlay)?;
         }
-        self.stubs.sweep(&self.links, &self.underlay.interfaces)
+        self.stubs
+            .sweep(&self.links, Hook::FromUnderlay, &self.underlay.interfaces)
     }
 
     /// Follows what happened: underlay interfaces, routes, next hops. The tables of the domains stay.
@@ -169,7 +170,11 @@ impl Datapath {
         let operations: Vec<_> = changed
             .map(|(number, peer)| Operation::Put(Entry::Peer(number, peer)))
             .collect();
-        self.state.obey(&operations)
+        self.state.obey(&operations)?;
+        if happened & (LINKS | ROUTES) != 0 {
+            self.refresh_host_routes().await?;
+        }
+        Ok(())
     }
 
     /// Has [`Self::changed`] look at everything as soon as it can.

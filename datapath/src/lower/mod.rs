@@ -2,8 +2,11 @@
 //! installed of the domain are given. What is installed matters for numbers only: sets of rules, of next hops, of targets of
 //! group frames and routers that are as they are wanted keep theirs, and groups keep their bits, so that what does not change is not written.
 
+pub(crate) mod edge;
 mod floods;
 mod groups;
+pub(crate) mod host_routes;
+pub(crate) mod maglev;
 mod routes;
 mod rules;
 #[cfg(test)]
@@ -122,6 +125,7 @@ fn lower_segment(
     map::Segment {
         domain,
         flags: encapsulation
+            | flag(!wanted.edge.is_empty(), map::SEGMENT_NAT)
             | flag(segment.flood, map::SEGMENT_FLOOD)
             | flag(segment.services.dhcp.is_some(), map::SEGMENT_DHCP)
             | flag(segment.services.dns.is_some(), map::SEGMENT_DNS)

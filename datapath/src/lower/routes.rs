@@ -21,6 +21,7 @@ enum Target {
     Connected(u32),
     Via(Vec<map::Hop>),
     Blackhole,
+    Gateway,
 }
 
 /// The routes of a router, whatever its number.
@@ -80,6 +81,7 @@ fn target(wanted: &Forwarding, route: &Route) -> Target {
             };
             Target::Via(known.map(hop).collect())
         }
+        Route::Gateway => Target::Gateway,
         Route::Blackhole => Target::Blackhole,
     }
 }
@@ -88,6 +90,7 @@ fn installed_content(installed: &Tables, number: u32) -> Content {
     let target = |route: &map::Route| match route.kind {
         map::ROUTE_CONNECTED => Target::Connected(route.vni),
         map::ROUTE_VIA => Target::Via(installed.hops_of(route.set)),
+        map::ROUTE_GATEWAY => Target::Gateway,
         _ => Target::Blackhole,
     };
     let without_number = |key: &Prefix<map::RouteKey>| Prefix {
@@ -128,6 +131,10 @@ fn install(content: Content, ground: &mut Ground<'_>, tables: &mut Tables) -> u3
         };
         let route = match target {
             Target::Blackhole => nowhere,
+            Target::Gateway => map::Route {
+                kind: map::ROUTE_GATEWAY,
+                ..nowhere
+            },
             Target::Connected(vni) => map::Route {
                 kind: map::ROUTE_CONNECTED,
                 vni,
@@ -158,7 +165,7 @@ fn install(content: Content, ground: &mut Ground<'_>, tables: &mut Tables) -> u3
     number
 }
 
-fn key(prefix: &IpNet) -> Prefix<map::RouteKey> {
+pub(super) fn key(prefix: &IpNet) -> Prefix<map::RouteKey> {
     let ip = prefix.network();
     Prefix {
         data: map::RouteKey {

@@ -47,6 +47,22 @@ pub(super) fn lower(wanted: &Forwarding, ground: &Ground<'_>, bits: &Bits, table
         }
     }
     routers(wanted, tables);
+    for frontend in wanted.edge.frontends() {
+        if let Some(segment) = frontend
+            .network
+            .as_ref()
+            .and_then(|network| wanted.networks.get(network))
+        {
+            let key = map::NeighbourKey {
+                vni: segment.vni.get(),
+                address: address(frontend.address),
+            };
+            tables
+                .neighbours
+                .entry(key)
+                .and_modify(|router| router.flags |= map::NEIGHBOUR_SERVICE);
+        }
+    }
 }
 
 /// Adds the permissions to send from shared prefixes: one for the MAC address, and one for routed frames from its host.

@@ -3,7 +3,9 @@
 pub(crate) mod audits;
 pub(crate) mod conntrack_gc;
 pub(crate) mod drops;
+pub(crate) mod gateway;
 pub(crate) mod link_drops;
+pub(crate) mod nat_gc;
 pub(crate) mod offload_test;
 pub(crate) mod poll;
 pub(crate) mod probe;

@@ -141,6 +141,14 @@ impl<K: Pod, V: Pod> Elements<K, V> {
         Ok(entries)
     }
 
+    /// Reads and removes all entries.
+    pub(crate) fn drain(&self) -> Result<Vec<(K, V)>, Error> {
+        let entries = self.read_all()?;
+        self.remove(&Vec::from_iter(entries.iter().map(|(key, _)| *key)))
+            .map_err(|stopped| stopped.error)?;
+        Ok(entries)
+    }
+
     /// How many values are like that.
     pub(crate) fn count(&self, is_counted: impl Fn(&V) -> bool) -> Result<usize, Error> {
         let mut count = 0;

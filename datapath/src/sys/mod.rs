@@ -3,9 +3,11 @@
 pub(crate) mod bpf_syscall;
 pub(crate) mod events;
 pub(crate) mod file;
+pub(crate) mod host_routes;
 pub(crate) mod links;
 pub(crate) mod netlink;
 pub(crate) mod netns;
 pub(crate) mod offload;
+pub(crate) mod packet_socket;
 pub(crate) mod routes;
 pub(crate) mod tunnel;

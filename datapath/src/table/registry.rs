@@ -38,6 +38,22 @@ macro_rules! map_table {
                 peers Peer "PEERS": u32 => abi::Peer;
                 /// Accepted outer source addresses, shared by all domains.
                 vteps Vtep "VTEPS": abi::Address => u32;
+                /// VNI → gateway.
+                gateways Gateway "GATEWAYS": u32 => abi::gateway::Gateway;
+                /// External addresses.
+                externals External "EXTERNALS": Prefix<abi::RouteKey> => abi::gateway::External;
+                /// Inner address → floating IP.
+                floating Floating "FLOATING": abi::nat::NatKey => abi::Address;
+                /// SNAT ports of local endpoints.
+                port_blocks PortBlock "PORT_BLOCKS": abi::nat::BlockKey => abi::nat::PortBlock;
+                /// Port block → station.
+                port_owners PortOwner "PORT_OWNERS": abi::nat::NatKey => abi::StationKey;
+                /// Load balancers.
+                services Service "SERVICES": abi::nat::NatKey => abi::nat::Service;
+                /// Local backends.
+                backends Backend "BACKENDS": abi::nat::NatKey => abi::Address;
+                /// The host's routes and the nodes' addresses, shared by all domains.
+                host_routes HostRoute "HOST_ROUTES": Prefix<abi::RouteKey> => abi::gateway::HostRoute;
             }
             // Read and written through a field of `Maps`.
             state {
@@ -53,6 +69,11 @@ macro_rules! map_table {
                 functions "FUNCTIONS": u32 => abi::Function, Persistent;
                 chain "CHAIN": u32 => u32, Persistent;
                 entered "PROGRAMS": u32 => u32, Persistent;
+                translations "TRANSLATIONS": abi::ConnectionKey => abi::nat::Translation, Persistent;
+                nat_half_open "NAT_HALF_OPEN": abi::ConnectionKey => abi::nat::Translation, Persistent;
+                choices "CHOICES": abi::ConnectionKey => abi::nat::Choice, Persistent;
+                pools "POOLS": abi::nat::PoolKey => abi::nat::Chunk, Layout;
+                uplinks "UPLINKS": u64 => abi::gateway::Uplink, Persistent;
             }
             // Only pinned; whoever needs one opens it.
             pinned {
@@ -63,6 +84,7 @@ macro_rules! map_table {
                 "PROBES": abi::Address => abi::probe::Probed, Layout;
                 "NUMBERS": u32 => Encoded, Persistent;
                 "LOADS": u32 => u32, Persistent;
+                "READINESS": abi::gateway::ReadinessKey => u32, Persistent;
             }
         }
     };
@@ -144,6 +166,14 @@ macro_rules! tables {
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(crate) enum Entry {
             $($variant($key, $value),)+
+        }
+
+        impl Entry {
+            pub(crate) fn key(self) -> Key {
+                match self {
+                    $(Self::$variant(key, _) => Key::$variant(key),)+
+                }
+            }
         }
 
         impl Tables {

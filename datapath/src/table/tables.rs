@@ -22,6 +22,8 @@ impl Tables {
         ports
             .chain(segments)
             .chain(self.domains.keys().copied())
+            .chain(self.externals.values().map(|it| it.domain))
+            .chain(self.services.keys().map(|it| it.domain))
             .chain(self.stations.values().map(|station| station.endpoint))
             .collect()
     }

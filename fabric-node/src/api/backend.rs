@@ -11,7 +11,7 @@ use super::types::ca::{Ca, CaRotate};
 use super::types::changes::{Conflicts, Diff, History, Resolved, RolledBack};
 use super::types::error::ApiError;
 use super::types::moment::Moment;
-use super::types::nodes::NodeRemoved;
+use super::types::nodes::{NodeDrained, NodeRemoved};
 use super::types::quarantine::{Quarantined, Released};
 use super::types::upgrade::Upgrade;
 use super::types::version::{Precondition, Version};
@@ -132,6 +132,10 @@ pub trait Backend: Send + Sync + 'static {
         _only: Release,
     ) -> Result<Detached, ApiError> {
         Err(ApiError::refused("this server cannot release endpoints"))
+    }
+    /// Hands a node's gateways over to other nodes, or takes them back.
+    async fn drain(&self, _author: &Author, _node: &str, _drained: bool) -> Result<NodeDrained, ApiError> {
+        Err(ApiError::refused("this server cannot drain nodes"))
     }
     /// Makes a join token.
     async fn token(&self, author: &Author, request: TokenRequest) -> Result<Token, ApiError>;

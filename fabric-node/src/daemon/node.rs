@@ -14,7 +14,7 @@ use crate::api::types::ca::{Ca, CaRotate};
 use crate::api::types::changes::{Conflicts, Diff, History, Resolved, RolledBack};
 use crate::api::types::error::ApiError;
 use crate::api::types::moment::Moment;
-use crate::api::types::nodes::NodeRemoved;
+use crate::api::types::nodes::{NodeDrained, NodeRemoved};
 use crate::api::types::quarantine::{Quarantined, Released};
 use crate::api::types::upgrade::Upgrade;
 use crate::api::types::version::{Precondition, Version};
@@ -26,10 +26,12 @@ use crate::cluster::{anchors, ca, upgrade, users};
 use crate::display::called;
 use crate::endpoint::local::LocalEndpoints;
 use crate::endpoint::{attach, detach};
+use crate::gateway;
 use crate::metrics::{Said, Work};
 use crate::objects::store::ObjectStore;
 use crate::objects::{apply, backup, conflicts, delete, functions, history, read, rollback};
 use crate::reconcile::Handle;
+use crate::reconcile::gateways::reports;
 use crate::reconcile::views::Sight;
 use crate::status::sources::StatusSources;
 use crate::status::{quarantined, report};
@@ -75,6 +77,15 @@ impl Backend for Node {
             drops,
             peers: report::all_peers(&self.status),
             records: self.sight.records(),
+            gateways: reports(&self.reconcile.directory),
+            edges: self
+                .reconcile
+                .directory
+                .read()
+                .domains
+                .iter()
+                .map(|(name, it)| (name.clone(), it.edge.clone()))
+                .collect(),
         };
         said.text(&self.work)
             .map_err(|error| ApiError::internal(error.to_string()))
@@ -100,11 +111,15 @@ impl Backend for Node {
     }
 
     async fn list(&self, kind: Kind, domain: Option<&Label>) -> Result<Vec<Object>, ApiError> {
-        read::list(&self.objects, kind, domain)
+        let mut objects = read::list(&self.objects, kind, domain)?;
+        gateway::status::complete(&self.objects.waiter, kind, &mut objects).await;
+        Ok(objects)
     }
 
     async fn describe(&self, kind: Kind, domain: &Label, name: &Label, programmed: bool) -> Result<Object, ApiError> {
-        read::describe(&self.objects, kind, domain, name, programmed).await
+        let mut object = read::describe(&self.objects, kind, domain, name, programmed).await?;
+        gateway::status::complete(&self.objects.waiter, kind, std::slice::from_mut(&mut object)).await;
+        Ok(object)
     }
 
     async fn apply(
@@ -225,6 +240,11 @@ impl Backend for Node {
     async fn remove_node(&self, author: &Author, node: &str, ask: RemoveQuery) -> Result<NodeRemoved, ApiError> {
         tracing::info!(%author, node, disown = ask.disown, "remove a node");
         anchors::remove_node(&self.sight, node, ask).await
+    }
+
+    async fn drain(&self, author: &Author, node: &str, drained: bool) -> Result<NodeDrained, ApiError> {
+        tracing::info!(%author, node, drained, "set the drain flag");
+        gateway::failover::drain(&self.endpoints, node, drained).await
     }
 
     async fn leave(&self, author: &Author) -> Result<NodeRemoved, ApiError> {

@@ -28,6 +28,7 @@ use crate::discovery;
 use crate::endpoint::address_release;
 use crate::endpoint::local::LocalEndpoints;
 use crate::exit::Exit;
+use crate::gateway;
 use crate::metrics::Work;
 use crate::objects::store::ObjectStore;
 use crate::reconcile::arp_refresh::ArpRefresh;
@@ -75,6 +76,7 @@ struct Running {
     reconciler: Part,
     claims: Part,
     services: Part,
+    gateways: Part,
     server: Part,
     stop_server: CancellationToken,
     stop_reconciler: CancellationToken,
@@ -110,6 +112,8 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
     let datapath = Datapath::open(kernel.clone()).await.map_err(Failure::datapath)?;
     let (punts, sender) = datapath.services().map_err(Failure::datapath)?;
     let sender = Arc::new(sender);
+    let monitor = datapath.gateway_monitor().map_err(Failure::datapath)?;
+    let nat = datapath.nat_tables().map_err(Failure::datapath)?;
     let prober = Prober::open(&kernel).map_err(Failure::datapath)?;
     let (stop_server, stop_reconciler) = (CancellationToken::new(), CancellationToken::new());
     let (wish, paths) = paths::start(prober, stop_reconciler.clone());
@@ -124,6 +128,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         port,
         (work.clone(), quarantine.clone()),
     );
+    tokio::spawn(reconcile.clone().follow_paths(paths.clone()));
     let refusals: Arc<Refusals> = Arc::default();
     let discovery = discover(etcd, &membership, &addresses, stop_reconciler.clone());
     let waiter = waiter.get_or_init(|| Waiter {
@@ -172,6 +177,12 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         sender,
         stop_reconciler.clone(),
     ));
+    let gateways = tokio::spawn(gateway::run(
+        node.endpoints.clone(),
+        monitor,
+        nat,
+        stop_reconciler.clone(),
+    ));
     let changes = TaskTracker::new();
     let router = router(node, changes.clone());
     let https = match tcp {
@@ -189,6 +200,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         reconciler: Part::new("the reconcile task", reconciler),
         claims: Part::new("the task that gives addresses back", claims),
         services: Part::new("DHCP and DNS", services),
+        gateways: Part::new("the gateway task", gateways),
         server: Part::new("the API", server),
         stop_server,
         stop_reconciler,
@@ -258,6 +270,7 @@ impl Running {
             why = self.reconciler.ended() => Err(Failure::new(Exit::TryAgain, why)),
             why = self.claims.ended() => Err(Failure::new(Exit::TryAgain, why)),
             why = self.services.ended() => Err(Failure::new(Exit::TryAgain, why)),
+            why = self.gateways.ended() => Err(Failure::new(Exit::TryAgain, why)),
             why = self.server.ended() => Err(Failure::new(Exit::TryAgain, why)),
             () = self.membership.stopped() => Err(Failure::new(Exit::TryAgain, "membership ended by itself")),
         };

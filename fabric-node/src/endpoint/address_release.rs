@@ -297,7 +297,13 @@ impl Ground {
 
     /// Those of these keys that nobody uses, and what this host says of each.
     fn unused(&self, keys: Vec<String>) -> Vec<(String, Option<Key>)> {
-        let unused = keys.into_iter().filter(|key| !self.uses(key));
+        let blocks: BTreeSet<_> = self
+            .view
+            .iter()
+            .flat_map(|view| view.edge.all_blocks())
+            .map(|it| it.claim_key())
+            .collect();
+        let unused = keys.into_iter().filter(|key| !self.uses(key) && !blocks.contains(key));
         unused
             .map(|key| {
                 let said = self.said.claims.get(&key).map(AddressClaim::key);

@@ -46,6 +46,8 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
         None if cause == Cause::Cutover => None,
         None => return false,
     };
+    let translator =
+        source.filter(|_| from_source.is_some() && !(view.edge.gateways.is_empty() && view.edge.balancers.is_empty()));
     let connections = match from_source {
         Some(connections) => connections,
         None => {
@@ -71,6 +73,11 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
             Ok(()) => tracing::info!(%domain, endpoint = %name, count, "imported connections"),
             Err(error) => tracing::warn!(%domain, endpoint = %name, %error, "cannot import connections"),
         }
+    }
+    if let Some(host) = translator
+        && let Err(error) = translations(local, host, domain, seen).await
+    {
+        tracing::warn!(%domain, endpoint = %name, error, "cannot import translations");
     }
     true
 }
@@ -99,12 +106,9 @@ async fn fetch(
             prefixes: prefixes.to_vec(),
             after: all.last().copied(),
         };
-        let answer = local
-            .membership
-            .call(host, wire::encode(&request).ok()?, CALL_MAX)
-            .await;
+        let answer = local.waiter.call(host, request, CALL_MAX).await;
         let answer = answer.inspect_err(|error| tracing::warn!(%domain, %host, %error, "cannot fetch connections"));
-        let Response::Connections(page) = wire::decode(&answer.ok()?).ok()? else {
+        let Response::Connections(page) = answer.ok()? else {
             return None;
         };
         all.extend_from_slice(&page);
@@ -113,4 +117,30 @@ async fn fetch(
         }
     }
     Some(all)
+}
+
+/// Imports the endpoint's translations, which only its former host has.
+async fn translations(local: &LocalEndpoints, host: NodeId, domain: &Label, seen: &SeenEndpoint) -> Result<(), String> {
+    let mut after = None;
+    for _ in 0..PAGES_MAX {
+        let domain = domain.clone();
+        let request = Request::Translations {
+            domain: domain.clone(),
+            prefixes: prefixes(seen),
+            after,
+        };
+        let Response::Translations(page) = local.waiter.call(host, request, CALL_MAX).await? else {
+            break;
+        };
+        after = page.get(wire::TRANSLATIONS_PAGE - 1).copied();
+        let import = local
+            .waiter
+            .reconcile
+            .with_datapath(move |datapath| datapath.import_translations(&domain, &page));
+        import.await.map_err(|error| error.to_string())?;
+        if after.is_none() {
+            break;
+        }
+    }
+    Ok(())
 }

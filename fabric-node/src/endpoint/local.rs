@@ -25,10 +25,14 @@ pub(crate) struct LocalEndpoints {
 impl LocalEndpoints {
     /// Fails while some node may not know standby ports, learned addresses or conntrack transfer.
     pub(crate) fn require_workload_facts(&self) -> Result<(), ApiError> {
+        self.require_version(SINCE)
+    }
+
+    pub(crate) fn require_version(&self, since: u16) -> Result<(), ApiError> {
         match self.membership.upgrade().agreed {
-            SINCE.. => Ok(()),
+            agreed if agreed >= since => Ok(()),
             agreed => Err(ApiError::refused(format!(
-                "this needs cluster version {SINCE}, but the cluster is at {agreed}; see `fabricctl cluster upgrade`"
+                "this needs cluster version {since}, but the cluster is at {agreed}; see `fabricctl cluster upgrade`"
             ))),
         }
     }

@@ -174,7 +174,7 @@ impl<'a> Reader<'a> {
             attachment: attachment.map(|(node, said)| self.attachment(*node, said)),
             vni: segment.map(|segment| segment.vni.get()),
             mtu: segment.map(|segment| segment.mtu),
-            programmed: None,
+            ..ObjectStatus::default()
         };
         Some(Object {
             kind: kind.to_string(),

@@ -2,14 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
+use std::sync::RwLockWriteGuard;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use datapath::PortId;
+use datapath::UplinkStatus;
+use overlay::forwarding::edge::Edge;
 use overlay::forwarding::{Forwarding, Place, Port, Segment, Services, Station};
 use overlay::name::{DomainName, EndpointName, NetworkName};
 use overlay::object::services::Record;
 
 use super::incremental::Order;
+use crate::api::types::edge::EndpointPorts;
 
 /// Clones share their content.
 #[derive(Debug, Clone, Default)]
@@ -20,6 +24,10 @@ pub(crate) struct Content {
     /// By the endpoint's local ID.
     pub(crate) workloads: HashMap<u32, Arc<Workload>>,
     pub(crate) domains: BTreeMap<DomainName, Domain>,
+    /// The state of gateway nodes, by uplink.
+    pub(crate) uplinks: BTreeMap<u64, UplinkStatus>,
+    /// SNAT ports by endpoint number.
+    pub(crate) ports: BTreeMap<u32, EndpointPorts>,
 }
 
 /// A programmed port.
@@ -54,6 +62,7 @@ pub(crate) struct Domain {
     pub(crate) names: BTreeMap<IpAddr, EndpointName>,
     /// The shared addresses that local endpoints hold.
     held: BTreeMap<EndpointName, BTreeSet<Learnable>>,
+    pub(crate) edge: Arc<Edge>,
 }
 
 impl Directory {
@@ -85,7 +94,7 @@ impl Directory {
             Order::Whole(forwarding) => Some(Domain::new(forwarding)),
             Order::Change(_) | Order::Remove => None,
         };
-        let mut content = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut content = self.write();
         content.workloads.retain(|_, workload| workload.domain != *name);
         let mut domain = whole.or(content.domains.remove(name)).unwrap_or_default();
         let forwarding = match order {
@@ -115,7 +124,16 @@ impl Directory {
                 };
                 Some((workload.id.endpoint, Arc::new(workload)))
             }));
+        domain.edge = forwarding.edge.clone().into();
         content.domains.insert(name.clone(), domain);
+    }
+
+    pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Content> {
+        self.0.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn edge(&self, domain: &DomainName) -> Option<Arc<Edge>> {
+        Some(self.read().domains.get(domain)?.edge.clone())
     }
 }
 
@@ -129,6 +147,10 @@ impl Domain {
             networks: networks.collect(),
             ..Self::default()
         };
+        let services = forwarding.edge.balancers.iter();
+        domain
+            .names
+            .extend(services.flat_map(|(name, it)| it.frontends.iter().map(|it| (it.address, name.clone()))));
         domain.add(
             forwarding,
             forwarding
@@ -161,6 +183,22 @@ impl Domain {
         for address in self.addresses.remove(endpoint).into_iter().flatten() {
             self.names.remove(&address);
         }
+    }
+
+    /// The addresses of an endpoint, or else of a load balancer.
+    pub(crate) fn resolve(&self, name: &EndpointName) -> Option<Box<[IpAddr]>> {
+        let service = || {
+            Some(
+                self.edge
+                    .balancers
+                    .get(name)?
+                    .frontends
+                    .iter()
+                    .map(|it| it.address)
+                    .collect(),
+            )
+        };
+        self.addresses.get(name).cloned().or_else(service)
     }
 }
 

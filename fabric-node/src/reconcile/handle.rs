@@ -1,17 +1,21 @@
 //! How others see what is in force, and ask the task that owns the datapath. Refuses to wait for it without an end.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use datapath::PathVerdict;
 use datapath::{Datapath, FailMode, FunctionError, FunctionHook, LoadedFunction};
 use membership::id::Label;
+use membership::id::NodeId;
 use overlay::fact::Binding;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::applied::Force;
 use super::directory::Directory;
+use super::paths::Paths;
 use crate::api::types::error::ApiError;
 
 /// Longest time that an answer of the task is waited for: it may be in the midst of an apply.
@@ -25,6 +29,7 @@ pub(super) enum Question {
     Functions(oneshot::Sender<Result<Vec<LoadedFunction>, FunctionError>>),
     LoadFunction(FunctionFile, oneshot::Sender<Result<LoadedFunction, FunctionError>>),
     RemoveFunction(Label, Label, oneshot::Sender<Result<(), FunctionError>>),
+    Unreachable(BTreeSet<NodeId>),
 }
 
 /// A function to be loaded.
@@ -133,6 +138,22 @@ impl Handle {
         match tokio::time::timeout(ANSWER_MAX, answer).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(_)) | Err(_) => Err(AskError::Busy),
+        }
+    }
+
+    /// Tells the task whenever the set of hosts whose path is down changes.
+    pub(crate) async fn follow_paths(self, mut paths: Paths) {
+        let mut told = BTreeSet::new();
+        while paths.changed().await.is_ok() {
+            let down: BTreeSet<_> = paths
+                .borrow()
+                .iter()
+                .filter(|(_, it)| it.verdict == PathVerdict::Down)
+                .map(|(host, _)| *host)
+                .collect();
+            if down != told && self.questions.send(Question::Unreachable(down.clone())).await.is_ok() {
+                told = down;
+            }
         }
     }
 }

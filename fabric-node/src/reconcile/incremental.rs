@@ -6,12 +6,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use membership::id::NodeId;
+use membership::id::Scope;
 use membership::record::Digest;
+use membership::replica::Replica;
 use overlay::cluster::Cluster;
 use overlay::follow::{Followed, Holdings, Part};
 use overlay::forwarding::{Change, Forwarding};
 use overlay::name::DomainName;
 use overlay::view::View;
+use overlay::view::edge::CHECKS_KIND;
 
 use super::views::Sight;
 use super::withdraw::Outdated;
@@ -29,6 +32,8 @@ pub(crate) struct Entry {
     /// Up to which change of its records.
     pub(crate) moment: u64,
     pub(crate) followed: Followed,
+    /// Something other than its records has changed.
+    stale: bool,
 }
 
 /// What must stay for a domain to be followed.
@@ -95,6 +100,7 @@ impl Following {
         if let What::Part(part) = look.what {
             let advanced = self.0.get_mut(domain).and_then(|entry| {
                 entry.moment = look.moment;
+                entry.stale = false;
                 work.compiled(|| entry.followed.advance(*part))
             });
             if let Some(change) = advanced {
@@ -126,6 +132,7 @@ impl Following {
                     ground,
                     moment,
                     followed,
+                    stale: false,
                 };
                 self.0.insert(domain.clone(), entry);
                 Order::Whole(forwarding)
@@ -144,5 +151,23 @@ impl Following {
     /// What the datapath has of a domain is not known: next time it is told all.
     pub(crate) fn forget(&mut self, domain: &DomainName) {
         self.0.remove(domain);
+    }
+
+    /// Keeps the next pass of each domain from being skipped.
+    pub(crate) fn invalidate(&mut self) {
+        self.0.values_mut().for_each(|entry| entry.stale = true);
+    }
+
+    /// If only health check results have changed, skips them and returns the domain's digest.
+    pub(crate) fn skip_checks(&mut self, replica: &Replica, domain: &DomainName) -> Option<Digest> {
+        let (entry, scope) = (
+            self.0.get_mut(domain).filter(|entry| !entry.stale)?,
+            Scope::Domain(domain.clone()),
+        );
+        replica
+            .touched(&scope, entry.moment)
+            .filter(|keys| !keys.is_empty() && keys.iter().all(|key| &*key.kind == CHECKS_KIND))?;
+        entry.moment = replica.moment(&scope);
+        Some(replica.root(&scope))
     }
 }

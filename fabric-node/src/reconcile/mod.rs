@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use datapath::{Datapath, PortState};
-use membership::id::Scope;
+use membership::id::{NodeId, Scope};
 use membership::service::Membership;
 use overlay::cluster::Cluster;
 use overlay::name::{DomainName, EndpointName};
@@ -34,7 +34,9 @@ use crate::metrics::Work;
 pub(crate) mod applied;
 pub(crate) mod arp_refresh;
 pub(crate) mod directory;
+pub(crate) mod gateways;
 mod handle;
+mod health;
 pub(crate) mod incremental;
 pub(crate) mod initial_sync;
 pub(crate) mod paths;
@@ -106,6 +108,8 @@ pub(crate) struct Reconciler {
     quarantine: Quarantine,
     directory: Directory,
     arp: ArpRefresh,
+    /// Hosts whose path is down.
+    unreachable: BTreeSet<NodeId>,
 }
 
 impl Reconciler {
@@ -148,6 +152,7 @@ impl Reconciler {
                 directory: handle.directory.clone(),
                 arp,
                 quarantine,
+                unreachable: BTreeSet::new(),
             },
             handle,
         )
@@ -186,6 +191,7 @@ impl Reconciler {
     fn mark_everything(&mut self) {
         let now = Instant::now();
         self.agenda.mark(Job::Vtep, now);
+        self.following.invalidate();
         for domain in self.known_domains() {
             self.agenda.mark(Job::Domain(domain), now);
         }
@@ -201,6 +207,7 @@ impl Reconciler {
     fn answer(&mut self, question: Question) {
         // Who asked may have gone.
         match question {
+            Question::Unreachable(hosts) => self.set_unreachable(hosts),
             Question::Run(run) => run(&mut self.datapath),
             Question::Status(to) => drop(to.send(self.datapath.status())),
             Question::Check(domain, endpoint, binding, to) => {
@@ -291,6 +298,9 @@ impl Reconciler {
 
     async fn bring(&mut self, domain: &DomainName, under_way: &mut UnderWay) -> Result<(), String> {
         let pass = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+        if self.health_pass(domain, pass).is_some() {
+            return Ok(());
+        }
         let (mut wanted, mut done) = self.pass(domain, under_way).await?;
         if matches!(done, Err(Stopped::Whole)) {
             self.following.forget(domain);
@@ -330,7 +340,7 @@ impl Reconciler {
     async fn pass(&mut self, domain: &DomainName, under_way: &mut UnderWay) -> Result<(Wanted, Done), String> {
         let here = self.membership.id();
         let found = under_way.contain(|| self.following.find(&self.sight, domain, here, &self.work));
-        let wanted = found.map_err(|panicked| {
+        let mut wanted = found.map_err(|panicked| {
             self.following.forget(domain);
             panicked.to_string()
         })?;
@@ -345,6 +355,7 @@ impl Reconciler {
         {
             return Ok((wanted, Err(Stopped::Undecodable(object))));
         }
+        self.add_health(&mut wanted.order);
         let done = tokio::time::timeout(APPLY_MAX, self.obey(domain, &wanted.order)).await;
         let done = match done {
             Ok(Err(error)) => Err(error.into()),

@@ -11,10 +11,11 @@ use tokio::time::Instant;
 
 use super::Handle;
 use super::applied::{Force, Target};
-use super::handle::AskError;
+use super::gateways;
 use super::views::Sight;
 use super::wire::{self, CONNECTIONS_PAGE, Request, Response};
 use crate::api::types::Programmed;
+use crate::api::types::error::ApiError;
 
 /// Longest wait that another node grants.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -154,7 +155,7 @@ impl Waiter {
     }
 
     /// Answers another node.
-    pub(crate) async fn answer(&self, request: Request) -> Result<Response, AskError> {
+    pub(crate) async fn answer(&self, request: Request) -> Result<Response, ApiError> {
         match request {
             Request::AwaitProgrammed { marks, millis } => {
                 let deadline = Instant::now() + Duration::from_millis(millis.into()).min(WAIT_MAX);
@@ -177,6 +178,25 @@ impl Waiter {
                 }
                 Ok(Response::Connections(page))
             }
+            Request::Translations {
+                domain,
+                prefixes,
+                after,
+            } => {
+                let mut page = self
+                    .reconcile
+                    .with_datapath(move |datapath| datapath.export_translations(&domain, &prefixes))
+                    .await?;
+                page.retain(|it| Some(*it) > after);
+                page.sort_unstable();
+                page.truncate(wire::TRANSLATIONS_PAGE);
+                Ok(Response::Translations(page))
+            }
+            Request::Gateways => Ok(Response::Gateways(gateways::reports(&self.reconcile.directory))),
+            Request::Drain(drained) => {
+                gateways::set_drained(&self.membership, drained).await?;
+                Ok(Response::Gateways(gateways::reports(&self.reconcile.directory)))
+            }
         }
     }
 
@@ -189,8 +209,27 @@ impl Waiter {
             .filter_map(|seen| seen.attachment.as_ref())
             .map(|(node, _)| *node)
             .collect();
+        hosts.extend(
+            view.iter()
+                .flat_map(|view| view.edge.gateways.values())
+                .flat_map(|it| it.nodes.iter().flatten()),
+        );
         hosts.insert(self.membership.id());
         hosts
+    }
+
+    /// Asks any host, including this one.
+    pub(crate) async fn call(&self, host: NodeId, request: Request, timeout: Duration) -> Result<Response, String> {
+        if host == self.membership.id() {
+            return self.answer(request).await.map_err(|error| error.message);
+        }
+        let request = wire::encode(&request).map_err(|error| error.to_string())?;
+        let answer = self
+            .membership
+            .call(host, request, timeout)
+            .await
+            .map_err(|error| error.to_string())?;
+        wire::decode(&answer).map_err(|error| error.to_string())
     }
 }
 

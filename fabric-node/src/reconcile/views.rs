@@ -125,10 +125,10 @@ impl Shared {
             if moment == known {
                 continue;
             }
-            let network = Kind::Network.as_str();
+            let shared = [Kind::Network, Kind::Gateway].map(Kind::as_str);
             let same = replica
                 .touched(scope, known)
-                .is_some_and(|keys| *scope != Scope::System && keys.iter().all(|key| &*key.kind != network));
+                .is_some_and(|keys| *scope != Scope::System && keys.iter().all(|key| !shared.contains(&&*key.kind)));
             if !same {
                 return false;
             }
@@ -266,6 +266,7 @@ impl Sight {
     /// Looks at all objects, for the rules between them.
     pub(crate) fn with_catalogue<T>(&self, look: impl FnOnce(&Catalogue) -> T) -> T {
         let cluster = self.membership.cluster();
+        let node_addresses = self.cluster().addresses.clone();
         let exclusive_sources = self.membership.upgrade().agreed < overlay::view::workload::SINCE;
         let mut book = self.book.lock().unwrap_or_else(PoisonError::into_inner);
         self.membership.read(|replica| {
@@ -273,6 +274,7 @@ impl Sight {
             book.follow(replica, cluster.anchors.version, &verify);
         });
         book.catalogue.exclusive_sources = exclusive_sources;
+        book.catalogue.node_addresses = node_addresses;
         look(&book.catalogue)
     }
 

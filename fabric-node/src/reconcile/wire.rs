@@ -5,13 +5,18 @@ use ipnet::IpNet;
 use membership::id::Label;
 use membership::service::Mark;
 use overlay::forwarding::TrackedConnection;
+use overlay::forwarding::edge::TrackedTranslation;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+
+use crate::api::types::edge::Report;
 
 /// The version of the questions and answers.
 const VERSION: u8 = 1;
 /// So many conntrack entries fit one frame.
 pub(crate) const CONNECTIONS_PAGE: usize = 16_384;
+/// A translation has two tuples.
+pub(crate) const TRANSLATIONS_PAGE: usize = CONNECTIONS_PAGE / 2;
 
 /// A question.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +35,16 @@ pub(crate) enum Request {
         /// The last entry of the previous page.
         after: Option<TrackedConnection>,
     },
+    /// A page of the translations of these addresses. This and the following need cluster version 5.
+    Translations {
+        domain: Label,
+        prefixes: Vec<IpNet>,
+        after: Option<TrackedTranslation>,
+    },
+    /// Reports on all gateways.
+    Gateways,
+    /// Sets the drain flag, and reports after the handover.
+    Drain(bool),
 }
 
 /// An answer.
@@ -41,6 +56,8 @@ pub(crate) enum Response {
     NotYet,
     /// Full pages are in the order of their tuples.
     Connections(Vec<TrackedConnection>),
+    Translations(Vec<TrackedTranslation>),
+    Gateways(Vec<Report>),
 }
 
 /// Why bytes are no question or answer.

@@ -5,6 +5,7 @@ mod dhcp4;
 mod dhcp6;
 mod dns;
 mod frame;
+mod health;
 mod learning;
 mod queue;
 mod ra;
@@ -17,12 +18,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use datapath::{
-    KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_NEW_MAC, KIND_STANDBY, KIND_UNRESOLVED, PortId, Punted, Reason,
-    ServiceReceiver, ServiceSender,
+    KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_NEW_MAC, KIND_STANDBY, KIND_UNRESOLVED, PortId, Punted,
+    Reason, ServiceReceiver, ServiceSender,
 };
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use self::frame::{Payload, Request};
 use self::queue::FairQueue;
@@ -43,6 +45,7 @@ struct Server {
     resolver: dns::Resolver,
     learners: learning::Learners,
     advertiser: ra::Advertiser,
+    health: health::Replies,
     /// The moves in progress, by endpoint.
     moves: HashMap<u32, JoinHandle<()>>,
 }
@@ -54,7 +57,8 @@ pub(crate) async fn run(
     sender: Arc<ServiceSender>,
     stop: CancellationToken,
 ) {
-    let mut server = Server::new(local, sender);
+    let mut server = Server::new(local.clone(), sender.clone());
+    let mut checks = AbortOnDropHandle::new(tokio::spawn(health::run(local, sender, server.health.clone())));
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut stopped = std::pin::pin!(stop.cancelled());
@@ -62,6 +66,7 @@ pub(crate) async fn run(
         tokio::select! {
             biased;
             () = &mut stopped => return,
+            _ = &mut checks => return,
             now = ticks.tick() => server.tick(now),
             punted = receiver.receive(), if server.queue.is_empty() => match punted {
                 Ok(punted) => server.enqueue(punted),
@@ -90,6 +95,7 @@ impl Server {
             learners: learning::Learners::new(local.clone(), sender.clone()),
             advertiser: ra::Advertiser::default(),
             queue: FairQueue::default(),
+            health: health::Replies::default(),
             moves: HashMap::new(),
             local,
             directory,
@@ -105,7 +111,7 @@ impl Server {
 
     /// Frames of the other kinds are copies, or the datapath has counted them.
     fn count_drop(&self, punted: &Punted, reason: Reason) {
-        if matches!(punted.kind, KIND_DHCP | KIND_DNS) {
+        if matches!(punted.kind, KIND_DHCP | KIND_DNS | KIND_HEALTH) {
             let port = PortId {
                 domain: punted.domain,
                 endpoint: punted.endpoint,
@@ -130,6 +136,7 @@ impl Server {
                     self.sender.send(workload.id, &reply);
                 }
             }
+            KIND_HEALTH => self.health.deliver(workload.id, &Request::parse(&punted.frame)?)?,
             KIND_STANDBY => self.activate(workload),
             KIND_NEW_MAC | KIND_ANNOUNCEMENT => self.learners.observe(workload, punted),
             KIND_UNRESOLVED => self.learners.solicit(&workload, &punted.frame),

@@ -29,6 +29,22 @@ pub(super) struct Connection {
 impl Connection {
     /// Listens for the connection that an envelope describes. Any segment but a SYN gets a RST.
     pub(super) fn listen(sender: Arc<ServiceSender>, port: PortId, envelope: Envelope) -> Option<Self> {
+        let mut connection = Self::new(sender, port, envelope);
+        connection.socket().listen(envelope.from.port()).ok()?;
+        Some(connection)
+    }
+
+    pub(super) fn connect(sender: Arc<ServiceSender>, port: PortId, envelope: Envelope) -> Option<Self> {
+        let mut it = Self::new(sender, port, envelope);
+        it.socket().set_ack_delay(None);
+        it.sockets
+            .get_mut::<Socket<'_>>(it.handle)
+            .connect(it.interface.context(), envelope.to, envelope.from)
+            .ok()?;
+        Some(it)
+    }
+
+    fn new(sender: Arc<ServiceSender>, port: PortId, envelope: Envelope) -> Self {
         let mut link = Link {
             sender,
             port,
@@ -44,15 +60,15 @@ impl Connection {
             SocketBuffer::new(vec![0; SEND_BUFFER]),
         );
         socket.set_nagle_enabled(false);
-        socket.listen(envelope.from.port()).ok()?;
+
         let mut sockets = SocketSet::new(Vec::new());
-        Some(Self {
+        Self {
             handle: sockets.add(socket),
             interface,
             link,
             sockets,
             started: Instant::now(),
-        })
+        }
     }
 
     pub(super) fn socket(&mut self) -> &mut Socket<'static> {

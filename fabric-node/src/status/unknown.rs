@@ -13,6 +13,7 @@ use membership::replica::Replica;
 use overlay::fact::{ADDRESS_CLAIM_KIND, ATTACHMENT_KIND, TUNNEL_CLAIM_KIND, VTEP_KIND};
 use overlay::object::body::BodyError;
 use overlay::object::{Kind, Spec};
+use overlay::view::edge::{CHECKS_KIND, DRAINED_KIND, PORT_BLOCKS_KIND};
 use overlay::view::workload::{LEARNED_KIND, STANDBY_KIND};
 
 use crate::api::types::Alarm;
@@ -84,12 +85,21 @@ impl Unknown {
 
 fn is_known_fact(scope: &Scope, key: &Key) -> bool {
     let known: &[&str] = match scope {
-        Scope::System => &[CLUSTER_KIND, NODE_KIND, VTEP_KIND, TUNNEL_CLAIM_KIND, SEEN_KIND],
+        Scope::System => &[
+            CLUSTER_KIND,
+            NODE_KIND,
+            VTEP_KIND,
+            TUNNEL_CLAIM_KIND,
+            SEEN_KIND,
+            DRAINED_KIND,
+        ],
         Scope::Domain(_) => &[
             ATTACHMENT_KIND,
             ADDRESS_CLAIM_KIND,
             STANDBY_KIND,
             LEARNED_KIND,
+            PORT_BLOCKS_KIND,
+            CHECKS_KIND,
             SEEN_KIND,
         ],
     };

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use membership::claim::Claim;
 use membership::hlc::Stamp;
@@ -10,6 +11,7 @@ use membership::record::{Fact, Intent, Key};
 use membership::replica::Replica;
 
 pub use crate::admission::contents::Contents;
+use crate::object::GatewaySpec;
 use crate::object::age::since;
 use crate::object::{Kind, Object, Spec};
 use crate::types::name::{DomainName, EndpointName, NetworkName};
@@ -23,6 +25,8 @@ pub struct Catalogue {
     domains: BTreeMap<DomainName, Contents>,
     /// The cluster is too old for endpoints to share allowed addresses.
     pub exclusive_sources: bool,
+    /// Tunnel and advertised addresses of all nodes.
+    pub node_addresses: Arc<BTreeSet<IpAddr>>,
 }
 
 impl Catalogue {
@@ -137,5 +141,11 @@ impl Catalogue {
             })
         });
         Owners::of(networks)
+    }
+
+    pub(super) fn gateways(&self) -> impl Iterator<Item = ((&DomainName, &Label), &GatewaySpec)> {
+        self.domains
+            .iter()
+            .flat_map(|(domain, it)| it.gateways.iter().map(move |(name, spec)| ((domain, name), spec)))
     }
 }

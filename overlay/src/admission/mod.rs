@@ -9,6 +9,8 @@
 pub mod catalogue;
 pub(crate) mod contents;
 pub mod delete;
+mod edge;
+mod edge_fault;
 mod fill;
 pub mod refusal;
 mod routing;
@@ -26,6 +28,7 @@ use crate::types::name::DomainName;
 use crate::view::vni::{Owner, Owners};
 
 pub use delete::{DeleteError, delete};
+pub use edge_fault::EdgeFault;
 pub use refusal::{Refusal, Rule};
 
 /// Largest body of an object, in bytes: what else a record holds is under a kilobyte, but for the causal context.
@@ -77,13 +80,23 @@ pub fn admit(catalogue: &Catalogue, objects: &[Object]) -> Verdicts {
         parts.entry(&object.domain).or_default().push((index, object));
     }
     let mut vnis = catalogue.vnis();
+    let mut outside = edge::Outside {
+        nodes: &catalogue.node_addresses,
+        gateways: catalogue.gateways().collect(),
+    };
     let empty = Contents::default();
     let mut verdicts = Verdicts::new();
     for (domain, part) in parts {
         let before = catalogue.domain(domain).unwrap_or(&empty);
-        let verdict = admit_domain(domain, before, &part, &vnis, catalogue.exclusive_sources);
+        let verdict = admit_domain(domain, before, &part, &vnis, &outside, catalogue.exclusive_sources);
         if let Ok(changes) = &verdict {
             changes.iter().for_each(|change| use_vni(&mut vnis, &change.object));
+            outside
+                .gateways
+                .extend(part.iter().filter_map(|&(_, object)| match &object.spec {
+                    Spec::Gateway(spec) => Some(((domain, &object.name), spec)),
+                    _ => None,
+                }));
         }
         verdicts.insert(domain.clone(), verdict);
     }
@@ -115,6 +128,7 @@ fn admit_domain(
     before: &Contents,
     part: &[(usize, &Object)],
     vnis: &Owners,
+    outside: &edge::Outside<'_>,
     exclusive_sources: bool,
 ) -> Result<Vec<Change>, Vec<Refusal>> {
     let refusals = repeated(part);
@@ -123,6 +137,7 @@ fn admit_domain(
     }
     let after = fill::fill(domain, before, part, vnis);
     let mut refusals = rules::check(domain, before, &after, part, vnis, exclusive_sources);
+    refusals.extend(edge::check(domain, before, &after, part, outside));
     let changes: Vec<Change> = part
         .iter()
         .filter_map(|(index, given)| change(*index, given, before, &after))

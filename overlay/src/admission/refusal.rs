@@ -7,7 +7,9 @@ use membership::id::Label;
 use membership::record::BATCH_RECORDS_MAX;
 
 use super::BODY_MAX;
+use super::edge_fault::EdgeFault;
 use crate::forwarding::{GROUPS_MAX, RULES_MAX};
+use crate::object::Kind;
 use crate::object::kinds::endpoint::Source;
 use crate::types::name::{Mac, Vni};
 use crate::types::prefix::Prefix;
@@ -240,6 +242,12 @@ pub enum Rule {
         /// Different selectors.
         groups: usize,
     },
+    /// A gateway, floating IP or load balancer is invalid.
+    #[error(transparent)]
+    Edge(EdgeFault),
+    /// The change would make one invalid.
+    #[error("this change conflicts with {0} {1}: {2}")]
+    BreaksEdge(Kind, Label, EdgeFault),
 }
 
 /// Names in a message, not too many of them.

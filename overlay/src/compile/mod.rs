@@ -6,6 +6,7 @@
 //! result is cut to what this host needs: networks with a port here, those that are routed to from them, and the
 //! stations in all of these.
 
+mod edge;
 mod endpoints;
 pub mod incremental;
 mod policies;
@@ -27,6 +28,7 @@ use self::endpoints::Admitted;
 use self::ruleset::Ruleset;
 use self::segments::Segments;
 use crate::forwarding::condition::{Cause, Report};
+use crate::forwarding::edge::Edge;
 use crate::forwarding::{Forwarding, Group, Place, Port, Route, Router, Segment, Station};
 use crate::object::kinds::endpoint::Labels;
 use crate::types::name::{EndpointName, Mac, NetworkName, RouterName, Vni};
@@ -51,12 +53,26 @@ pub(crate) fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<Netwo
     routers::joined(view, &mut segments, &mut report);
     let admitted = endpoints::in_force(view, &segments, &mut report);
     let mut routers = routers::in_force(view, here, &segments, &admitted, &mut report);
+    let mut edge = edge::in_force(view, here, &segments, &admitted, &mut report);
+    edge::add_routes(view, &edge, &mut routers, &mut report);
     let (default_policy, ruleset) = policies::in_force(view, &mut report);
     let ports = ports(&admitted, &segments, &routers, here);
-    let local: BTreeSet<&NetworkName> = ports.values().map(|port| &port.network).chain(elsewhere).collect();
+    let steered = edge
+        .gateways
+        .values()
+        .filter(|it| it.position().is_some())
+        .flat_map(|it| &it.networks);
+    let local: BTreeSet<&NetworkName> = ports
+        .values()
+        .map(|port| &port.network)
+        .chain(elsewhere)
+        .chain(steered)
+        .collect();
     let mut networks = needed(&segments, &local);
     routers.retain(|name, _| networks.values().any(|segment| segment.router.as_ref() == Some(name)));
-    services::add_addresses(&view.domain, &mut networks, &mut routers);
+    edge.gateways.retain(|_, it| routers.contains_key(&it.spec.router));
+    edge.members.retain(|_, it| networks.contains_key(&it.network));
+    services::add_addresses(&view.domain, &edge, &mut networks, &mut routers);
     let stations = stations(view, &admitted, &networks, &ruleset, here, &mut report);
     fill(&mut networks, &stations);
     Forwarding {
@@ -64,8 +80,9 @@ pub(crate) fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<Netwo
         default_policy,
         encapsulation: view.spec.encapsulation,
         routers,
-        rules: if local.is_empty() { Vec::new() } else { ruleset.rules },
-        hosts: hosts(view, &stations),
+        rules: if networks.is_empty() { Vec::new() } else { ruleset.rules },
+        hosts: hosts(view, &stations, &edge),
+        edge,
         names: services::names(&networks, &admitted),
         networks,
         ports,
@@ -82,6 +99,16 @@ pub fn networks(view: &View) -> BTreeMap<NetworkName, Segment> {
     let mut segments = segments::in_force(view, &mut report);
     routers::joined(view, &mut segments, &mut report);
     segments.in_force
+}
+
+/// The domain's whole edge, also where this host has no part in it.
+#[must_use]
+pub fn edge(view: &View, here: NodeId) -> Edge {
+    let mut report = Report::default();
+    let mut segments = segments::in_force(view, &mut report);
+    routers::joined(view, &mut segments, &mut report);
+    let admitted = endpoints::in_force(view, &segments, &mut report);
+    edge::in_force(view, here, &segments, &admitted, &mut report)
 }
 
 fn ports(
@@ -192,10 +219,15 @@ fn reachable(view: &View, endpoint: &EndpointName, host: NodeId, here: NodeId, r
     true
 }
 
-fn hosts(view: &View, stations: &BTreeMap<(Vni, Mac), Station>) -> BTreeMap<NodeId, Vtep> {
+fn hosts(view: &View, stations: &BTreeMap<(Vni, Mac), Station>, edge: &Edge) -> BTreeMap<NodeId, Vtep> {
     let there = stations.values().filter_map(|station| match station.place {
         Place::Host(host) => Some((host, view.hosts.get(&host)?.clone())),
         Place::Here => None,
     });
-    there.collect()
+    there
+        .chain(
+            edge.gateway_hosts()
+                .filter_map(|host| Some((host, view.hosts.get(&host)?.clone()))),
+        )
+        .collect()
 }

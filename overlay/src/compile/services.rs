@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::endpoints::Admitted;
+use crate::forwarding::Route;
+use crate::forwarding::edge::Edge;
 use crate::forwarding::{Router, SERVICE_LINK_LOCAL, Segment};
 use crate::types::address::router_mac;
 use crate::types::name::{DomainName, EndpointName, NetworkName, RouterName};
@@ -12,13 +14,19 @@ use crate::types::name::{DomainName, EndpointName, NetworkName, RouterName};
 /// router without routes for that.
 pub(super) fn add_addresses(
     domain: &DomainName,
+    edge: &Edge,
     networks: &mut BTreeMap<NetworkName, Segment>,
     routers: &mut BTreeMap<RouterName, Router>,
 ) {
-    for (network, segment) in networks
-        .iter_mut()
-        .filter(|(_, it)| it.services.dhcp.is_some() || it.services.dns.is_some())
-    {
+    for (network, segment) in networks {
+        let balanced: Vec<_> = edge
+            .frontends()
+            .filter(|it| it.network.as_ref() == Some(network))
+            .map(|it| it.address)
+            .collect();
+        if segment.services.dhcp.is_none() && segment.services.dns.is_none() && balanced.is_empty() {
+            continue;
+        }
         let mut names = (0_u32..).filter_map(|attempt| format!("services-{}-{attempt}", segment.vni).parse().ok());
         let Some(name) = segment
             .router
@@ -41,6 +49,21 @@ pub(super) fn add_addresses(
                 .map(|subnet| (subnet.gateway(), subnet.net().prefix_len())),
         );
         addresses.insert(SERVICE_LINK_LOCAL.into(), 128);
+        // The router answers for load balancers, and routes their packets back into the network.
+        addresses.extend(
+            balanced
+                .iter()
+                .map(|address| (*address, ipnet::IpNet::from(*address).prefix_len())),
+        );
+        if segment.router.is_none() && !balanced.is_empty() {
+            router.routes.extend(
+                segment
+                    .services
+                    .subnets
+                    .iter()
+                    .map(|it| (it.net(), Route::Connected(network.clone()))),
+            );
+        }
         segment.router = Some(name);
     }
 }

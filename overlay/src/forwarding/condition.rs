@@ -129,6 +129,16 @@ pub(crate) enum Cause {
         "its policies come to {rules} rules with {groups} different selectors; more than {RULES_MAX} rules or {GROUPS_MAX} selectors cannot be held: nothing is let through; delete policies or merge their rules"
     )]
     TooManyRules { rules: usize, groups: usize },
+    #[error("{0} belongs to {1}, which is older; change one of them")]
+    AddressConflict(ipnet::IpNet, String),
+    #[error("router {0} does not exist, has no network, or has an older gateway")]
+    NoRouter(Label),
+    #[error("node {0} is no member of the cluster or has no tunnel address; see `fabricctl peers`")]
+    UnknownNode(Label),
+    #[error("the router's own route to {0} takes precedence over the gateway")]
+    DefaultRouteTaken(ipnet::IpNet),
+    #[error("{0} is in no subnet and in no pool of a working gateway")]
+    NoSubnetOrPool(IpAddr),
 }
 
 impl Cause {
@@ -143,6 +153,11 @@ impl Cause {
         match self {
             Self::Unreadable(_) => "Unreadable",
             Self::NoVni => "NoVni",
+            Self::AddressConflict(..) => "AddressConflict",
+            Self::NoRouter(_) => "NoRouter",
+            Self::UnknownNode(_) => "UnknownNode",
+            Self::DefaultRouteTaken(_) => "RouteShadowed",
+            Self::NoSubnetOrPool(_) => "AddressOutside",
             Self::VniConflict { .. } => "VniConflict",
             Self::SubnetOverlap { .. } => "SubnetOverlap",
             Self::MtuTooLarge { .. } => "MtuTooLarge",

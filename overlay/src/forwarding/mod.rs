@@ -1,7 +1,9 @@
 //! What one host has to do for one domain: the whole of it, and nothing about how. [`crate::compile()`] makes it from a
 //! [`crate::view::View`]; the datapath obeys it; the reference model forwards packets by it.
 
+pub mod backends;
 pub mod condition;
+pub mod edge;
 mod workload;
 
 use std::borrow::Cow;
@@ -15,6 +17,7 @@ use membership::id::NodeId;
 use serde::Serialize;
 
 use self::condition::Conditions;
+use self::edge::Edge;
 pub use self::workload::{PortOptions, SERVICE_LINK_LOCAL, Services, Sharing, TrackedConnection, host_bits};
 use crate::object::Kind;
 use crate::object::kinds::domain::{DefaultPolicy, Encapsulation};
@@ -50,6 +53,8 @@ pub struct Forwarding {
     pub conditions: Conditions,
     /// The endpoints' addresses, if a segment has a resolver. In a [`Change`], only those of [`Change::endpoints`].
     pub names: BTreeMap<EndpointName, Box<[IpAddr]>>,
+    /// Gateways, floating IPs and load balancers. It is complete in a [`Change`] too.
+    pub edge: Edge,
 }
 
 /// What changes of a domain on a host where only endpoints did.
@@ -124,6 +129,8 @@ pub enum Route {
     Via(BTreeSet<(NetworkName, IpAddr)>),
     /// Nowhere, silently.
     Blackhole,
+    /// To the outside.
+    Gateway,
 }
 
 /// Number of a selector of the domain's rules, from 0, below [`GROUPS_MAX`]. Numbers are not stable between compiles.

@@ -10,7 +10,10 @@ use super::{EndpointSpec, Kind, NetworkSpec, Spec};
 /// Since when an object has what this version says: when that was written, unless it says an earlier time.
 #[must_use]
 pub fn since(version: &Intent) -> Stamp {
-    let can_keep = matches!(Kind::of_key(&version.key), Some((Kind::Network | Kind::Endpoint, _)));
+    let can_keep = matches!(
+        Kind::of_key(&version.key),
+        Some((Kind::Network | Kind::Endpoint | Kind::Gateway, _))
+    );
     let kept = version.body.as_ref().filter(|_| can_keep).and_then(kept_since);
     kept.map_or(version.stamp, |since| since.min(version.stamp))
 }
@@ -36,6 +39,9 @@ fn gains_nothing(before: &Spec, after: &Spec) -> bool {
     match (before, after) {
         (Spec::Network(before), Spec::Network(after)) => network(before, after),
         (Spec::Endpoint(before), Spec::Endpoint(after)) => endpoint(before, after),
+        (Spec::Gateway(before), Spec::Gateway(after)) => after
+            .externals()
+            .all(|(_, new)| before.externals().any(|(_, old)| old.contains(&new))),
         // Of other kinds an edit is what it says.
         _ => false,
     }

@@ -1,4 +1,4 @@
-//! A list with a maximum length.
+//! Lists and numbers with limits.
 
 use std::ops::Deref;
 
@@ -31,5 +31,30 @@ impl<T, const MAX: usize> TryFrom<Vec<T>> for Bounded<T, MAX> {
     fn try_from(items: Vec<T>) -> Result<Self, SpecError> {
         SpecError::limit("items", MAX, items.len())?;
         Ok(Self(items.into()))
+    }
+}
+
+/// A number from `MIN` to `MAX`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "u64")]
+pub struct Ranged<const MIN: u16, const MAX: u16>(u16);
+
+impl<const MIN: u16, const MAX: u16> Ranged<MIN, MAX> {
+    /// The number.
+    #[must_use]
+    pub fn get(self) -> u16 {
+        self.0
+    }
+}
+
+impl<const MIN: u16, const MAX: u16> TryFrom<u64> for Ranged<MIN, MAX> {
+    type Error = SpecError;
+
+    fn try_from(given: u64) -> Result<Self, SpecError> {
+        u16::try_from(given)
+            .ok()
+            .filter(|it| (MIN..=MAX).contains(it))
+            .map(Self)
+            .ok_or(SpecError::Range(MIN, MAX, given))
     }
 }

@@ -56,4 +56,8 @@ pub enum Cell {
     Status(&'static str),
     /// The host on which the object is attached.
     Host,
+    /// A load balancer's ports.
+    ServicePorts,
+    /// How many of its backends are healthy.
+    Healthy,
 }

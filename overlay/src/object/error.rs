@@ -36,6 +36,12 @@ pub enum SpecError {
     /// Outside the supported range.
     #[error("the rate is 1 to 1000000 packets per second, not {0}")]
     Rate(u32),
+    /// A number outside its range.
+    #[error("expected a number from {0} to {1}, not {2}")]
+    Range(u16, u16, u64),
+    /// An invalid health check interval.
+    #[error("expected a duration from 200ms to 1h, not {0:?}")]
+    Interval(String),
     /// A network without any.
     #[error("a network needs at least one subnet")]
     NoSubnet,

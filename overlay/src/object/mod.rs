@@ -25,6 +25,9 @@ use serde::{Serialize, Serializer};
 
 pub use self::kinds::domain::DomainSpec;
 pub use self::kinds::endpoint::EndpointSpec;
+pub use self::kinds::floating_ip::FloatingIPSpec;
+pub use self::kinds::gateway::{self, GatewaySpec};
+pub use self::kinds::load_balancer::{self, LoadBalancerSpec};
 pub use self::kinds::network::NetworkSpec;
 pub use self::kinds::policy::SecurityPolicySpec;
 pub use self::kinds::router::RouterSpec;

@@ -49,6 +49,27 @@ macro_rules! kind_table {
                 // After the endpoints, so that no workload is left without its rules.
                 deletion_order: 40,
             }
+            Gateway(GatewaySpec) in gateways: Plain {
+                plural: "gateways",
+                short: &["gw"],
+                description: "connects a router to the outside",
+                since: 5,
+                deletion_order: 8,
+            }
+            FloatingIP(FloatingIPSpec) in floating_ips: Plain {
+                plural: "floatingips",
+                short: &["fip"],
+                description: "external address of one endpoint",
+                since: 5,
+                deletion_order: 4,
+            }
+            LoadBalancer(LoadBalancerSpec) in balancers: Plain {
+                plural: "loadbalancers",
+                short: &["lb"],
+                description: "spreads connections over endpoints",
+                since: 5,
+                deletion_order: 6,
+            }
         }
     };
 }

@@ -43,6 +43,11 @@ impl Prefix {
     }
 }
 
+/// Whether two prefixes have an address in common.
+pub(crate) fn overlap(a: IpNet, b: IpNet) -> bool {
+    a.contains(&b) || b.contains(&a)
+}
+
 impl TryFrom<IpNet> for Prefix {
     type Error = ValueError;
 

@@ -3,13 +3,16 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use membership::claim::Claim;
 use membership::hlc::Stamp;
 use membership::id::{Label, NodeId, Scope};
+use membership::keyring::node_record;
 use membership::record::{Fact, Intent};
 use membership::replica::Replica;
 
+use super::edge::{self, ExternalOwner};
 use super::fact::{Content, TUNNEL_CLAIM_KIND, TunnelClaim, Vtep};
 use super::vni::{Owner, Owners};
 use crate::object::age::since;
@@ -28,6 +31,10 @@ pub struct Cluster {
     pub names: BTreeMap<NodeId, Label>,
     /// Who has which VNI.
     pub vnis: Owners,
+    /// Tunnel and advertised addresses of all nodes.
+    pub addresses: Arc<BTreeSet<IpAddr>>,
+    /// Gateways, by domain and name, that lose an external address to an older one.
+    pub gateway_conflicts: BTreeMap<(Label, Label), ExternalOwner>,
 }
 
 impl Cluster {
@@ -40,6 +47,15 @@ impl Cluster {
         intents: impl IntoIterator<Item = &'a Intent>,
         verify: &dyn Fn(&Claim) -> Option<u64>,
     ) -> Self {
+        let (system, intents) = (Vec::from_iter(system), Vec::from_iter(intents));
+        let addresses = Arc::new(
+            system
+                .iter()
+                .filter_map(|fact| node_addresses(fact))
+                .flatten()
+                .collect(),
+        );
+        let gateway_conflicts = edge::conflicts(&intents);
         let (hosts, clashes) = tunnel_ends(system, verify);
         let vnis = Owners::of(intents.into_iter().filter_map(owner));
         Self {
@@ -47,6 +63,8 @@ impl Cluster {
             clashes,
             names,
             vnis,
+            addresses,
+            gateway_conflicts,
         }
     }
 
@@ -131,6 +149,13 @@ fn claim(fact: &Fact) -> Option<TunnelClaim> {
         && claim.scope == Scope::System
         && *claim.key == *tunnel_key(said.address);
     consistent.then_some(said)
+}
+
+fn node_addresses(fact: &Fact) -> Option<Vec<IpAddr>> {
+    if let Some(node) = node_record(fact) {
+        return Some(node.addresses.iter().map(|it| it.ip().to_canonical()).collect());
+    }
+    Some(vtep(fact)?.2.addresses().collect())
 }
 
 fn vtep(fact: &Fact) -> Option<(Stamp, NodeId, Vtep)> {

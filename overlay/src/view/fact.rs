@@ -207,7 +207,7 @@ impl Content for Attachment {
 }
 
 impl Binding {
-    pub(super) fn check(&self) -> Result<(), FactError> {
+    pub(crate) fn check(&self) -> Result<(), FactError> {
         let (Self::Interface { name } | Self::Namespace { interface: name, .. }) = self;
         let odd = |c: char| c == '/' || c == ':' || c.is_whitespace() || c.is_control();
         if name.is_empty() || name.len() > INTERFACE_NAME_MAX || name.contains(odd) || name == "." || name == ".." {

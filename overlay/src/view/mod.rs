@@ -4,6 +4,7 @@
 
 pub(crate) mod claims;
 pub mod cluster;
+pub mod edge;
 pub mod fact;
 pub mod vni;
 pub mod workload;
@@ -20,6 +21,7 @@ use membership::record::{Fact, Intent, Key};
 use membership::replica::Replica;
 
 use self::cluster::Cluster;
+use self::edge::{SeenEdge, SeenGateway};
 use self::fact::{ATTACHMENT_KIND, Attachment, Binding, Content, Detachment, Vtep};
 use self::workload::Learned;
 use crate::object::age::since;
@@ -49,6 +51,8 @@ pub struct View {
     pub hosts: BTreeMap<NodeId, Vtep>,
     /// Objects whose record this release cannot read, and why.
     pub unreadable: BTreeMap<(Kind, String), String>,
+    /// Gateways, floating IPs and load balancers.
+    pub edge: SeenEdge,
 }
 
 /// A network as seen.
@@ -154,6 +158,7 @@ impl View {
         }
         for fact in &facts {
             view.read_workload_fact(fact, cluster);
+            view.edge.read_fact(fact);
         }
         let may_have = |endpoint: &_, network: &_| claims::may_have(&view, endpoint, network);
         let held = claims::held(domain, &facts, &may_have, verify);
@@ -184,6 +189,10 @@ impl View {
             policies: BTreeMap::new(),
             hosts: cluster.hosts.clone(),
             unreadable: BTreeMap::new(),
+            edge: SeenEdge {
+                node_addresses: cluster.addresses.clone(),
+                ..SeenEdge::default()
+            },
         }
     }
 
@@ -236,6 +245,25 @@ impl View {
                 let versions = versions.len();
                 self.routers.insert(name, SeenRouter { spec, stamp, versions });
             }
+            Some(Spec::Gateway(spec)) => {
+                let id = |name| {
+                    cluster
+                        .hosts
+                        .keys()
+                        .copied()
+                        .find(|id| cluster.names.get(id) == Some(name))
+                };
+                let nodes = spec.nodes.iter().map(id).collect();
+                let conflict = cluster
+                    .gateway_conflicts
+                    .get(&(self.domain.clone(), name.clone()))
+                    .cloned();
+                self.edge
+                    .gateways
+                    .insert((stamp, name), SeenGateway { spec, nodes, conflict });
+            }
+            Some(Spec::FloatingIP(spec)) => drop(self.edge.floating_ips.insert((stamp, name), spec)),
+            Some(Spec::LoadBalancer(spec)) => drop(self.edge.balancers.insert((stamp, name), spec.into())),
             Some(Spec::Domain(_) | Spec::SecurityPolicy(_)) | None => {}
         }
     }
@@ -335,7 +363,12 @@ impl View {
             .clone()
             .flat_map(|other| &other.learned.0)
             .filter_map(|it| it.address);
-        let taken: BTreeSet<IpAddr> = others.flat_map(SeenEndpoint::addresses).chain(learned).collect();
+        let services = self.edge.balancers.values().flat_map(|it| it.addresses.iter().copied());
+        let taken: BTreeSet<IpAddr> = others
+            .flat_map(SeenEndpoint::addresses)
+            .chain(learned)
+            .chain(services)
+            .collect();
         let again = |had: &IpAddr| match had {
             IpAddr::V4(address) if address::admitted(*had, subnet.into()) && !taken.contains(had) => Some(*address),
             _ => None,

@@ -145,6 +145,7 @@ fn forwarding(here: &str) -> Forwarding {
         hosts: BTreeMap::new(),
         conditions: BTreeMap::new(),
         names: Default::default(),
+        edge: Default::default(),
     };
     for who in ALL {
         place(&mut forwarding, here, who);

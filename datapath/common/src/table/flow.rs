@@ -46,6 +46,22 @@ layouts! {
         told: u32,
         /// Low and high word of a sum with secret factors (`SECRETS`) over the key, the interface and all above `told`.
         seal: [u32; 2],
+        /// Zero.
+        zero: u32,
+        /// Read and sealed only with `FLOW_EDGE`.
+        actions: Actions,
+    }
+
+    /// How a translated packet, or one that passes a gateway, leaves.
+    Actions {
+        /// Source address.
+        source: Address,
+        /// Destination address.
+        destination: Address,
+        /// As `FlowKey::ports`.
+        ports: u32,
+        /// An `EXIT_*` of [`crate::gateway`], or 0 to deliver or encapsulate it.
+        exit: u32,
     }
 }
 
@@ -61,6 +77,8 @@ pub const FLOW_NAMESPACE: u32 = 4;
 pub const FLOW_REPLY: u32 = 8;
 /// By Geneve, not VXLAN.
 pub const FLOW_GENEVE: u32 = 16;
+/// The program `emit` applies `Flow::actions`. Such a flow takes the slow path once per tick, which revalidates its translation.
+pub const FLOW_EDGE: u32 = 32;
 /// From this bit of `Flow::flags` on: `Domain::chain_packet`, whose functions every packet passes.
 pub const FLOW_CHAIN_SHIFT: u32 = 8;
 const _: () = assert!((crate::CHAIN_SLOTS << 8 | crate::CHAIN_LENGTH).leading_zeros() >= FLOW_CHAIN_SHIFT);

@@ -40,3 +40,5 @@ pub const ROUTE_CONNECTED: u32 = 1;
 pub const ROUTE_VIA: u32 = 2;
 /// `Route::kind`: nowhere.
 pub const ROUTE_BLACKHOLE: u32 = 3;
+/// `Route::kind`: to the outside.
+pub const ROUTE_GATEWAY: u32 = 4;

@@ -134,6 +134,8 @@ pub const NEIGHBOUR_ROUTER: u16 = 1;
 pub const NEIGHBOUR_SHARED: u16 = 2;
 /// In `PREFIXES`: the holder announced this address.
 pub const NEIGHBOUR_LEARNED: u16 = 4;
+/// With `NEIGHBOUR_ROUTER`: the address is a load balancer's.
+pub const NEIGHBOUR_SERVICE: u16 = 8;
 /// From this bit of `Neighbour::flags` on: the host bits of the shared prefix.
 pub const NEIGHBOUR_SCOPE_SHIFT: u16 = 8;
 /// The port waits for a migrating guest.
@@ -150,6 +152,8 @@ pub const STATION_SECONDARY: u32 = 32;
 pub const SEGMENT_DHCP: u32 = 4;
 /// The daemon answers DNS at the router's addresses.
 pub const SEGMENT_DNS: u32 = 8;
+/// The domain has a gateway or a load balancer.
+pub const SEGMENT_NAT: u32 = 16;
 /// From this bit of `Segment::flags` on: BUM frames per second and endpoint, or 0 for the default.
 pub const SEGMENT_RATE_SHIFT: u32 = 8;
 

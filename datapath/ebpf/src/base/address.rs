@@ -9,6 +9,15 @@ pub fn words(address: &Address) -> [u32; 4] {
     unsafe { core::mem::transmute(*address) }
 }
 
+/// As [`words`], for an address at a multiple of four bytes, which the compiler would load byte by byte. Fields of map values
+/// are aligned, and the verifier rejects a local that is not.
+#[inline(always)]
+pub fn aligned(address: &Address) -> [u32; 4] {
+    // SAFETY: the field lies at a multiple of four bytes, and the index is within it.
+    let word = |index| unsafe { address.as_ptr().cast::<u32>().add(index).read() };
+    [word(0), word(1), word(2), word(3)]
+}
+
 /// The address of words in memory order.
 #[inline(always)]
 pub fn address(words: [u32; 4]) -> Address {

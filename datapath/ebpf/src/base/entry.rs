@@ -9,6 +9,8 @@
 //! Copies lie in a map of each CPU, one of a kind, and stand until the next of the kind is asked for.
 
 use core::ptr::{self, NonNull};
+use datapath_common::gateway::{Gateway, Uplink};
+use datapath_common::nat::{BlockKey, Choice, NatKey, PortBlock, Service};
 
 use aya_ebpf::maps::{HashMap, LruHashMap};
 use datapath_common::punt::{PuntKey, PuntRule};
@@ -17,7 +19,10 @@ use datapath_common::{
     NeighbourKey, Port, Segment, Station, StationKey,
 };
 
-use super::maps::{COPIES, DOMAINS, FLOODS, HOPS, NEIGHBOURS, PORTS, PUNT_RULES, SEGMENTS, STATIONS, VTEPS};
+use super::maps::{
+    BACKENDS, CHOICES, COPIES, DOMAINS, FLOATING, FLOODS, GATEWAYS, HOPS, NEIGHBOURS, PORT_BLOCKS, PORT_OWNERS, PORTS,
+    PUNT_RULES, SEGMENTS, SERVICES, STATIONS, UPLINKS, VTEPS,
+};
 
 /// How often a value that is replaced meanwhile is copied; then it counts as not there.
 const ATTEMPTS: usize = 2;
@@ -37,6 +42,13 @@ pub struct Copies {
     host: u32,
     fragment: FragmentState,
     connection: Connection,
+    gateway: Gateway,
+    uplink: Uplink,
+    address: Address,
+    block: PortBlock,
+    port_owner: StationKey,
+    service: Service,
+    choice: Choice,
 }
 
 /// A map that gives its elements away.
@@ -61,7 +73,7 @@ impl<K, V> Hash<K, V> for LruHashMap<K, V> {
 
 /// Copies an entry; where it stands.
 #[inline(always)]
-fn copied<K, V: Copy>(map: &impl Hash<K, V>, key: &K, copy: *mut V) -> Option<*mut V> {
+pub fn copied<K, V: Copy>(map: &impl Hash<K, V>, key: &K, copy: *mut V) -> Option<*mut V> {
     const { assert!(size_of::<V>() % size_of::<u32>() == 0) };
     let mut entry = map.at(key)?;
     for _ in 0..ATTEMPTS {
@@ -117,6 +129,22 @@ copies! {
     punt(key: PuntKey => key) in PUNT_RULES: punt, PuntRule;
     /// Which host sends tunnels from an address.
     host(source: &Address => *source) in VTEPS: host, u32;
+    /// The gateway of a segment's router.
+    gateway(vni: u32 => vni) in GATEWAYS: gateway, Gateway;
+    /// A gateway's live state.
+    uplink(id: u64 => id) in UPLINKS: uplink, Uplink;
+    /// The floating IP of an inner address.
+    floating(key: &NatKey => *key) in FLOATING: address, Address;
+    /// The address of a local backend.
+    backend(key: &NatKey => *key) in BACKENDS: address, Address;
+    /// One of an endpoint's port blocks.
+    block(key: &BlockKey => *key) in PORT_BLOCKS: block, PortBlock;
+    /// The station that holds a port block.
+    port_owner(key: &NatKey => *key) in PORT_OWNERS: port_owner, StationKey;
+    /// A load balancer's port.
+    service(key: &NatKey => *key) in SERVICES: service, Service;
+    /// An earlier choice of a backend or port.
+    choice(key: &ConnectionKey => *key) in CHOICES: choice, Choice;
 }
 
 /// What an interface's entry says that the generations of a decision are found by: the slot of its endpoint, and its domain.

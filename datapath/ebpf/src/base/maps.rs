@@ -6,6 +6,8 @@ use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::lpm_trie::LpmTrie;
 use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray, PerCpuHashMap, ProgramArray, RingBuf};
+use datapath_common::gateway::{External, Gateway, HostRoute, ReadinessKey, Uplink};
+use datapath_common::nat::{BlockKey, Choice, Chunk, NatKey, PoolKey, PortBlock, Service, Translation};
 use datapath_common::probe::{PROBES_MAX, Probed};
 use datapath_common::punt::{PUNT_BYTES, PUNTS_BYTES, PuntHeader, PuntKey, PuntRule};
 use datapath_common::{
@@ -66,6 +68,36 @@ pub static HOPS: HashMap<MemberKey, Hop> = HashMap::with_max_entries(65_536, BPF
 #[map]
 pub static FLOODS: HashMap<MemberKey, FloodTarget> = HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC);
 
+/// VNI → its router's gateway.
+#[map]
+pub static GATEWAYS: HashMap<u32, Gateway> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
+/// Active nodes and next hops of gateways.
+#[map]
+pub static UPLINKS: HashMap<u64, Uplink> = HashMap::with_max_entries(1024, BPF_F_NO_PREALLOC);
+/// External addresses.
+#[map]
+pub static EXTERNALS: LpmTrie<RouteKey, External> = LpmTrie::with_max_entries(65_536, BPF_F_NO_PREALLOC);
+/// The host's routes, and the nodes' addresses.
+#[map]
+pub static HOST_ROUTES: LpmTrie<RouteKey, HostRoute> = LpmTrie::with_max_entries(65_536, BPF_F_NO_PREALLOC);
+/// Inner address → floating IP.
+#[map]
+pub static FLOATING: HashMap<NatKey, Address> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
+/// SNAT ports of local endpoints.
+#[map]
+pub static PORT_BLOCKS: HashMap<BlockKey, PortBlock> = HashMap::with_max_entries(32_768, BPF_F_NO_PREALLOC);
+/// On gateway nodes: port block → its station.
+#[map]
+pub static PORT_OWNERS: HashMap<NatKey, StationKey> = HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC);
+/// Load balancers.
+#[map]
+pub static SERVICES: HashMap<NatKey, Service> = HashMap::with_max_entries(32_768, BPF_F_NO_PREALLOC);
+/// Their Maglev tables and backends.
+#[map]
+pub static POOLS: HashMap<PoolKey, Chunk> = HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC);
+/// Addresses of local backends.
+#[map]
+pub static BACKENDS: HashMap<NatKey, Address> = HashMap::with_max_entries(32_768, BPF_F_NO_PREALLOC);
 /// How often what hashes to a slot has changed: of stations, then of domains.
 #[map]
 pub static GENERATIONS: Array<u32> = Array::with_max_entries(STATION_SLOTS + DOMAIN_SLOTS, 0);
@@ -104,6 +136,22 @@ pub static CROWDED: LruHashMap<ConnectionKey, Connection> = LruHashMap::with_max
 #[map]
 pub static ESTABLISHED: HashMap<u32, u64> = HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
 
+/// Translations of the connections in `CONNECTIONS`.
+#[map]
+pub static TRANSLATIONS: HashMap<ConnectionKey, Translation> =
+    HashMap::with_max_entries(2 * CONNECTIONS_MAX, BPF_F_NO_PREALLOC);
+/// All other translations.
+#[map]
+pub static NAT_HALF_OPEN: LruHashMap<ConnectionKey, Translation> = LruHashMap::with_max_entries(65_536, 0);
+/// Backends and SNAT ports to choose again.
+#[map]
+pub static CHOICES: LruHashMap<ConnectionKey, Choice> = LruHashMap::with_max_entries(65_536, 0);
+/// Endpoints that need more SNAT ports.
+#[map]
+pub static PORT_PRESSURE: LruHashMap<BlockKey, u32> = LruHashMap::with_max_entries(4096, 0);
+/// Replies to readiness probes.
+#[map]
+pub static READINESS: LruHashMap<ReadinessKey, u32> = LruHashMap::with_max_entries(4096, 0);
 /// Decisions.
 #[map]
 pub static FLOWS: LruHashMap<FlowKey, Flow> = LruHashMap::with_max_entries(131_072, 0);

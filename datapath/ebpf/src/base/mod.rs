@@ -6,6 +6,7 @@ pub(crate) mod entry;
 pub(crate) mod fields;
 pub(crate) mod headers;
 pub(crate) mod maps;
+pub(crate) mod nat;
 pub(crate) mod owner;
 pub(crate) mod packet;
 pub(crate) mod tail_call;

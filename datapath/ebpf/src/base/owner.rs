@@ -66,7 +66,10 @@ pub fn elsewhere(vni: u32, mac: MacWords) -> bool {
 // Inlined so that the compiler knows the alignment of the address and copies it in words.
 #[inline(always)]
 pub fn neighbour(vni: u32, address: &Address) -> Option<&'static Neighbour> {
-    let key = NeighbourKey { vni, address: *address };
+    let key = NeighbourKey {
+        vni,
+        address: address::address(address::aligned(address)),
+    };
     entry::neighbour(key)
 }
 
@@ -76,7 +79,7 @@ pub fn prefix(vni: u32, address: &Address, v4: bool) -> Option<&'static Neighbou
     let data = PrefixKey {
         vni: vni.to_be_bytes(),
         family: family(v4),
-        address: *address,
+        address: address::address(address::aligned(address)),
     };
     PREFIXES.get(Key::new(WHOLE, data))
 }
@@ -115,7 +118,7 @@ pub fn sharer(vni: u32, address: &Address, family: [u8; 4], holder: u16) -> Opti
     let data = PrefixKey {
         vni: vni.to_be_bytes(),
         family,
-        address: *address,
+        address: address::address(address::aligned(address)),
     };
     let permission = PREFIXES.get(Key::new(WHOLE, data))?;
     (permission.flags >> NEIGHBOUR_SCOPE_SHIFT <= holder >> NEIGHBOUR_SCOPE_SHIFT).then_some(permission)

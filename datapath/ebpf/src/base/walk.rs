@@ -11,6 +11,7 @@ use datapath_common::{Address, ConnectionKey, Flow, FlowKey, FragmentKey, Groups
 use super::fields::{Arrival, Evaluation, Owner, Pending, Tracked};
 use super::headers::{MacWords, protocol};
 use super::maps::{GENERATIONS, SCRATCH};
+use super::nat::{self, Nat};
 use super::words;
 
 /// All of it.
@@ -34,6 +35,8 @@ pub struct Walk {
     pub tuple: ConnectionKey,
     /// The result of the conntrack lookup.
     pub tracked: Tracked,
+    /// The state of translation.
+    pub nat: Nat,
     /// The tunnel that the packet arrived in.
     pub arrival: Arrival,
     /// The packet belongs to a fragmented one.
@@ -179,6 +182,13 @@ impl Walk {
         walk.answer = ANSWER_NONE;
         walk.cache = true;
         walk.moved = false;
+        walk.nat.phase = nat::UNSEEN;
+        (
+            walk.nat.inbound,
+            walk.nat.outbound,
+            walk.nat.translated,
+            walk.nat.stateful,
+        ) = (false, false, false, false);
         walk.to_sharer = false;
         walk.flow.flags = 0;
         walk.flow.told = tick();
@@ -215,7 +225,13 @@ impl Walk {
         }
     }
 
-    /// Whether the packet arrived in a tunnel.
+    /// Whether it is a TCP packet that opens a connection.
+    #[inline(always)]
+    pub fn is_syn(&self) -> bool {
+        self.ip.tcp & FLAGS == datapath_common::connection::SYN
+    }
+
+    /// Whether the packet arrived in a tunnel or from outside.
     #[inline(always)]
     pub fn tunnelled(&self) -> bool {
         self.ifindex == 0

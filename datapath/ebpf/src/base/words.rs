@@ -33,3 +33,23 @@ pub unsafe fn zero_address(address: &mut Address) {
         unsafe { ptr::write_volatile(words.add(index), 0) };
     }
 }
+
+/// Copies a field of a map value. All such fields lie at multiples of four bytes.
+#[inline(always)]
+pub fn copy<T: Copy>(to: &mut T, from: &T) {
+    const { assert!(size_of::<T>() % 4 == 0) };
+    let (to, from) = (ptr::from_mut(to).cast::<u32>(), ptr::from_ref(from).cast::<u32>());
+    for index in 0..size_of::<T>() / 4 {
+        // SAFETY: the word is within both values, which have no padding.
+        unsafe { ptr::write_volatile(to.add(index), ptr::read_volatile(from.add(index))) };
+    }
+}
+
+/// Compares two such fields.
+#[inline(always)]
+pub fn equal<T: Copy>(a: &T, b: &T) -> bool {
+    const { assert!(size_of::<T>() % 4 == 0) };
+    let (a, b) = (ptr::from_ref(a).cast::<u32>(), ptr::from_ref(b).cast::<u32>());
+    // SAFETY: as in `copy`.
+    (0..size_of::<T>() / 4).all(|index| unsafe { ptr::read_volatile(a.add(index)) == ptr::read_volatile(b.add(index)) })
+}

@@ -3,7 +3,7 @@
 use core::ptr;
 
 use datapath_common::connection::ACK;
-use datapath_common::{FLOW_TUNNEL, Flow, FlowKey};
+use datapath_common::{FLOW_EDGE, FLOW_TUNNEL, Flow, FlowKey};
 
 use super::{connection, quota, seal};
 use crate::base::address;
@@ -33,7 +33,7 @@ pub fn find(walk: &mut Walk, ifindex: u32, frame: &[u8; 12], outer: &[u8; 16]) -
 pub fn tell(walk: &mut Walk, entry: *mut Flow, quick: &Quick) -> Option<()> {
     let now = tick();
     if walk.flow.told != now || quick.flags != ACK {
-        if !connection::tell(walk, quick.v4, quick.flags) {
+        if walk.flow.flags & FLOW_EDGE != 0 || !connection::tell(walk, quick.v4, quick.flags) {
             return None;
         }
         // SAFETY: one word of the entry. Where that is another flow's by now, its connection is told one tick later.

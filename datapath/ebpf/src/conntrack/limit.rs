@@ -1,9 +1,9 @@
 //! How much of a thing an endpoint may cause: token buckets.
 
 use datapath_common::{
-    Bucket, LIMIT_BROADCAST, LIMIT_CONNECTIONS, LIMIT_DNS, LIMIT_FLOWS, LIMIT_FRAGMENTS, LIMIT_LEARN, LIMIT_PUNT,
-    LIMIT_RELATED, LIMIT_SLOW, LimitKey, RATE_BROADCAST, RATE_CONNECTIONS, RATE_DNS, RATE_FLOWS, RATE_FRAGMENTS,
-    RATE_ICMP, RATE_PUNT, RATE_RELATED, RATE_SLOW, Rate,
+    Bucket, LIMIT_BROADCAST, LIMIT_CONNECTIONS, LIMIT_DNS, LIMIT_FLOWS, LIMIT_FRAGMENTS, LIMIT_HEALTH, LIMIT_LEARN,
+    LIMIT_PORTS, LIMIT_PUNT, LIMIT_RELATED, LIMIT_SLOW, LimitKey, RATE_BROADCAST, RATE_CONNECTIONS, RATE_DNS,
+    RATE_FLOWS, RATE_FRAGMENTS, RATE_ICMP, RATE_PUNT, RATE_RELATED, RATE_SLOW, Rate,
 };
 
 use crate::base::maps::LIMITS;
@@ -65,8 +65,8 @@ fn held(bucket: &Bucket, fill: u64, burst: u64, now: u64) -> u64 {
 fn rate(kind: u32) -> (u64, u64) {
     match kind {
         LIMIT_BROADCAST => bucket(RATE_BROADCAST),
-        LIMIT_SLOW => bucket(RATE_SLOW),
-        LIMIT_DNS => bucket(RATE_DNS),
+        LIMIT_SLOW | LIMIT_PORTS => bucket(RATE_SLOW),
+        LIMIT_DNS | LIMIT_HEALTH => bucket(RATE_DNS),
         LIMIT_PUNT | LIMIT_LEARN => bucket(RATE_PUNT),
         LIMIT_CONNECTIONS => bucket(RATE_CONNECTIONS),
         LIMIT_RELATED => bucket(RATE_RELATED),

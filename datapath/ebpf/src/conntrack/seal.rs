@@ -14,7 +14,9 @@ use core::mem::offset_of;
 use core::ptr;
 
 use aya_ebpf::helpers::generated::bpf_get_prandom_u32;
-use datapath_common::{FLOW_NAME, FLOW_SAID, Factors, Flow, FlowKey, LIMIT_REMOTE, remote_station};
+use datapath_common::{
+    FLOW_ACTIONS, FLOW_EDGE, FLOW_NAME, FLOW_SAID, Factors, Flow, FlowKey, LIMIT_REMOTE, remote_station,
+};
 
 use crate::base::address;
 use crate::base::headers::MacWords;
@@ -25,6 +27,9 @@ use crate::base::walk::Walk;
 const _: () = assert!(FLOW_NAME * size_of::<u64>() == size_of::<FlowKey>() + size_of::<u32>());
 const _: () = assert!(FLOW_SAID * size_of::<u64>() == offset_of!(Flow, told));
 const _: () = assert!(offset_of!(Walk, flow) % align_of::<u64>() == 0);
+/// The first word of `Flow::actions`.
+const ACTIONS: usize = offset_of!(Flow, actions) / size_of::<u64>();
+const _: () = assert!((ACTIONS + FLOW_ACTIONS) * size_of::<u64>() == size_of::<Flow>());
 
 /// Copies what a flow says into `copy`; whether that was decided for packets of this key by this interface.
 ///
@@ -41,7 +46,7 @@ pub unsafe fn copy(entry: *const Flow, copy: *mut Flow, key: &FlowKey, ifindex: 
         let word = unsafe { ptr::read_volatile(from.add(index)) };
         // SAFETY: as above.
         unsafe { ptr::write_volatile(to.add(index), word) };
-        sum = sum.wrapping_add(word.wrapping_mul(factors[FLOW_NAME + index]));
+        sum = add(sum, word, factors[FLOW_NAME + index]);
     }
     // SAFETY: as above; in units of four bytes, as the fields are aligned.
     let (told, [low, high]) = unsafe {
@@ -53,6 +58,16 @@ pub unsafe fn copy(entry: *const Flow, copy: *mut Flow, key: &FlowKey, ifindex: 
     };
     // SAFETY: as above.
     unsafe { ptr::write_volatile(&raw mut (*copy).told, told) };
+    // SAFETY: `copy` is valid and was written above.
+    if unsafe { (*copy).flags } & FLOW_EDGE != 0 {
+        for index in 0..FLOW_ACTIONS {
+            // SAFETY: the word is within both flows.
+            let word = unsafe { ptr::read_volatile(from.add(ACTIONS + index)) };
+            // SAFETY: as above.
+            unsafe { ptr::write_volatile(to.add(ACTIONS + index), word) };
+            sum = add(sum, word, factors[FLOW_NAME + FLOW_SAID + index]);
+        }
+    }
     u64::from(low) | u64::from(high) << 32 == sum
 }
 
@@ -87,7 +102,14 @@ pub fn close(walk: &mut Walk) {
     for index in 0..FLOW_SAID {
         // SAFETY: within the flow, aligned as asserted above.
         let word = unsafe { ptr::read(said.add(index)) };
-        sum = sum.wrapping_add(word.wrapping_mul(factors[FLOW_NAME + index]));
+        sum = add(sum, word, factors[FLOW_NAME + index]);
+    }
+    if walk.flow.flags & FLOW_EDGE != 0 {
+        for index in 0..FLOW_ACTIONS {
+            // SAFETY: the word is within the flow.
+            let word = unsafe { ptr::read(said.add(ACTIONS + index)) };
+            sum = add(sum, word, factors[FLOW_NAME + FLOW_SAID + index]);
+        }
     }
     walk.flow.seal = [sum as u32, (sum >> 32) as u32];
 }
@@ -108,7 +130,7 @@ fn make(factors: &mut Factors) {
 #[inline(always)]
 fn name(key: &FlowKey, ifindex: u32, factors: &Factors) -> u64 {
     let two = |low: u32, high: u32| u64::from(low) | u64::from(high) << 32;
-    let ([a, b, c, d], [e, f, g, h]) = (address::words(&key.source), address::words(&key.destination));
+    let ([a, b, c, d], [e, f, g, h]) = (address::aligned(&key.source), address::aligned(&key.destination));
     let words: [u64; FLOW_NAME] = [
         two(key.ingress, key.ports),
         two(key.protocol, ifindex),
@@ -122,4 +144,12 @@ fn name(key: &FlowKey, ifindex: u32, factors: &Factors) -> u64 {
         .zip(factors)
         .map(|(word, factor)| word.wrapping_mul(*factor));
     terms.fold(0, u64::wrapping_add)
+}
+
+/// Adds one term. With a plain addition, the compiler spills all words to the stack before it multiplies them.
+#[inline(always)]
+fn add(mut sum: u64, word: u64, factor: u64) -> u64 {
+    // SAFETY: it only adds two registers.
+    unsafe { core::arch::asm!("{} += {}", inout(reg) sum, in(reg) word.wrapping_mul(factor), options(nostack)) };
+    sum
 }

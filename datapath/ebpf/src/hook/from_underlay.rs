@@ -3,7 +3,7 @@
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use datapath_common::{FLOW_CHAIN_SHIFT, FLOW_GENEVE, FLOW_TUNNEL, Reason, Settings};
+use datapath_common::{FLOW_GENEVE, FLOW_TUNNEL, Reason, Settings};
 
 use crate::base::address;
 use crate::base::fields::{Inner, Owner};
@@ -104,7 +104,7 @@ pub fn known(packet: &mut Packet, outer: &Outer, vni: u32, start: usize, setting
         domain: flow.domain,
         endpoint: flow.endpoint,
     };
-    if flow.flags >> FLOW_CHAIN_SHIFT != 0 {
+    if flow.flags & chain::INDIRECT != 0 {
         let result = chain::arrive_fast(packet, walk, &inner, &quick, owner);
         return Some(action(result, owner, length));
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod from_device;
 pub(crate) mod from_endpoint;
+pub(crate) mod from_outside;
 pub(crate) mod from_punt;
 pub(crate) mod from_underlay;
 pub(crate) mod stub;

@@ -5,7 +5,8 @@
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::{
-    Reason, SLOT_FROM_DEVICE, SLOT_FROM_ENDPOINT, SLOT_FROM_UNDERLAY, SLOT_TO_DEVICE, SLOT_TO_ENDPOINT,
+    Reason, SLOT_FROM_DEVICE, SLOT_FROM_ENDPOINT, SLOT_FROM_OUTSIDE, SLOT_FROM_UNDERLAY, SLOT_TO_DEVICE,
+    SLOT_TO_ENDPOINT,
 };
 
 use crate::base::fields::Owner;
@@ -33,6 +34,13 @@ pub fn stub_to_endpoint(ctx: TcContext) -> i32 {
 #[classifier]
 pub fn stub_from_underlay(ctx: TcContext) -> i32 {
     enter(&ctx, SLOT_FROM_UNDERLAY);
+    TC_ACT_UNSPEC
+}
+
+/// At the ingress of an external interface.
+#[classifier]
+pub fn stub_from_outside(ctx: TcContext) -> i32 {
+    enter(&ctx, SLOT_FROM_OUTSIDE);
     TC_ACT_UNSPEC
 }
 

@@ -31,22 +31,11 @@ pub fn answer(
 ) -> Result<Option<Verdict>, Reason> {
     packet.linear(ETHERNET + size_of::<Arp>())?;
     let arp = *packet.at::<Arp>(ETHERNET)?;
-    let asker = mac_words(&port.mac);
     let Some(owner) = asked(packet, walk, &arp, port, to, segment.flags & SEGMENT_FLOOD != 0)? else {
         return Ok(None);
     };
 
-    let frame = packet.at_mut::<Ethernet>(0)?;
-    frame.destination = asker;
-    frame.source = owner;
-    *packet.at_mut::<Arp>(ETHERNET)? = Arp {
-        operation: REPLY,
-        sender_mac: owner,
-        sender_address: arp.target_address,
-        target_mac: asker,
-        target_address: arp.sender_address,
-        ..arp
-    };
+    write(packet, &arp, owner)?;
     trace::back(packet, Owner::of(port), 0);
     deliver::back(packet, settings).map(Some)
 }
@@ -135,4 +124,29 @@ fn owner_of(port: &Port, address: u32) -> Option<MacWords> {
 fn word(halves: [u16; 2]) -> u32 {
     let ([a, b], [c, d]) = (halves[0].to_ne_bytes(), halves[1].to_ne_bytes());
     u32::from_ne_bytes([a, b, c, d])
+}
+
+/// The address that a request asks for, unless it is an announcement.
+#[inline(always)]
+pub fn requested(arp: &Arp) -> Option<u32> {
+    let target = word(arp.target_address);
+    (form(arp).is_ok() && arp.operation == REQUEST && word(arp.sender_address) != target).then_some(target)
+}
+
+/// Turns a request into the reply of `owner`.
+#[inline(always)]
+pub fn write(packet: &mut Packet, arp: &Arp, owner: MacWords) -> Result<(), Reason> {
+    let asker = arp.sender_mac;
+    let frame = packet.at_mut::<Ethernet>(0)?;
+    frame.destination = asker;
+    frame.source = owner;
+    *packet.at_mut::<Arp>(ETHERNET)? = Arp {
+        operation: REPLY,
+        sender_mac: owner,
+        sender_address: arp.target_address,
+        target_mac: asker,
+        target_address: arp.sender_address,
+        ..*arp
+    };
+    Ok(())
 }

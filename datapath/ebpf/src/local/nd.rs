@@ -54,7 +54,14 @@ pub fn answer(
     let Some((owner, router)) = asked(port, to, target, kind, segment.flags & SEGMENT_FLOOD != 0)? else {
         return Ok(None);
     };
-    write(packet, port, address::words(&walk.key.source), target, owner, router)?;
+    write(
+        packet,
+        mac_words(&port.mac),
+        address::words(&walk.key.source),
+        target,
+        owner,
+        router,
+    )?;
     trace::back(packet, walk.owner, 0);
     deliver::back(packet, settings).map(Some)
 }
@@ -75,7 +82,7 @@ pub fn check(packet: &mut Packet, walk: &Walk, start: usize, mac: MacWords, kind
 
 /// The target of a message that is as it should be; its IP header is at `start`.
 #[inline(always)]
-fn target(packet: &mut Packet, walk: &Walk, start: usize) -> Result<[u32; 4], Reason> {
+pub fn target(packet: &mut Packet, walk: &Walk, start: usize) -> Result<[u32; 4], Reason> {
     if walk.ip.is(IP_EXTENDED) {
         return Err(Reason::Malformed);
     }
@@ -156,9 +163,9 @@ fn link_local(mac: &[u8; 6]) -> Address {
 }
 
 #[inline(always)]
-fn write(
+pub fn write(
     packet: &mut Packet,
-    port: &Port,
+    to: MacWords,
     asker: [u32; 4],
     target: [u32; 4],
     owner: MacWords,
@@ -185,7 +192,7 @@ fn write(
     let checksum = checksum(target, destination, flags, &option);
 
     *packet.at_mut::<Ethernet>(0)? = Ethernet {
-        destination: if nameless { ALL_NODES_MAC } else { mac_words(&port.mac) },
+        destination: if nameless { ALL_NODES_MAC } else { to },
         source: owner,
         ether_type: ether::IPV6,
     };

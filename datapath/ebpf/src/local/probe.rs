@@ -3,16 +3,18 @@
 
 use aya_ebpf::helpers::generated::bpf_ktime_get_ns;
 use datapath_common::checksum::folded;
+use datapath_common::gateway::ReadinessKey;
 use datapath_common::probe::{
-    ECHOES, PROBE_ETHER_TYPE, PROBE_MAGIC, PROBE_PAYLOAD, PROBE_REPLY, PROBE_REQUEST, PROBE_VERSION, PROBE_VNI,
-    ProbeHeader, echo, echoed, follows, granted,
+    ECHOES, PROBE_ETHER_TYPE, PROBE_MAGIC, PROBE_PAYLOAD, PROBE_READINESS, PROBE_READINESS_REPLY, PROBE_REPLY,
+    PROBE_REQUEST, PROBE_VERSION, PROBE_VNI, ProbeHeader, echo, echoed, follows, granted,
 };
 use datapath_common::{Address, Reason, Settings};
 
 use super::stream;
+use crate::base::entry;
 use crate::base::fields::Owner;
 use crate::base::headers::{ETHERNET, Ethernet, Header, Ipv4, Ipv6, TUNNEL, Udp, protocol};
-use crate::base::maps::{PROBERS, PROBES};
+use crate::base::maps::{PROBERS, PROBES, READINESS};
 use crate::base::owner::group;
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_REDIRECT, Verdict};
@@ -32,8 +34,12 @@ pub fn receive(packet: &mut Packet, outer: &Outer, host: u32, settings: &Setting
     }
     let header = *parse(packet, outer)?;
     match header.kind {
-        PROBE_REQUEST => answer(packet, outer, host),
+        PROBE_REQUEST | PROBE_READINESS => answer(packet, outer, host),
         PROBE_REPLY => note(outer, &header),
+        PROBE_READINESS_REPLY => {
+            note_readiness(header.nonce, &outer.source, header.sequence);
+            Ok(Verdict::Taken)
+        }
         _ => Err(Reason::ProbeMalformed),
     }
 }
@@ -46,15 +52,18 @@ pub fn by_device(packet: &mut Packet, outer: &Outer, host: u32, local: &Address)
     }
     let header = *untunnelled(packet)?;
     match header.kind {
-        PROBE_REQUEST => {
-            grant(host)?;
-            packet.at_mut::<ProbeHeader>(ETHERNET)?.kind = PROBE_REPLY;
+        PROBE_REQUEST | PROBE_READINESS => {
+            reply(packet.at_mut(ETHERNET)?, host)?;
             trace::back(packet, Owner::NOBODY, 0);
             let device = packet.ifindex();
             device::through(packet, local, &outer.source, PROBE_VNI, device)?;
             Ok(Verdict::Redirect(TC_ACT_REDIRECT))
         }
         PROBE_REPLY => note(outer, &header),
+        PROBE_READINESS_REPLY => {
+            note_readiness(header.nonce, &outer.source, header.sequence);
+            Ok(Verdict::Taken)
+        }
         _ => Err(Reason::ProbeMalformed),
     }
 }
@@ -80,6 +89,32 @@ fn untunnelled(packet: &mut Packet) -> Result<&ProbeHeader, Reason> {
     } else {
         Err(Reason::ProbeMalformed)
     }
+}
+
+/// Turns a request's header into the reply's. Readiness probes have no rate limit, because a lost reply causes a failover.
+#[inline(always)]
+fn reply(header: &mut ProbeHeader, host: u32) -> Result<(), Reason> {
+    if header.kind == PROBE_REQUEST {
+        return grant(host).map(|()| header.kind = PROBE_REPLY);
+    }
+    note_readiness(header.nonce, &[0; 16], 0);
+    header.sequence = entry::uplink(u64::from_be(header.nonce))
+        .map_or(0, |uplink| uplink.readiness)
+        .to_be();
+    header.kind = PROBE_READINESS_REPLY;
+    Ok(())
+}
+
+#[inline(always)]
+fn note_readiness(nonce: u64, node: &Address, sequence: u32) {
+    let _ = READINESS.insert(
+        ReadinessKey {
+            uplink: u64::from_be(nonce),
+            node: *node,
+        },
+        u32::from_be(sequence),
+        0,
+    );
 }
 
 /// Whether a host gets another answer.
@@ -126,7 +161,7 @@ fn answer(packet: &mut Packet, outer: &Outer, host: u32) -> Result<Verdict, Reas
     if group(link.destination) || group(link.source) {
         return Err(Reason::ProbeMalformed);
     }
-    grant(host)?;
+    reply(packet.at_mut(outer.udp + TUNNEL)?, host)?;
     *packet.at_mut::<Ethernet>(0)? = Ethernet {
         destination: link.source,
         source: link.destination,
@@ -139,7 +174,7 @@ fn answer(packet: &mut Packet, outer: &Outer, host: u32) -> Result<Verdict, Reas
     }
     // As in all tunnel packets (`encap`).
     packet.at_mut::<Udp>(outer.udp)?.checksum = 0;
-    packet.at_mut::<ProbeHeader>(outer.udp + TUNNEL)?.kind = PROBE_REPLY;
+
     trace::back(packet, Owner::NOBODY, 0);
     kernel::redirect(packet.ifindex())
 }

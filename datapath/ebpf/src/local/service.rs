@@ -1,10 +1,12 @@
 //! Punts to the daemon's own services: DHCP, DNS, migration and address learning. Policy does not apply to them.
 
-use datapath_common::punt::{KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_NEW_MAC, KIND_STANDBY, KIND_UNRESOLVED};
+use datapath_common::punt::{
+    HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_NEW_MAC, KIND_STANDBY, KIND_UNRESOLVED,
+};
 use datapath_common::{
-    Address, HERE, LIMIT_DNS, LIMIT_LEARN, LIMIT_PUNT, LIMIT_RESOLVE, NEIGHBOUR_LEARNED, NEIGHBOUR_ROUTER,
-    NEIGHBOUR_SHARED, Neighbour, PORT_MORE_MACS, PORT_STANDBY, Port, Reason, SEGMENT_DHCP, SEGMENT_DNS,
-    STATION_SECONDARY, Segment, slot,
+    Address, HERE, LIMIT_DNS, LIMIT_HEALTH, LIMIT_LEARN, LIMIT_PUNT, LIMIT_RESOLVE, NEIGHBOUR_LEARNED,
+    NEIGHBOUR_ROUTER, NEIGHBOUR_SERVICE, NEIGHBOUR_SHARED, Neighbour, PORT_MORE_MACS, PORT_STANDBY, Port, Reason,
+    SEGMENT_DHCP, SEGMENT_DNS, SEGMENT_NAT, STATION_SECONDARY, Segment, slot,
 };
 
 use super::punt;
@@ -19,7 +21,6 @@ use crate::parse::icmp;
 const DNS_PORT: u32 = 53;
 const DHCP4_PORT: u32 = 67;
 const DHCP6_PORT: u32 = 547;
-const ROUTER_SOLICITATION: u8 = 133;
 
 /// Checks a frame's source MAC. Returns the port with that MAC as its own, so later stages need not know of additional ones.
 #[inline(always)]
@@ -52,16 +53,16 @@ pub fn check_mac(
     Err(Reason::SourceMac)
 }
 
-/// Punts a DHCP or DNS request, and returns whether the packet was one.
+/// Punts a DHCP or DNS request or a reply to a health check, and returns whether the packet was one.
 #[inline(always)]
 pub fn take(packet: &Packet, walk: &Walk, port: &Port, segment: &Segment) -> Result<bool, Reason> {
-    if segment.flags & (SEGMENT_DHCP | SEGMENT_DNS) == 0 || walk.ip.is(IP_FRAGMENT) {
+    if segment.flags & (SEGMENT_DHCP | SEGMENT_DNS | SEGMENT_NAT) == 0 || walk.ip.is(IP_FRAGMENT) {
         return Ok(false);
     }
     let (udp, to) = (walk.key.protocol == protocol::UDP.into(), walk.key.ports & 0xffff);
     let dns = (udp || walk.key.protocol == protocol::TCP.into()) && to == DNS_PORT;
     let dhcp = udp && to == if walk.ip.v4() { DHCP4_PORT } else { DHCP6_PORT }
-        || icmp::kind6(&walk.ip) == Some(ROUTER_SOLICITATION);
+        || icmp::kind6(&walk.ip) == Some(icmp::ROUTER_SOLICITATION);
     let kind = if dns && segment.flags & SEGMENT_DNS != 0 && is_service(walk) {
         if !owner::has(port.vni, &walk.key.source, walk.ip.v4(), mac_words(&port.mac)) {
             return Err(Reason::SourceAddress);
@@ -73,6 +74,12 @@ pub fn take(packet: &Packet, walk: &Walk, port: &Port, segment: &Segment) -> Res
         && (group(Ethernet::with(walk.flow.frame, 0).destination) || is_service(walk))
     {
         KIND_DHCP
+    } else if segment.flags & SEGMENT_NAT != 0
+        && walk.key.protocol == protocol::TCP.into()
+        && to >= HEALTH_FIRST_PORT.into()
+        && is_service(walk)
+    {
+        KIND_HEALTH
     } else {
         return Ok(false);
     };
@@ -83,7 +90,8 @@ pub fn take(packet: &Packet, walk: &Walk, port: &Port, segment: &Segment) -> Res
 
 #[inline(never)]
 fn is_service(walk: &Walk) -> bool {
-    neighbour(walk.flow.vni, &walk.key.destination).is_some_and(|owner| owner.flags & NEIGHBOUR_ROUTER != 0)
+    neighbour(walk.flow.vni, &walk.key.destination)
+        .is_some_and(|owner| owner.flags & (NEIGHBOUR_ROUTER | NEIGHBOUR_SERVICE) == NEIGHBOUR_ROUTER)
 }
 
 /// Reports an ARP or ND message in which the port announces a shared address, unless that is known already.
@@ -121,6 +129,7 @@ fn send(packet: &Packet, walk: &Walk, endpoint: u32, kind: u32) -> bool {
     let limit = match kind {
         KIND_DHCP => LIMIT_PUNT,
         KIND_DNS => LIMIT_DNS,
+        KIND_HEALTH => LIMIT_HEALTH,
         KIND_UNRESOLVED => LIMIT_RESOLVE,
         _ => LIMIT_LEARN,
     };

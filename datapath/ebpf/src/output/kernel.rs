@@ -15,7 +15,7 @@ use crate::base::verdict::{TC_ACT_REDIRECT, Verdict};
 /// `BPF_ADJ_ROOM_MAC`: the room is between the Ethernet header and what follows.
 const ROOM_MAC: u32 = 1;
 /// `PACKET_HOST`.
-const PACKET_HOST: u32 = 0;
+pub const PACKET_HOST: u32 = 0;
 const AF_INET: u32 = 2;
 const AF_INET6: u32 = 10;
 
@@ -89,6 +89,19 @@ pub fn redirect_neighbour(ifindex: u32, next_hop: &Address, v4: bool) -> Result<
     }
     // SAFETY: the pointer and the size are of the same live value.
     redirected(unsafe { bpf_redirect_neigh(ifindex, ptr::from_mut(&mut hop), size_of::<bpf_redir_neigh>() as i32, 0) })
+}
+
+/// Out of an interface, to the neighbour that the host's routing table selects.
+#[inline(always)]
+pub fn redirect_routed(ifindex: u32) -> Result<Verdict, Reason> {
+    // SAFETY: the helper accepts a null next hop of length 0.
+    redirected(unsafe { bpf_redirect_neigh(ifindex, ptr::null_mut(), 0, 0) })
+}
+
+/// Converts a helper's return value.
+#[inline(always)]
+pub fn checked(result: i64) -> Result<(), Reason> {
+    if result == 0 { Ok(()) } else { Err(Reason::Kernel) }
 }
 
 /// Straight into the namespace behind a veth. The kernel recomputes neither the packet's type nor its protocol.

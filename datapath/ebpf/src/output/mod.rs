@@ -8,4 +8,6 @@ pub(crate) mod encap;
 pub(crate) mod kernel;
 pub(crate) mod rewrite;
 pub(crate) mod send;
+pub(crate) mod split;
 pub(crate) mod trace;
+pub(crate) mod translate;

@@ -16,7 +16,7 @@ pub const ROUTER_SOLICITATION: u8 = 133;
 pub const ROUTER_ADVERTISEMENT: u8 = 134;
 pub const NEIGHBOUR_SOLICITATION: u8 = 135;
 pub const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
-const REDIRECT6: u8 = 137;
+pub const REDIRECT6: u8 = 137;
 /// Multicast listener report, version 1, and done.
 const LISTENER_REPORT: u8 = 131;
 const LISTENER_DONE: u8 = 132;

@@ -10,7 +10,8 @@ use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::{
-    CHAIN_LENGTH, FLOW_CHAIN_SHIFT, FLOW_ENCAPSULATE, FUNCTION_OPEN, Reason, SLOT_CHAIN, SLOT_COMMIT, SLOT_FLOOD,
+    CHAIN_LENGTH, FLOW_CHAIN_SHIFT, FLOW_EDGE, FLOW_ENCAPSULATE, FUNCTION_OPEN, Reason, SLOT_CHAIN, SLOT_COMMIT,
+    SLOT_EMIT, SLOT_FLOOD,
 };
 use fabric_function::abi;
 
@@ -51,10 +52,13 @@ pub fn spreads(walk: &mut Walk) -> Result<bool, Reason> {
     Ok(true)
 }
 
+/// Flags of cached flows that the hook cannot output itself.
+pub const INDIRECT: u32 = FLOW_EDGE | u32::MAX << FLOW_CHAIN_SHIFT;
+
 /// The rest of the fast path for a workload's packet; nothing where the slow path has to say why it cannot leave.
 #[inline(always)]
 pub fn leave_fast(packet: &mut Packet, walk: &mut Walk, load: &Load, owner: Owner) -> Option<Result<Verdict, Reason>> {
-    if walk.flow.flags & FLOW_ENCAPSULATE != 0
+    if walk.flow.flags & (FLOW_ENCAPSULATE | FLOW_EDGE) == FLOW_ENCAPSULATE
         && let Err(Reason::Mtu) = Tunnel::of(&walk.flow, packet, load)
     {
         return None;
@@ -62,6 +66,9 @@ pub fn leave_fast(packet: &mut Packet, walk: &mut Walk, load: &Load, owner: Owne
     known(walk, owner);
     walk.ifindex = packet.ifindex();
     walk.pending.load = *load;
+    if walk.pending.packet == 0 {
+        return Some(tail_call::next(packet, SLOT_EMIT));
+    }
     describe(walk, load.entropy.hash());
     Some(tail_call::next(packet, SLOT_CHAIN))
 }
@@ -78,6 +85,9 @@ pub fn arrive_fast(
     known(walk, owner);
     walk.ifindex = 0;
     walk.pending.inner = *inner;
+    if walk.pending.packet == 0 {
+        return tail_call::next(packet, SLOT_EMIT);
+    }
     describe(walk, quick.entropy(&walk.key).hash());
     tail_call::next(packet, SLOT_CHAIN)
 }

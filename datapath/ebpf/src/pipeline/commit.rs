@@ -2,7 +2,7 @@
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use datapath_common::{FLOW_ENCAPSULATE, Reason};
+use datapath_common::{FLOW_EDGE, FLOW_ENCAPSULATE, Reason, SLOT_EMIT};
 
 use super::chain;
 use super::finish::finish;
@@ -11,7 +11,9 @@ use crate::base::maps::SETTINGS;
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::Walk;
+use crate::base::{tail_call, words};
 use crate::conntrack::{flow, fragment, tracking};
+use crate::nat::entries;
 use crate::output::{decap, encap, send};
 use crate::parse::icmp::{self, Kind};
 use crate::stage::answer;
@@ -38,7 +40,17 @@ fn try_commit(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     };
     if !cached && icmp::kind(&walk.ip) != Kind::Error {
         tracking::commit(walk, walk.tunnelled(), walk.flow.flags & FLOW_ENCAPSULATE == 0);
-        fragment::remember(walk);
+        if walk.nat.stateful {
+            entries::follow_connection(walk);
+        }
+    }
+    if !cached {
+        if walk.nat.translated {
+            words::copy(&mut walk.key, &walk.nat.arrived);
+        }
+        if icmp::kind(&walk.ip) != Kind::Error {
+            fragment::remember(walk);
+        }
     }
     // A packet that a function drops still updates its connection, as it does on the fast path.
     chain::verdict(walk)?;
@@ -48,6 +60,9 @@ fn try_commit(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
             return Err(Reason::Mtu);
         }
         flow::remember(walk);
+    }
+    if walk.flow.flags & FLOW_EDGE != 0 {
+        return tail_call::next(packet, SLOT_EMIT);
     }
     let settings = SETTINGS.get(0).ok_or(Reason::NoProgram)?;
     if walk.tunnelled() {

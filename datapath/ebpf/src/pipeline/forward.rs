@@ -3,13 +3,15 @@
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::{
-    FLOW_ENCAPSULATE, Port, ROUTE_VIA, ROUTER, Reason, SEGMENT_FLOOD, SLOT_CHAIN, SLOT_COMMIT, Segment, slot,
+    FLOW_ENCAPSULATE, Port, ROUTE_VIA, ROUTER, Reason, SEGMENT_FLOOD, SEGMENT_NAT, SLOT_CHAIN, SLOT_COMMIT,
+    SLOT_TRANSLATE, Segment, slot,
 };
 
 use super::chain;
 use super::finish::finish;
 use crate::base::fields::Inner;
 use crate::base::headers::Ethernet;
+use crate::base::nat;
 use crate::base::owner::{group as is_group, mac_bytes, meant, meant_for_all, same, station};
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
@@ -19,9 +21,8 @@ use crate::conntrack::{connection, fragment, tracking};
 use crate::local::service;
 use crate::output::send;
 use crate::parse::icmp::{self, Kind};
-use crate::parse::transport;
 use crate::stage::switch::{destination, routed, target};
-use crate::stage::{group, martian, related, route};
+use crate::stage::{group, related, route, sanity};
 
 /// Called by `egress` and `ingress` once the source is verified.
 #[classifier]
@@ -40,13 +41,18 @@ pub fn forward(ctx: TcContext) -> i32 {
 fn try_forward(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     let (port, segment) = entry::source().ok_or(Reason::NoProgram)?;
     let multicast = is_group(frame(walk).destination);
-    martian::check(walk, multicast)?;
-    fragment::check(walk)?;
-    transport::check(walk)?;
+    if walk.nat.phase == nat::UNSEEN {
+        sanity::check(walk, multicast)?;
+        if segment.flags & SEGMENT_NAT != 0 && !multicast {
+            walk.nat.phase = nat::DESTINATION;
+            return tail_call::next(packet, SLOT_TRANSLATE);
+        }
+    }
     if !multicast && icmp::kind(&walk.ip) != Kind::Error {
         tracking::lookup(walk);
     }
     let diverted = match walk.tunnelled() {
+        true if walk.nat.inbound => None,
         true => from_tunnel(walk, segment)?,
         false => from_workload(packet, walk, port, segment)?,
     };
@@ -61,10 +67,20 @@ fn try_forward(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> 
     } else {
         tracking::authorize(walk, walk.tunnelled(), walk.flow.flags & FLOW_ENCAPSULATE == 0)?;
     }
-    if walk.to_sharer && routed(segment, &Ethernet::with(walk.flow.leaves, 0)) {
+    if walk.to_sharer && !walk.nat.translated && routed(segment, &Ethernet::with(walk.flow.leaves, 0)) {
         service::resolve(packet, walk);
     }
     prepare_output(packet, walk)?;
+    if walk.nat.translated || walk.nat.outbound {
+        walk.nat.phase = nat::SOURCE;
+        return tail_call::next(packet, SLOT_TRANSLATE);
+    }
+    chain_or_commit(packet, walk)
+}
+
+/// Continues with the domain's functions, if it has any.
+#[inline(always)]
+pub fn chain_or_commit(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     if chain::wants(walk)? {
         chain::prepare(walk);
         return tail_call::next(packet, SLOT_CHAIN);
@@ -102,7 +118,7 @@ fn from_workload(
             } else if let Some(next_hop) = route::route(walk, port, segment)? {
                 station = next_hop;
             } else {
-                return Ok(Some(Verdict::Router));
+                return Ok((!walk.nat.outbound).then_some(Verdict::Router));
             }
             walk.destination_groups = words::copied(&station.groups);
             target(walk, station);
@@ -134,7 +150,7 @@ fn from_tunnel(walk: &mut Walk, segment: &Segment) -> Result<Option<Verdict>, Re
 
 /// Records what the commit stage needs to send or deliver the packet.
 #[inline(always)]
-fn prepare_output(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
+pub fn prepare_output(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
     walk.pending.verdict = chain::NEXT;
     if walk.tunnelled() {
         walk.pending.inner = Inner {

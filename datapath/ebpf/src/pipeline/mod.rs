@@ -3,9 +3,11 @@
 pub(crate) mod chain;
 pub(crate) mod commit;
 pub(crate) mod egress;
+pub(crate) mod emit;
 pub(crate) mod finish;
 pub(crate) mod flood;
 pub(crate) mod forward;
 pub(crate) mod ingress;
 pub(crate) mod router;
+pub(crate) mod translate;
 pub(crate) mod vtep;

@@ -2,12 +2,14 @@
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
+use datapath_common::gateway::{TRANSIT_IN, TRANSIT_OUT};
 use datapath_common::probe::PROBE_VNI;
-use datapath_common::{Reason, SLOT_INGRESS, SLOT_SLOW_UNDERLAY, Settings};
+use datapath_common::{Reason, SLOT_INGRESS, SLOT_SLOW_UNDERLAY, SLOT_TRANSLATE, Settings};
 
 use super::finish::finish;
 use crate::base::fields::Owner;
 use crate::base::maps::SETTINGS;
+use crate::base::nat;
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::Walk;
@@ -65,7 +67,7 @@ fn from_underlay(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> R
         return probe::receive(packet, &outer, host, settings);
     }
     (walk.arrival.vni, walk.arrival.start) = (vni, start as u32);
-    tail_call::next(packet, SLOT_INGRESS)
+    inner_frame(packet, walk)
 }
 
 #[inline(always)]
@@ -81,7 +83,7 @@ fn from_device(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Res
         return probe::by_device(packet, &outer, host, local);
     }
     (walk.arrival.vni, walk.arrival.start) = (vni, 0);
-    tail_call::next(packet, SLOT_INGRESS)
+    inner_frame(packet, walk)
 }
 
 /// Records the outer header and returns the sender's peer number.
@@ -93,4 +95,13 @@ fn record(walk: &mut Walk, outer: &Outer) -> Result<u32, Reason> {
     walk.arrival.ecn = outer.ecn;
     walk.arrival.host = *entry::host(&walk.flow.outer).ok_or(Reason::UnknownVtep)?;
     Ok(walk.arrival.host)
+}
+
+#[inline(always)]
+fn inner_frame(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
+    if matches!(walk.arrival.vni, TRANSIT_IN | TRANSIT_OUT) {
+        walk.nat.phase = nat::STEER;
+        return tail_call::next(packet, SLOT_TRANSLATE);
+    }
+    tail_call::next(packet, SLOT_INGRESS)
 }

@@ -6,5 +6,6 @@ pub(crate) mod martian;
 pub(crate) mod origin;
 pub(crate) mod related;
 pub(crate) mod route;
+pub(crate) mod sanity;
 pub(crate) mod server;
 pub(crate) mod switch;

@@ -107,14 +107,19 @@ unsafe extern "C" fn ask_hop(index: u32, search: *mut Search) -> i64 {
     // SAFETY: as above.
     let walk = unsafe { &mut *search.walk };
     let Some(hop) = hop(search.set, index) else { return 0 };
-    let behind = next_hop(hop).and_then(|station| {
-        prefix(hop.vni, &walk.key.source, walk.ip.v4())
-            .filter(|owner| same(mac_words(&owner.mac), mac_words(&station.mac)))
-    });
-    if !behind.is_some_and(|owner| found(walk, hop.vni, owner.mac, search.host)) && !shared(walk, hop.vni, search.host)
-    {
+    if !is_behind(walk, hop, search.host) && !shared(walk, hop.vni, search.host) {
         return 0;
     }
     search.found = 1;
     1
+}
+
+/// Whether the hop holds the source's prefix and is on the host. Not inlined, to keep the caller's stack frame small.
+#[inline(never)]
+fn is_behind(walk: &mut Walk, hop: &datapath_common::Hop, host: u32) -> bool {
+    let behind = next_hop(hop).and_then(|station| {
+        prefix(hop.vni, &walk.key.source, walk.ip.v4())
+            .filter(|owner| same(mac_words(&owner.mac), mac_words(&station.mac)))
+    });
+    behind.is_some_and(|owner| found(walk, hop.vni, owner.mac, host))
 }

@@ -6,9 +6,11 @@ use datapath_common::{ConnectionKey, LIMIT_RELATED, Reason};
 
 use crate::base::address;
 use crate::base::headers::{Fragment, Icmp, Ipv4, Ipv6, Udp, protocol};
+use crate::base::nat::reverse_into;
 use crate::base::owner::has;
 use crate::base::packet::Packet;
 use crate::base::walk::Walk;
+use crate::base::words::copy;
 use crate::conntrack::connection::{echo, quoted};
 use crate::conntrack::{limit, quota};
 use crate::parse::icmp::{ECHO_REPLY, ECHO_REPLY6, ECHO_REQUEST, ECHO_REQUEST6};
@@ -22,6 +24,29 @@ const UPPER: u32 = 8;
 /// no business with it; and what is too much.
 #[inline(always)]
 pub fn check(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
+    if walk.nat.translated {
+        reverse_into(&mut walk.tuple, &walk.nat.subject);
+        copy(&mut walk.tuple.source, &walk.nat.leaves.destination);
+        (walk.tuple.domain, walk.tuple.ports) = (walk.owner.domain, walk.nat.real_ports.rotate_left(16));
+    } else {
+        parse(packet, walk)?;
+    }
+    if !walk.nat.inbound && !concerned(walk) {
+        return Err(Reason::Unrelated);
+    }
+    if !quoted(walk) {
+        return Err(Reason::Unrelated);
+    }
+    if limit::take(quota::sender(walk), LIMIT_RELATED, walk.nanoseconds) {
+        Ok(())
+    } else {
+        Err(Reason::RateLimit)
+    }
+}
+
+/// Reads the quoted tuple into `Walk::tuple`.
+#[inline(always)]
+pub fn parse(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
     let quote = (walk.ip.upper & FARTHEST) + size_of::<Icmp>() as u32;
     let header = if walk.ip.v4() {
         size_of::<Ipv4>()
@@ -38,7 +63,7 @@ pub fn check(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
         read6(packet, walk, quote as usize)?
     };
     let sender = address::same(&walk.tuple.source, &walk.key.destination);
-    if !read || !sender || !concerned(walk) {
+    if !read || !sender {
         return Err(Reason::Unrelated);
     }
     walk.tuple.domain = walk.owner.domain;
@@ -47,14 +72,8 @@ pub fn check(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
         upper = behind_fragment(packet, walk, upper)?;
     }
     walk.tuple.ports = ports(packet, walk, upper as usize)?;
-    if !quoted(walk) {
-        return Err(Reason::Unrelated);
-    }
-    if limit::take(quota::sender(walk), LIMIT_RELATED, walk.nanoseconds) {
-        Ok(())
-    } else {
-        Err(Reason::RateLimit)
-    }
+    walk.nat.quoted_upper = upper;
+    Ok(())
 }
 
 /// Whether the station that sends the error may send from an end of what it quotes.

@@ -2,8 +2,8 @@
 
 use aya_ebpf::maps::lpm_trie::Key;
 use datapath_common::{
-    Address, FLOW_ROUTED, Hop, MemberKey, NEIGHBOUR_ROUTER, Neighbour, Port, ROUTE_BLACKHOLE, ROUTE_CONNECTED,
-    ROUTE_VIA, Reason, Route, RouteKey, Segment, Station, slot,
+    Address, FLOW_ENCAPSULATE, FLOW_ROUTED, Hop, MemberKey, NEIGHBOUR_ROUTER, Neighbour, Port, ROUTE_BLACKHOLE,
+    ROUTE_CONNECTED, ROUTE_GATEWAY, ROUTE_VIA, Reason, Route, RouteKey, Segment, Station, slot,
 };
 
 use super::answer;
@@ -12,11 +12,12 @@ use crate::base::entry;
 use crate::base::maps::ROUTES;
 use crate::base::owner::{family, mac_words, neighbour, next_hop, prefix, same, station};
 use crate::base::walk::{ANSWER_ECHO, IP_EXTENDED, IP_FRAGMENT, On, Walk};
+use crate::base::{address, words};
 use crate::parse::icmp::{self, Kind};
 use crate::parse::transport;
 
 /// Bits of a whole key of `ROUTES`.
-const WHOLE: u32 = 32 + 32 + 128;
+pub const WHOLE: u32 = 32 + 32 + 128;
 
 /// The longest match for an address among a router's routes.
 #[inline(always)]
@@ -24,7 +25,7 @@ pub fn lookup(router: u32, address: &Address, v4: bool) -> Option<&'static Route
     let data = RouteKey {
         router: router.to_be_bytes(),
         family: family(v4),
-        address: *address,
+        address: address::address(address::aligned(address)),
     };
     ROUTES.get(Key::new(WHOLE, data))
 }
@@ -35,7 +36,7 @@ pub fn hop(set: u32, index: u32) -> Option<&'static Hop> {
     entry::hop(MemberKey { set, index })
 }
 
-/// The station that a packet for the router's MAC address goes to; none if the router itself answers it.
+/// The station that a packet for the router's MAC address goes to; none if the router answers it or it is outbound.
 #[inline(always)]
 pub fn route(walk: &mut Walk, port: &Port, segment: &Segment) -> Result<Option<&'static Station>, Reason> {
     let v4 = walk.ip.v4();
@@ -50,16 +51,28 @@ pub fn route(walk: &mut Walk, port: &Port, segment: &Segment) -> Result<Option<&
         answer::time_exceeded(walk);
         return Err(Reason::TtlExceeded);
     }
+    if route.is_some_and(|route| route.kind == ROUTE_GATEWAY) {
+        (walk.nat.outbound, walk.flow.endpoint) = (true, 0);
+        walk.flow.flags |= FLOW_ROUTED | FLOW_ENCAPSULATE;
+        words::zero(&mut walk.destination_groups);
+        return Ok(None);
+    }
+    next_station(walk, route)?;
+    arrive(walk, port).map(Some)
+}
+
+/// Records the segment and the MAC address that a route leads to.
+#[inline(always)]
+pub fn next_station(walk: &mut Walk, route: Option<&Route>) -> Result<(), Reason> {
     let Some(route) = route else {
         return Err(no_route(walk));
     };
     match route.kind {
-        ROUTE_BLACKHOLE => return Err(Reason::Blackhole),
-        ROUTE_CONNECTED => connected(walk, route.vni)?,
-        ROUTE_VIA => via(walk, route)?,
-        _ => return Err(no_route(walk)),
+        ROUTE_BLACKHOLE => Err(Reason::Blackhole),
+        ROUTE_CONNECTED => connected(walk, route.vni),
+        ROUTE_VIA => via(walk, route),
+        _ => Err(no_route(walk)),
     }
-    arrive(walk, port).map(Some)
 }
 
 #[inline(always)]
@@ -77,7 +90,7 @@ fn no_host(walk: &mut Walk) -> Reason {
 /// The segment that a route leads into. Whatever the maps say on their way from one state to the next: not into another
 /// domain.
 #[inline(always)]
-fn enter(walk: &mut Walk, vni: u32) -> Result<(), Reason> {
+pub fn enter(walk: &mut Walk, vni: u32) -> Result<(), Reason> {
     match entry::beyond(vni) {
         Some(segment) if segment.domain == walk.owner.domain => {
             segment_of(walk, segment);
@@ -116,7 +129,7 @@ fn addressed(walk: &mut Walk) -> Result<(), Reason> {
 
 /// 169.254.0.0/16 (RFC 3927 section 7) and fe80::/10 (RFC 4291 section 2.5.6) are never routed.
 #[inline(always)]
-fn link_local(address: &Address, v4: bool) -> bool {
+pub fn link_local(address: &Address, v4: bool) -> bool {
     if v4 {
         address[12] == 169 && address[13] == 254
     } else {
@@ -200,7 +213,7 @@ fn arrive(walk: &mut Walk, port: &Port) -> Result<&'static Station, Reason> {
     let mac = [a, b, c, d, e, f];
     let vni = walk.flow.vni;
     let station = station(vni, mac_words(&mac)).ok_or(Reason::UnknownDestination)?;
-    let hairpin = vni == port.vni && same(mac_words(&mac), mac_words(&port.mac));
+    let hairpin = !walk.nat.translated && vni == port.vni && same(mac_words(&mac), mac_words(&port.mac));
     if hairpin || station.peer == datapath_common::ROUTER {
         return Err(Reason::UnknownDestination);
     }

@@ -15,6 +15,7 @@ use crate::sys::bpf_syscall::{Elements, Stopped};
 use crate::table::ids::{Encoded, Name, Numbers};
 use crate::table::registry::{Entry, Key, MapKey, Operation, PINNED, Prefix, Tables, map_table};
 
+mod edge;
 mod repair;
 pub(crate) mod state;
 mod traffic;
@@ -256,7 +257,7 @@ fn counts(rule: &Rule) -> bool {
     rule.action == ACTION_AUDIT
 }
 
-fn elements<K: Pod, V: Pod>(ebpf: &Ebpf, name: &'static str) -> Result<Elements<K, V>, Error> {
+pub(crate) fn elements<K: Pod, V: Pod>(ebpf: &Ebpf, name: &'static str) -> Result<Elements<K, V>, Error> {
     Elements::of(name, ebpf.map(name).ok_or(Error::Part(name))?)
 }
 

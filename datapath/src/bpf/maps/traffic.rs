@@ -17,11 +17,14 @@ const STEP: usize = 4096;
 impl Maps {
     /// Removes connections and fragments of domains. Flows of theirs are void with their generations.
     pub(crate) fn forget_traffic(&self, is_gone: impl Fn(u32) -> bool) -> Result<(), Error> {
-        forget(&self.connections, |key| is_gone(key.domain))?;
-        forget(&self.half_open, |key| is_gone(key.domain))?;
-        forget(&self.crowded, |key| is_gone(key.domain))?;
-        forget(&self.fragments, |key| is_gone(key.domain))?;
-        forget(&self.crowded_fragments, |key| is_gone(key.domain))
+        forget(&self.translations, |_, entry| is_gone(entry.domain))?;
+        forget(&self.nat_half_open, |_, entry| is_gone(entry.domain))?;
+        forget(&self.choices, |key, _| is_gone(key.domain))?;
+        forget(&self.connections, |key, _| is_gone(key.domain))?;
+        forget(&self.half_open, |key, _| is_gone(key.domain))?;
+        forget(&self.crowded, |key, _| is_gone(key.domain))?;
+        forget(&self.fragments, |key, _| is_gone(key.domain))?;
+        forget(&self.crowded_fragments, |key, _| is_gone(key.domain))
     }
 
     /// Removes the counters of audit rules of all sets but these.
@@ -32,11 +35,14 @@ impl Maps {
     }
 }
 
-fn forget<K: Pod, V: Pod>(elements: &Elements<K, V>, is_gone: impl Fn(&K) -> bool) -> Result<(), Error> {
+fn forget<K: Pod, V: Pod>(elements: &Elements<K, V>, is_gone: impl Fn(&K, &V) -> bool) -> Result<(), Error> {
     let mut cursor = Cursor::default();
     while !cursor.is_over() {
-        let found = elements.walk(&mut cursor, STEP)?.into_iter().map(|(key, _)| key);
-        let stale: Vec<K> = found.filter(|key| is_gone(key)).collect();
+        let found = elements.walk(&mut cursor, STEP)?.into_iter();
+        let stale: Vec<K> = found
+            .filter(|(key, value)| is_gone(key, value))
+            .map(|(key, _)| key)
+            .collect();
         elements.remove(&stale).map_err(|stopped| stopped.error)?;
     }
     Ok(())

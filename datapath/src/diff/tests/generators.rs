@@ -105,6 +105,7 @@ pub(crate) fn forwarding(name: &str, domain: u8, sketch: &Domains) -> Forwarding
         hosts: BTreeMap::new(),
         conditions: BTreeMap::new(),
         names: Default::default(),
+        edge: Default::default(),
     };
     for index in (0..2).filter(|index| sketch.networks[*index]) {
         let segment = forwarding::Segment {

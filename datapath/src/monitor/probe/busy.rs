@@ -165,6 +165,13 @@ mod tests {
             outer,
             told,
             seal: [0; 2],
+            zero: 0,
+            actions: datapath_common::Actions {
+                source: [0; 16],
+                destination: [0; 16],
+                ports: 0,
+                exit: 0,
+            },
         }
     }
 

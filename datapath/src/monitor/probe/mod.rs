@@ -27,7 +27,7 @@ mod prober;
 mod rounds;
 mod rtt;
 mod search;
-mod sockets;
+pub(super) mod sockets;
 #[cfg(test)]
 mod tests;
 

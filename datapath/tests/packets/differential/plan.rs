@@ -163,6 +163,7 @@ impl Plan {
             policies: self.policies.clone(),
             hosts: hosts.clone(),
             unreadable: BTreeMap::new(),
+            edge: Default::default(),
         }
     }
 

@@ -96,6 +96,8 @@ pub fn router(backend: Arc<dyn Backend>, changes: TaskTracker) -> Router {
         .route("/v1/ca", get(ca::show))
         .route("/v1/ca/rotate", post(ca::rotate))
         .route("/v1/nodes/{node}", delete_of(nodes::remove))
+        .route("/v1/nodes/{node}/drain", post(nodes::drain))
+        .route("/v1/nodes/{node}/undrain", post(nodes::undrain))
         .route("/v1/leave", post(nodes::leave))
         .route("/v1/quarantine", get(quarantine::list))
         .route("/v1/quarantine/{domain}", delete_of(quarantine::release))

@@ -11,7 +11,7 @@ use super::{Answer, Daemon, Parts, query};
 use crate::api::backend::Author;
 use crate::api::types::RemoveQuery;
 use crate::api::types::error::ApiError;
-use crate::api::types::nodes::NodeRemoved;
+use crate::api::types::nodes::{NodeDrained, NodeRemoved};
 
 /// Removes a node for good: it is cut off, what it said of itself is forgotten, and what it wrote that no majority of the
 /// anchors had seen is void. A majority of the anchors must agree.
@@ -36,4 +36,28 @@ pub(super) async fn remove(
 pub(super) async fn leave(State(daemon): Daemon, ConnectInfo(author): ConnectInfo<Author>) -> Answer<NodeRemoved> {
     only_here(&author)?;
     daemon.leave(&author).await.map(Json)
+}
+
+/// Hands a node's gateways over to other nodes.
+#[utoipa::path(post, path = "/v1/nodes/{node}/drain", params(("node" = String, Path, description = "name or id")),
+    responses((status = 200, body = NodeDrained), (status = 404, body = ApiError), (status = 409, body = ApiError),
+        (status = 503, body = ApiError, description = "the node does not answer")))]
+pub(super) async fn drain(
+    State(daemon): Daemon,
+    ConnectInfo(author): ConnectInfo<Author>,
+    Parts(node): Parts<String>,
+) -> Answer<NodeDrained> {
+    daemon.drain(&author, &node, true).await.map(Json)
+}
+
+/// Lets a drained node be the active gateway again.
+#[utoipa::path(post, path = "/v1/nodes/{node}/undrain", params(("node" = String, Path, description = "name or id")),
+    responses((status = 200, body = NodeDrained), (status = 404, body = ApiError), (status = 409, body = ApiError),
+        (status = 503, body = ApiError, description = "the node does not answer")))]
+pub(super) async fn undrain(
+    State(daemon): Daemon,
+    ConnectInfo(author): ConnectInfo<Author>,
+    Parts(node): Parts<String>,
+) -> Answer<NodeDrained> {
+    daemon.drain(&author, &node, false).await.map(Json)
 }

@@ -44,6 +44,8 @@ use crate::api::types::kinds;
         ca::show,
         ca::rotate,
         nodes::remove,
+        nodes::drain,
+        nodes::undrain,
         nodes::leave,
         quarantine::list,
         quarantine::release,

@@ -15,6 +15,7 @@ mod access;
 pub mod anchors;
 pub mod ca;
 pub mod changes;
+pub mod edge;
 pub mod error;
 pub mod kinds;
 pub mod moment;

@@ -14,3 +14,14 @@ pub struct NodeRemoved {
     #[serde(default)]
     pub warnings: Vec<String>,
 }
+
+/// The result of draining or undraining a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NodeDrained {
+    /// Its name.
+    pub name: String,
+    /// Whether it is drained.
+    pub drained: bool,
+    /// Gateways that no other node took over.
+    pub warnings: Vec<String>,
+}

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::PeerState;
+use super::edge::{BackendStatus, EndpointPorts, GatewayNode};
 use super::version::Version;
 
 /// An object with what is known of it. Without `status` it is a manifest.
@@ -52,6 +53,21 @@ pub struct ObjectStatus {
     /// Which hosts have it programmed; only in the answer about one object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub programmed: Option<Programmed>,
+    /// A gateway's active node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub active: Option<String>,
+    /// A gateway's nodes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<GatewayNode>,
+    /// A gateway's SNAT ports in use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ports_used: Option<usize>,
+    /// A gateway's SNAT ports by endpoint.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<EndpointPorts>,
+    /// A load balancer's backends.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backends: Vec<BackendStatus>,
 }
 
 /// Why an object is not (wholly) in force.

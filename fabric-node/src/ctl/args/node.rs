@@ -21,4 +21,18 @@ still there leaves with `fabric-node leave`, or forgets itself with `fabric-node
         #[arg(long)]
         disown: bool,
     },
+    /// Hand a node's gateways over to other nodes.
+    #[command(after_help = "Examples:
+  fabricctl node drain fab1")]
+    Drain {
+        /// Name or ID of the node.
+        node: String,
+    },
+    /// Let a drained node be the active gateway again.
+    #[command(after_help = "Examples:
+  fabricctl node undrain fab1")]
+    Undrain {
+        /// Name or ID of the node.
+        node: String,
+    },
 }

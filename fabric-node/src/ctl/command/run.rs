@@ -9,7 +9,7 @@ use overlay::object::Kind;
 use super::user::{self, Created};
 use super::{anchor, backup, ca, cluster, files, health, pages, watch};
 use crate::api::types::changes::{Conflicts, Diff, History, Resolve, Resolved, Rollback, RolledBack};
-use crate::api::types::nodes::NodeRemoved;
+use crate::api::types::nodes::{NodeDrained, NodeRemoved};
 use crate::api::types::quarantine::{Quarantined, Released};
 use crate::api::types::{
     Applied, Apply, Attach, Attached, Deleted, Detached, Drop, Function, FunctionLoad, FunctionRemoved, Object, Peer,
@@ -110,6 +110,8 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
             })?;
             session.warn(&answer.warnings)
         }
+        Command::Node(NodeCommand::Drain { node }) => drain(&mut session, &node, "drain").await,
+        Command::Node(NodeCommand::Undrain { node }) => drain(&mut session, &node, "undrain").await,
         Command::Anchor(command) => {
             let answer = anchor::ask(&session.client, command).await?;
             session.show(&answer, anchor::table)
@@ -373,6 +375,15 @@ fn object_path(object: &NamedArgs) -> Result<String, Problem> {
         (None, _) => return Err(Problem::NoDomain),
     };
     Ok(format!("/v1/domains/{domain}/{}/{}", object.kind, object.name))
+}
+
+async fn drain(session: &mut Session<'_, impl Write, impl Write>, node: &str, verb: &str) -> Result<(), Problem> {
+    let answer: NodeDrained = session
+        .client
+        .post(&format!("/v1/nodes/{}/{verb}", anchor::segment(node)), &())
+        .await?;
+    session.show(&answer, |it| format!("node {} {verb}ed", it.name))?;
+    session.warn(&answer.warnings)
 }
 
 #[cfg(test)]

@@ -14,8 +14,15 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 /// The head start of each forwarder over the next.
 const STAGGER: Duration = Duration::from_millis(400);
 
-/// Appends the first usable answer to the response.
+/// Appends the first usable answer to the response. Without forwarders, asks the host's name servers.
 pub(super) async fn resolve(query: Query, forwarders: &[Forwarder], response: &mut Message) {
+    let forwarders = match forwarders {
+        [] => &name_servers(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default()),
+        given => given,
+    };
+    if forwarders.is_empty() {
+        return;
+    }
     let mut request = Message::new(rand::random(), MessageType::Query, OpCode::Query);
     request.metadata.recursion_desired = true;
     request.metadata.checking_disabled = response.metadata.checking_disabled;
@@ -41,6 +48,16 @@ pub(super) async fn resolve(query: Query, forwarders: &[Forwarder], response: &m
         response.authorities = reply.authorities;
         response.additionals = reply.additionals;
     }
+}
+
+fn name_servers(resolv_conf: &str) -> Vec<Forwarder> {
+    let listed = resolv_conf
+        .lines()
+        .filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next());
+    listed
+        .filter_map(|server| server.to_owned().try_into().ok())
+        .take(3)
+        .collect()
 }
 
 /// Asks over UDP from a fresh port (RFC 5452), and over TCP if the reply is truncated.
@@ -75,4 +92,18 @@ async fn exchange(request: &Message, server: SocketAddr) -> Option<Message> {
     buffer.resize(stream.read_u16().await.ok()?.into(), 0);
     stream.read_exact(&mut buffer).await.ok()?;
     parse(&buffer)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn name_servers_are_read_from_resolv_conf() {
+        let servers = super::name_servers(
+            "# nameserver 192.0.2.1\nsearch lan\nnameserver\t192.0.2.2 # first\nnameserver 2001:db8::1\n",
+        );
+        assert_eq!(
+            Vec::from_iter(servers.into_iter().map(String::from)),
+            ["192.0.2.2", "2001:db8::1"]
+        );
+    }
 }

@@ -130,6 +130,10 @@ impl Answer {
                 self.remaining = Some((query, dns.forwarders.to_vec()));
                 ResponseCode::ServFail
             }
+            _ if !zone.domain.edge.gateways.is_empty() => {
+                self.remaining = Some((query, Vec::new()));
+                ResponseCode::ServFail
+            }
             _ if self.response.answers.is_empty() => ResponseCode::Refused,
             _ => ResponseCode::NoError,
         }
@@ -170,7 +174,7 @@ impl Zone<'_> {
         match label
             .parse::<EndpointName>()
             .ok()
-            .and_then(|endpoint| self.domain.addresses.get(&endpoint))
+            .and_then(|endpoint| self.domain.resolve(&endpoint))
         {
             Some(addresses) => Lookup::Found(addresses.iter().map(|address| (TTL, RData::from(*address))).collect()),
             // An empty non-terminal exists (RFC 8020).

@@ -67,6 +67,7 @@ impl Followed {
                 rules: forwarding.rules.clone(),
                 ports: forwarding.ports.clone(),
                 hosts: forwarding.hosts.clone(),
+                edge: forwarding.edge.clone(),
             },
             placed: BTreeMap::new(),
             secondary: BTreeMap::new(),
@@ -101,8 +102,10 @@ impl Followed {
             }
             stations.extend(self.secondary.remove(name).into_iter().flatten().map(|at| (at, None)));
             self.forwarding.ports.remove(name);
+            self.forwarding.edge.members.remove(name);
         }
         self.forwarding.ports.extend(compiled.ports);
+        self.forwarding.edge.members.extend(compiled.edge.members);
         self.forwarding.routers = compiled.routers;
         for (at, station) in compiled.stations {
             self.place(at, &station);
@@ -172,7 +175,12 @@ impl Followed {
             let members = self.counts.keys().filter(|(of, _)| *of == vni);
             segment.members = members.map(|(_, host)| *host).collect();
         }
-        let hosts: BTreeSet<NodeId> = self.counts.keys().map(|(_, host)| *host).collect();
+        let hosts: BTreeSet<NodeId> = self
+            .counts
+            .keys()
+            .map(|(_, host)| *host)
+            .chain(self.forwarding.edge.gateway_hosts())
+            .collect();
         let vteps = hosts
             .into_iter()
             .filter_map(|host| Some((host, view.hosts.get(&host)?.clone())));

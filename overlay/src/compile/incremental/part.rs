@@ -11,6 +11,7 @@ use crate::object::kinds::router::Target;
 use crate::object::{Kind, Spec};
 use crate::types::name::EndpointName;
 use crate::view::cluster::Cluster;
+use crate::view::edge::{PORT_BLOCKS_KIND, PortBlocks};
 use crate::view::fact::{ADDRESS_CLAIM_KIND, ATTACHMENT_KIND, Attachment};
 use crate::view::workload::{LEARNED_KIND, Learned, STANDBY_KIND, Standby};
 use crate::view::{View, claims};
@@ -103,7 +104,9 @@ struct Reach<'a> {
 impl Reach<'_> {
     fn touch(&mut self, key: &Key) -> Option<()> {
         match &*key.kind {
-            ATTACHMENT_KIND | STANDBY_KIND | LEARNED_KIND => self.waiting.extend(key.name.parse::<EndpointName>()),
+            ATTACHMENT_KIND | STANDBY_KIND | LEARNED_KIND | PORT_BLOCKS_KIND => {
+                self.waiting.extend(key.name.parse::<EndpointName>())
+            }
             ADDRESS_CLAIM_KIND => {
                 self.waiting.extend(self.records.said(key).filter_map(claims::claimant));
                 self.everybody(claimed(key));
@@ -174,10 +177,14 @@ impl Reach<'_> {
 
     /// The keys of the facts about the reached ones.
     fn facts(&self) -> BTreeSet<Key> {
-        let attachments = self
-            .holds
-            .keys()
-            .flat_map(|name| [Attachment::key(name), Standby::key(name), Learned::key(name)]);
+        let attachments = self.holds.keys().flat_map(|name| {
+            [
+                Attachment::key(name),
+                Standby::key(name),
+                Learned::key(name),
+                PortBlocks::key(name),
+            ]
+        });
         let claims = self.holds.values().flat_map(|holds| holds.claims.iter().cloned());
         attachments.chain(claims).collect()
     }

@@ -29,7 +29,7 @@ pub(crate) fn sender<'a>(
         Route::Via(hops) => hops
             .iter()
             .find_map(|(network, hop)| speaker(vni(network)?, behind(domain, vni(network)?, *hop, source))),
-        Route::Blackhole => None,
+        Route::Blackhole | Route::Gateway => None,
     }
 }
 

@@ -88,6 +88,7 @@ fn target<'a>(domain: &'a Forwarding, router: &'a Router, passenger: &Passenger<
     let segment = |network: &NetworkName| domain.networks.get(network).ok_or(nowhere);
     let destination = passenger.ip.destination;
     match longest(&router.routes, destination).ok_or(nowhere)? {
+        Route::Gateway => Err(nowhere),
         Route::Blackhole => Err(Reason::Blackhole.into()),
         Route::Connected(network) => {
             let segment = segment(network)?;

@@ -145,7 +145,7 @@ impl Spec {
             (Kind::Endpoint, 2) => Ok(Self::Endpoint(read::<EndpointV2>(body)?.try_into()?)),
             (Kind::Router, 1) => Ok(Self::Router(read::<RouterV1>(body)?.try_into()?)),
             (Kind::SecurityPolicy, 1) => Ok(Self::SecurityPolicy(read::<PolicyV1>(body)?.try_into()?)),
-            (Kind::Network | Kind::Endpoint, KEPT) => match read::<KeptV3>(body)? {
+            (Kind::Network | Kind::Endpoint | Kind::Gateway, KEPT) => match read::<KeptV3>(body)? {
                 KeptV3 { version: KEPT, .. } => Err(BodyError::Nested),
                 kept => Self::decode(kind, &kept.inner()),
             },

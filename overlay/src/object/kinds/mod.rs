@@ -3,7 +3,10 @@
 pub(crate) mod allowed_addresses;
 pub mod domain;
 pub mod endpoint;
+pub(crate) mod floating_ip;
+pub mod gateway;
 pub(crate) mod labels;
+pub mod load_balancer;
 pub mod network;
 pub mod policy;
 pub mod router;

@@ -14,6 +14,7 @@ use crate::api::types::{
     LostPeer, Object, Path, Peer, PeerState, Programmed,
 };
 
+mod edge;
 mod status;
 
 /// What stands where nothing is known.
@@ -249,6 +250,8 @@ fn cell(object: &Object, content: Cell) -> String {
             .ok()
             .as_ref()
             .map(specs::selector),
+        Cell::ServicePorts => edge::ports(object),
+        Cell::Healthy => Some(edge::healthy(&object.status)),
         Cell::Host => object.status.attachment.as_ref().map(|at| match at.state {
             PeerState::Live => at.name.clone(),
             other => format!("{} ({})", at.name, state(other)),
@@ -316,7 +319,7 @@ pub(crate) fn object(object: &Object) -> String {
         .iter()
         .map(|c| vec![c.reason.clone(), c.message.clone()]);
     let spec = specs::described(&object.kind, &object.spec).unwrap_or_else(|| manifest(&object.spec));
-    fields(&lines) + &spec + &section("Conditions", &grid(&["REASON", "MESSAGE"], conditions))
+    fields(&lines) + &spec + &edge::sections(status) + &section("Conditions", &grid(&["REASON", "MESSAGE"], conditions))
 }
 
 fn manifest(spec: &serde_json::Value) -> String {

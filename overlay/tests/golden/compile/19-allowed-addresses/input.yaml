@@ -1,5 +1,5 @@
 # What endpoints may send from besides their own: prefixes inside and outside of the network's subnets, wider ones. The older
-# of two has a prefix; nobody has another's own address or, within a subnet, the gateway's.
+# of two holds a prefix that both may send from; nobody has another's own address or, within a subnet, the gateway's.
 domain: red
 hosts:
   alpha: {ipv4: 192.0.2.1}

@@ -1,0 +1,118 @@
+//! Map keys and values of gateways, and the transit format.
+//!
+//! A transit frame carries a packet with its external addresses between a gateway node and a workload's host. Its source MAC is
+//! the workload's. Its destination MAC is 0x02, a hop count and a 32-bit number: outbound the workload's VNI, inbound the
+//! [`crate::nat::backend_id`] of the inner address.
+
+use crate::Address;
+
+layouts! {
+    /// Value of `GATEWAYS`, by the VNI of each of its router's segments.
+    Gateway {
+        /// Its key in `UPLINKS`. With `GATEWAY_HOST`, the only `HostRoute::interface` to use, or 0 for any.
+        uplink: u64,
+        /// Domain.
+        domain: u32,
+        /// `GATEWAY_*`.
+        flags: u32,
+        /// Peer numbers of its nodes.
+        nodes: [u32; NODES_MAX],
+    }
+
+    /// Value of `UPLINKS`: the live state of gateways that have the same nodes, interface and next hops.
+    Uplink {
+        /// Position of the node that this host sends through.
+        active: u32,
+        /// That node's external MTU.
+        active_mtu: u32,
+        /// This node's reply to readiness probes.
+        readiness: u32,
+        /// 1 while this node answers ARP and ND.
+        announces: u32,
+        /// This node's external interface; 0 if it is no gateway node.
+        ifindex: u32,
+        /// That interface's MAC address.
+        mac: [u8; 6],
+        /// MAC addresses of the IPv6 and the IPv4 next hop; zero if unknown.
+        next_hops: [[u8; 6]; 2],
+        /// External MAC addresses of the nodes that are unreachable on the underlay; otherwise zero.
+        relays: [[u8; 6]; NODES_MAX],
+        /// Zero.
+        zero: u16,
+    }
+
+    /// Value of `EXTERNALS`, a trie of external addresses.
+    External {
+        /// Domain.
+        domain: u32,
+        /// A segment of the gateway's router.
+        vni: u32,
+        /// `EXTERNAL_*`.
+        kind: u32,
+        /// Ports per block of an SNAT address.
+        block_size: u32,
+        /// The inner address of a floating IP.
+        inner: Address,
+    }
+
+    /// Value of `HOST_ROUTES`, a trie of the host's routes and all nodes' addresses.
+    HostRoute {
+        /// A hash of the interface's name.
+        interface: u64,
+        /// The interface; 0 if the destination is unreachable.
+        ifindex: u32,
+        /// MTU of the route.
+        mtu: u32,
+        /// `HOST_ROUTE_*`.
+        flags: u32,
+        /// The lowest port for masquerading.
+        first_port: u32,
+        /// The host's source address.
+        source: Address,
+    }
+
+    /// Key of `READINESS`. The value is the last reply's `Uplink::readiness`; user space removes what it has read.
+    ReadinessKey {
+        /// Key of `UPLINKS`.
+        uplink: u64,
+        /// The tunnel address that replied; zero records that a request arrived.
+        node: Address,
+    }
+}
+
+/// Most nodes of a gateway.
+pub const NODES_MAX: usize = 8;
+/// The reserved VNI from a gateway node to a workload's host.
+pub const TRANSIT_IN: u32 = 0xff_fffd;
+/// The reserved VNI from a workload's host to a gateway node.
+pub const TRANSIT_OUT: u32 = 0xff_fffc;
+
+/// Mode `host`.
+pub const GATEWAY_HOST: u32 = 1;
+/// It has an IPv4 SNAT address.
+pub const GATEWAY_SNAT4: u32 = 2;
+/// It has an IPv6 SNAT address.
+pub const GATEWAY_SNAT6: u32 = 4;
+
+/// An SNAT address.
+pub const EXTERNAL_SNAT: u32 = 1;
+/// A floating IP.
+pub const EXTERNAL_FLOATING: u32 = 2;
+/// A load balancer's address.
+pub const EXTERNAL_SERVICE: u32 = 3;
+/// An untranslated inner prefix.
+pub const EXTERNAL_ROUTED: u32 = 4;
+/// The upstream router's next hop to routed prefixes.
+pub const EXTERNAL_VIRTUAL: u32 = 5;
+
+/// The address belongs to a node.
+pub const HOST_ROUTE_NODE: u32 = 1;
+/// The destination needs no next hop.
+pub const HOST_ROUTE_ON_LINK: u32 = 2;
+
+/// `Actions::exit`: out of the interface `Flow::target`, with the MAC addresses `Flow::leaves`.
+pub const EXIT_LINK: u32 = 1;
+/// `Actions::exit`: out of that interface, to the neighbour that the host's routing table selects.
+pub const EXIT_ROUTE: u32 = 2;
+/// `Actions::exit`: received again by that interface.
+pub const EXIT_HAIRPIN: u32 = 3;

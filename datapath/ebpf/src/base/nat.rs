@@ -1,0 +1,71 @@
+//! The part of the packet context that translation uses.
+
+use datapath_common::nat::{BlockKey, Choice, NatKey, Translation};
+use datapath_common::{ConnectionKey, FlowKey};
+
+use super::words::copy;
+
+/// `Nat::phase`: the program `translate` has not seen the packet.
+pub const UNSEEN: u32 = 0;
+/// `Nat::phase`: it came from an external interface or on a transit VNI.
+pub const STEER: u32 = 1;
+/// `Nat::phase`: its destination is translated.
+pub const DESTINATION: u32 = 2;
+/// `Nat::phase`: its source is translated.
+pub const SOURCE: u32 = 3;
+
+#[repr(C)]
+pub struct Nat {
+    pub phase: u32,
+    /// The packet comes from outside.
+    pub inbound: bool,
+    /// It is routed to the gateway.
+    pub outbound: bool,
+    /// `leaves` applies, and `Walk::key` is the real tuple.
+    pub translated: bool,
+    /// `entry` and `opposite` are its connection's translations.
+    pub stateful: bool,
+    /// They are in `TRANSLATIONS`.
+    pub permanent: bool,
+    /// The flow cache key.
+    pub arrived: FlowKey,
+    /// The tuple as it arrived. For an ICMP error it is the reverse of the quoted tuple.
+    pub subject: ConnectionKey,
+    /// The same tuple as it leaves.
+    pub leaves: ConnectionKey,
+    pub real_ports: u32,
+    /// Offset of the transport header that an ICMP error quotes.
+    pub quoted_upper: u32,
+    pub entry: Translation,
+    pub opposite: Translation,
+    pub search: Search,
+    /// Map keys and values, kept here to save stack.
+    pub key: ConnectionKey,
+    pub table_key: NatKey,
+    pub choice: Choice,
+}
+
+/// The search for a free source port.
+#[repr(C)]
+pub struct Search {
+    pub block: BlockKey,
+    /// Ports per block; 0 if the ports are one range from `first`.
+    pub block_size: u32,
+    pub first: u32,
+    pub ports: u32,
+    /// Position of the port being tried.
+    pub position: u32,
+    pub attempts: u32,
+    /// `TRANSLATION_*` of the entries to create.
+    pub flags: u32,
+    /// The domain in the key of replies.
+    pub reply_domain: u32,
+}
+
+/// Writes the reverse of a tuple.
+#[inline(always)]
+pub fn reverse_into(to: &mut ConnectionKey, from: &ConnectionKey) {
+    (to.domain, to.protocol, to.ports) = (from.domain, from.protocol, from.ports.rotate_left(16));
+    copy(&mut to.source, &from.destination);
+    copy(&mut to.destination, &from.source);
+}

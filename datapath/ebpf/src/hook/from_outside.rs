@@ -1,0 +1,130 @@
+//! Ingress of an external interface: the fast path, and ARP and ND for external addresses. The host's own packets pass untouched.
+
+use aya_ebpf::macros::classifier;
+use aya_ebpf::programs::TcContext;
+use datapath_common::gateway::{TRANSIT_IN, Uplink};
+use datapath_common::{FLOW_TUNNEL, HERE, Reason, SLOT_TRANSLATE};
+
+use crate::base::fields::{Inner, Owner};
+use crate::base::headers::{Arp, ETHERNET, Ethernet, ether};
+use crate::base::maps::SETTINGS;
+use crate::base::owner::mac_words;
+use crate::base::packet::Packet;
+use crate::base::verdict::{TC_ACT_UNSPEC, Verdict};
+use crate::base::walk::Walk;
+use crate::base::{address, nat, tail_call};
+use crate::conntrack::flow;
+use crate::local::{arp, nd};
+use crate::nat::transit;
+use crate::output::drop::action;
+use crate::output::kernel::{self, PACKET_HOST};
+use crate::parse::{icmp, ip, outer, quick, transport};
+use crate::pipeline::chain;
+
+#[classifier]
+pub fn from_outside(ctx: TcContext) -> i32 {
+    let mut packet = Packet::new(&ctx);
+    let Some(settings) = SETTINGS.get(0) else {
+        return TC_ACT_UNSPEC;
+    };
+    if packet.tagged() || outer::ours(&mut packet, settings).is_some() {
+        return TC_ACT_UNSPEC;
+    }
+    match fast(&mut packet).or_else(|| slow(&mut packet)) {
+        Some(result) => action(result, Owner::NOBODY, packet.len()),
+        None => TC_ACT_UNSPEC,
+    }
+}
+
+#[inline(always)]
+fn fast(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
+    packet.linear(ETHERNET).ok()?;
+    let frame = packet.at::<Ethernet>(0).ok()?;
+    let (addresses, ether_type) = (frame.addresses(), frame.ether_type);
+    let walk = Walk::resume()?;
+    walk.key.ingress = TRANSIT_IN | FLOW_TUNNEL;
+    let quick = quick::parse(packet, ether_type, ETHERNET, &mut walk.key)?;
+    let entry = flow::find(walk, 0, &addresses, &address::address([packet.ifindex(), 0, 0, 0]))?;
+    if quick.longest > walk.flow.mtu as usize || quick.ttl <= 1 {
+        return None;
+    }
+    flow::tell(walk, entry, &quick)?;
+    let inner = Inner {
+        start: 0,
+        v4: quick.v4,
+        ecn: quick.ecn,
+        outer_ecn: 0,
+        outer_v4: quick.v4,
+        fast: true,
+    };
+    let owner = Owner {
+        domain: walk.flow.domain,
+        endpoint: walk.flow.endpoint,
+    };
+    Some(chain::arrive_fast(packet, walk, &inner, &quick, owner))
+}
+
+#[inline(always)]
+fn slow(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
+    let walk = Walk::start()?;
+    let frame = *packet.at::<Ethernet>(0).ok()?;
+    (walk.flow.frame, walk.key.ingress) = (frame.addresses(), TRANSIT_IN | FLOW_TUNNEL);
+    if frame.ether_type == ether::ARP {
+        return answer_arp(packet, walk).map(|()| kernel::redirect(packet.ifindex()));
+    }
+    ip::parse(packet, walk, frame.ether_type, ETHERNET)
+        .ok()?
+        .then_some(())?;
+    transport::read(packet, walk).ok()?;
+    match icmp::kind6(&walk.ip) {
+        Some(icmp::NEIGHBOUR_SOLICITATION) => {
+            return answer_nd(packet, walk).map(|()| kernel::redirect(packet.ifindex()));
+        }
+        // ND and redirects never cross a router.
+        Some(icmp::ROUTER_SOLICITATION..=icmp::REDIRECT6) => return None,
+        _ if packet.kind() != PACKET_HOST => return None,
+        _ => {}
+    }
+    // In place of a tunnel's source, the interface binds the cached flow.
+    walk.flow.outer = address::address([packet.ifindex(), 0, 0, 0]);
+    (
+        walk.arrival.vni,
+        walk.arrival.host,
+        walk.arrival.start,
+        walk.arrival.ecn,
+    ) = (TRANSIT_IN, HERE, 0, 0);
+    walk.nat.phase = nat::STEER;
+    tail_call::next(packet, SLOT_TRANSLATE).ok().map(Ok)
+}
+
+#[inline(never)]
+fn answer_arp(packet: &mut Packet, walk: &mut Walk) -> Option<()> {
+    packet.linear(ETHERNET + size_of::<Arp>()).ok()?;
+    let request = *packet.at::<Arp>(ETHERNET).ok()?;
+    walk.gateway = address::mapped(arp::requested(&request)?);
+    let uplink = announced(packet, walk, true)?;
+    arp::write(packet, &request, mac_words(&uplink.mac)).ok()
+}
+
+#[inline(never)]
+fn answer_nd(packet: &mut Packet, walk: &mut Walk) -> Option<()> {
+    walk.gateway = address::address(nd::target(packet, walk, ETHERNET).ok()?);
+    let own = mac_words(&announced(packet, walk, false)?.mac);
+    let to = Ethernet::with(walk.flow.frame, 0).source;
+    nd::write(
+        packet,
+        to,
+        address::aligned(&walk.key.source),
+        address::aligned(&walk.gateway),
+        own,
+        true,
+    )
+    .ok()
+}
+
+/// The uplink that announces `Walk::gateway` on the packet's interface.
+#[inline(always)]
+fn announced(packet: &Packet, walk: &Walk, v4: bool) -> Option<&'static Uplink> {
+    let external = transit::external(&walk.gateway, v4).filter(|_| !transit::is_node(&walk.gateway, v4))?;
+    transit::uplink_on(packet.ifindex(), external).filter(|uplink| uplink.announces != 0)
+}

@@ -1,0 +1,142 @@
+//! The stage before routing: looks up a packet's translation and translates its destination.
+
+use datapath_common::Reason;
+use datapath_common::nat::{Service, TRANSLATION_REPLY, TRANSLATION_SERVICE};
+
+use super::entries::{self, Found};
+use super::{balance, ports};
+use crate::base::headers::Ethernet;
+use crate::base::nat::reverse_into;
+use crate::base::owner::{self, mac_words, same};
+use crate::base::packet::Packet;
+use crate::base::walk::{IP_EARLY, IP_LATER, Walk};
+use crate::base::words::copy;
+use crate::conntrack::connection;
+use crate::parse::icmp::{self, Kind};
+use crate::parse::transport::is_icmp;
+use crate::stage::{answer, related};
+
+/// Translates a packet from a workload, local or remote.
+#[inline(never)]
+pub fn internal(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
+    lookup(packet, walk)?;
+    if !walk.nat.stateful && !walk.tunnelled() && may_open(walk) {
+        let to = Ethernet::with(walk.flow.frame, 0).destination;
+        match balance::service(walk) {
+            Some(service) if same(mac_words(&service.router_mac), to) => open_service(walk, service)?,
+            _ if clashes(walk) => ports::keep_source(walk, 0)?,
+            _ => {}
+        }
+    }
+    apply(walk);
+    Ok(())
+}
+
+#[inline(always)]
+fn open_service(walk: &mut Walk, service: &Service) -> Result<(), Reason> {
+    if let Err(reason) = balance::choose(walk, service, service.pool) {
+        copy(&mut walk.gateway, &walk.key.destination);
+        answer::no_host(walk);
+        return Err(reason);
+    }
+    set_target_port(walk, service);
+    // A backend would answer its own address without sending the reply.
+    if owner::has(
+        walk.source_vni,
+        &walk.nat.leaves.destination,
+        walk.ip.v4(),
+        walk.source_mac,
+    ) {
+        copy(&mut walk.nat.leaves.source, &walk.nat.subject.destination);
+    }
+    ports::keep_source(walk, TRANSLATION_SERVICE)
+}
+
+#[inline(always)]
+pub fn set_target_port(walk: &mut Walk, service: &Service) {
+    walk.nat.leaves.ports = walk.nat.subject.ports & !0xffff | u32::from(service.target_port);
+}
+
+/// Fills in `Nat::subject`, and `Nat::leaves` from the connection's translation if it has one.
+#[inline(never)]
+pub fn lookup(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
+    if icmp::kind(&walk.ip) == Kind::Error {
+        related::parse(packet, walk)?;
+        reverse_into(&mut walk.nat.subject, &walk.tuple);
+    } else {
+        connection::name(walk);
+        copy(&mut walk.nat.subject, &walk.tuple);
+    }
+    let nat = &mut walk.nat;
+    copy(&mut nat.arrived, &walk.key);
+    copy(&mut nat.leaves, &nat.subject);
+    copy(&mut nat.key, &nat.subject);
+    (nat.real_ports, nat.table_key.domain) = (nat.subject.ports, nat.subject.domain);
+    if walk.ip.is(IP_EARLY) {
+        return Ok(());
+    }
+    match entries::find(walk) {
+        Found::Missing => {}
+        Found::Stale => entries::remove(&walk.nat.key),
+        Found::Closed if walk.is_syn() => entries::remove(&walk.nat.key),
+        Found::Closed | Found::Open if applies(walk) => {
+            let nat = &mut walk.nat;
+            reverse_into(&mut nat.leaves, &nat.entry.opposite);
+            (nat.real_ports, nat.stateful, nat.translated) = (nat.entry.real_ports, true, true);
+        }
+        Found::Closed | Found::Open => {}
+    }
+    Ok(())
+}
+
+/// Whether the entry is for this packet's direction.
+#[inline(always)]
+fn applies(walk: &Walk) -> bool {
+    let reply = walk.nat.entry.flags & TRANSLATION_REPLY != 0;
+    match icmp::kind(&walk.ip) {
+        Kind::Message => false,
+        Kind::EchoRequest => !reply,
+        Kind::EchoReply => reply,
+        // A client that migrated away has left its entries here.
+        Kind::Other | Kind::Error => reply || walk.nat.inbound || !walk.tunnelled(),
+    }
+}
+
+/// Whether the packet may create a translation.
+#[inline(always)]
+pub fn may_open(walk: &Walk) -> bool {
+    !walk.ip.is(IP_LATER) && matches!(icmp::kind(&walk.ip), Kind::Other | Kind::EchoRequest)
+}
+
+/// Whether replies to a packet without state would match another connection's entry.
+#[inline(never)]
+pub fn clashes(walk: &mut Walk) -> bool {
+    reverse_into(&mut walk.nat.key, &walk.nat.leaves);
+    match entries::find(walk) {
+        Found::Missing => false,
+        Found::Open => true,
+        Found::Stale | Found::Closed => {
+            entries::remove(&walk.nat.key);
+            false
+        }
+    }
+}
+
+/// Makes `Walk::key` the real tuple.
+#[inline(always)]
+pub fn apply(walk: &mut Walk) {
+    if walk.nat.translated {
+        copy(&mut walk.key.destination, &walk.nat.leaves.destination);
+        walk.key.ports = flow_ports(walk, walk.nat.real_ports);
+    }
+}
+
+/// Converts a connection's ports to the form of `FlowKey::ports`.
+#[inline(always)]
+pub fn flow_ports(walk: &Walk, ports: u32) -> u32 {
+    match is_icmp(walk.key.protocol, walk.ip.v4()) {
+        false => ports,
+        true if icmp::kind(&walk.ip) == Kind::Error => walk.key.ports,
+        true => walk.key.ports & !0xffff | ports & 0xffff,
+    }
+}

@@ -1,0 +1,107 @@
+//! The translation maps: one entry for each direction of a connection.
+
+use aya_ebpf::bindings::BPF_NOEXIST;
+use datapath_common::ConnectionKey;
+use datapath_common::connection::State;
+use datapath_common::nat::{TRANSLATION_REPLY, Translation};
+
+use crate::base::entry;
+use crate::base::maps::{CONNECTIONS, NAT_HALF_OPEN, TRANSLATIONS};
+use crate::base::walk::Walk;
+use crate::base::words::{copy, equal};
+use crate::conntrack::connection;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Found {
+    Missing,
+    /// Its connection has expired, or its opposite entry is gone.
+    Stale,
+    /// Its TCP connection was closed or reset.
+    Closed,
+    Open,
+}
+
+/// Copies the entry for `Nat::key` and its opposite into the context. Overwrites `Walk::tuple`.
+#[inline(never)]
+pub fn find(walk: &mut Walk) -> Found {
+    let (nat, tuple) = (&mut walk.nat, &mut walk.tuple);
+    let Some(permanent) = read(&nat.key, &mut nat.entry) else {
+        return Found::Missing;
+    };
+    nat.permanent = permanent;
+    if read(&nat.entry.opposite, &mut nat.opposite).is_none() || !equal(&nat.opposite.opposite, &nat.key) {
+        return Found::Stale;
+    }
+    (tuple.domain, tuple.protocol, tuple.ports) = (nat.entry.domain, nat.key.protocol, nat.entry.real_ports);
+    copy(&mut tuple.source, &nat.key.source);
+    copy(&mut tuple.destination, &nat.entry.opposite.source);
+    if nat.entry.flags & TRANSLATION_REPLY != 0 {
+        connection::reverse(tuple);
+    }
+    state(tuple, walk.now)
+}
+
+/// The state of a connection.
+#[inline(always)]
+pub fn state(tuple: &ConnectionKey, now: u32) -> Found {
+    match connection::find(tuple, now).and_then(|_| entry::said()) {
+        None => Found::Stale,
+        Some(it) if it.state == State::Closed as u32 || it.state == State::Reset as u32 => Found::Closed,
+        Some(_) => Found::Open,
+    }
+}
+
+/// Copies an entry and returns whether it is in `TRANSLATIONS`.
+#[inline(never)]
+fn read(key: &ConnectionKey, into: &mut Translation) -> Option<bool> {
+    if entry::copied(&TRANSLATIONS, key, into).is_some() {
+        return Some(true);
+    }
+    entry::copied(&NAT_HALF_OPEN, key, into).map(|_| false)
+}
+
+/// Removes an entry, which makes its opposite stale.
+#[inline(never)]
+pub fn remove(key: &ConnectionKey) {
+    let _ = TRANSLATIONS.remove(key);
+    let _ = NAT_HALF_OPEN.remove(key);
+}
+
+/// Creates both entries, unless another CPU has taken the reply tuple `Nat::key`.
+#[inline(never)]
+pub fn reserve(walk: &mut Walk) -> bool {
+    let nat = &mut walk.nat;
+    let (entry, opposite) = (&mut nat.entry, &mut nat.opposite);
+    (entry.domain, entry.vni, entry.created) = (walk.owner.domain, walk.source_vni, walk.now);
+    (opposite.domain, opposite.vni, opposite.created) = (entry.domain, entry.vni, entry.created);
+    (entry.flags, opposite.flags) = (nat.search.flags, nat.search.flags | TRANSLATION_REPLY);
+    (entry.real_ports, opposite.real_ports) = (nat.real_ports, nat.real_ports.rotate_left(16));
+    copy(&mut entry.opposite, &nat.key);
+    copy(&mut opposite.opposite, &nat.subject);
+    nat.permanent = false;
+    nat.stateful = NAT_HALF_OPEN
+        .insert(&nat.key, &nat.opposite, BPF_NOEXIST.into())
+        .is_ok()
+        && NAT_HALF_OPEN.insert(&nat.subject, &nat.entry, 0).is_ok();
+    nat.stateful
+}
+
+/// Keeps the entries in `TRANSLATIONS` exactly while the connection is in `CONNECTIONS`, so conntrack's quotas bound both. If
+/// that map is full, they stay in the LRU.
+#[inline(never)]
+pub fn follow_connection(walk: &Walk) {
+    let (entry, opposite) = (&walk.nat.entry, &walk.nat.opposite);
+    match (walk.nat.permanent, CONNECTIONS.get_ptr(&walk.tuple).is_some()) {
+        (false, true) => {
+            let _ = TRANSLATIONS.insert(&opposite.opposite, entry, 0);
+            let _ = TRANSLATIONS.insert(&entry.opposite, opposite, 0);
+        }
+        (true, false) => {
+            let _ = NAT_HALF_OPEN.insert(&opposite.opposite, entry, 0);
+            let _ = NAT_HALF_OPEN.insert(&entry.opposite, opposite, 0);
+            let _ = TRANSLATIONS.remove(&opposite.opposite);
+            let _ = TRANSLATIONS.remove(&entry.opposite);
+        }
+        _ => {}
+    }
+}

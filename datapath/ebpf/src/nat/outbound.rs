@@ -1,0 +1,131 @@
+//! Packets to the outside: SNAT on the workload's host, and the way out of the gateway node.
+
+use datapath_common::gateway::{
+    EXIT_ROUTE, EXTERNAL_ROUTED, GATEWAY_HOST, GATEWAY_SNAT4, GATEWAY_SNAT6, Gateway, HOST_ROUTE_NODE, NODES_MAX,
+    TRANSIT_OUT,
+};
+use datapath_common::{Address, HERE, Reason, slot};
+
+use super::transit::{self, external, host_route, is_node};
+use super::{dnat, entries, ports};
+use crate::base::entry;
+use crate::base::headers::{Ethernet, protocol};
+use crate::base::maps::SETTINGS;
+use crate::base::owner::{mac_bytes, station};
+use crate::base::walk::{On, Walk};
+use crate::base::words::{copy, equal};
+use crate::conntrack::connection;
+use crate::parse::transport::is_icmp;
+use crate::stage::answer;
+
+/// Translates the source of a local workload's packet and chooses its way out.
+#[inline(always)]
+pub fn from_workload(walk: &mut Walk) -> Result<(), Reason> {
+    let gateway = entry::gateway(walk.source_vni)
+        .filter(|it| it.domain == walk.owner.domain)
+        .ok_or(Reason::NoGateway)?;
+    if gateway.flags & GATEWAY_HOST != 0 {
+        return masquerade(walk, gateway);
+    }
+    if is_node(&walk.key.destination, walk.ip.v4()) {
+        return Err(Reason::GatewayDestination);
+    }
+    if !walk.nat.stateful {
+        choose_source(walk, gateway)?;
+    }
+    if external(&walk.nat.leaves.source, walk.ip.v4()).is_none_or(|it| it.domain != walk.owner.domain) {
+        return Err(revoke(walk));
+    }
+    let uplink = entry::uplink(gateway.uplink).ok_or(Reason::NoGateway)?;
+    walk.flow.mtu = walk.flow.mtu.min(uplink.active_mtu);
+    match gateway.nodes[uplink.active as usize % NODES_MAX] {
+        HERE => transit::exit(walk, uplink),
+        peer => transit::tunnel(walk, peer, TRANSIT_OUT, (0, walk.source_vni)),
+    }
+}
+
+/// On a gateway node: checks a transit frame from a workload's host and sends it out.
+#[inline(never)]
+pub fn from_host(walk: &mut Walk) -> Result<(), Reason> {
+    let ((_, vni), mac) = (transit::header(walk), Ethernet::with(walk.flow.frame, 0).source);
+    let source = external(&walk.key.source, walk.ip.v4()).ok_or(Reason::GatewaySource)?;
+    transit::enter(walk, source.domain, vni).ok_or(Reason::GatewaySource)?;
+    walk.source_mac = mac;
+    walk.depends(On::Destination, slot::station(vni, mac_bytes(mac)));
+    if station(vni, mac).is_none_or(|sender| sender.peer != walk.arrival.host) {
+        return Err(Reason::WrongVtep);
+    }
+    let uplink = entry::gateway(source.vni).and_then(|gateway| entry::uplink(gateway.uplink));
+    transit::exit(walk, uplink.ok_or(Reason::NoGateway)?)
+}
+
+/// Whether an inner address leaves untranslated.
+#[inline(always)]
+pub fn is_routed(walk: &Walk, address: &Address) -> bool {
+    external(address, walk.ip.v4()).is_some_and(|it| it.kind == EXTERNAL_ROUTED && it.domain == walk.owner.domain)
+}
+
+#[inline(always)]
+fn choose_source(walk: &mut Walk, gateway: &Gateway) -> Result<(), Reason> {
+    if is_routed(walk, &walk.nat.subject.source) {
+        return Ok(());
+    }
+    walk.nat.table_key.number = 0;
+    copy(&mut walk.nat.table_key.address, &walk.nat.subject.source);
+    if let Some(floating) = entry::floating(&walk.nat.table_key) {
+        copy(&mut walk.nat.leaves.source, floating);
+        walk.nat.translated = true;
+        return Ok(());
+    }
+    if gateway.flags & if walk.ip.v4() { GATEWAY_SNAT4 } else { GATEWAY_SNAT6 } == 0 {
+        answer::no_route(walk);
+        return Err(Reason::GatewaySource);
+    }
+    snat(walk, 0)
+}
+
+#[inline(always)]
+fn masquerade(walk: &mut Walk, gateway: &Gateway) -> Result<(), Reason> {
+    let (settings, port) = (SETTINGS.get(0).ok_or(Reason::NoProgram)?, walk.key.ports & 0xffff);
+    // Tunnel endpoints trust the host's address.
+    if walk.key.protocol == protocol::UDP.into() && (port == settings.port || port == settings.geneve_port) {
+        return Err(Reason::GatewayDestination);
+    }
+    let route = match host_route(&walk.key.destination, walk.ip.v4()) {
+        Some(route) if route.flags & HOST_ROUTE_NODE != 0 => return Err(Reason::GatewayDestination),
+        Some(route) if route.ifindex != 0 && (gateway.uplink == 0 || gateway.uplink == route.interface) => route,
+        _ => {
+            answer::no_route(walk);
+            return Err(Reason::Unroutable);
+        }
+    };
+    if !walk.nat.stateful {
+        copy(&mut walk.nat.leaves.source, &route.source);
+        snat(walk, route.first_port)?;
+    } else if !equal(&walk.nat.leaves.source, &route.source) && !is_node(&walk.nat.leaves.source, walk.ip.v4()) {
+        return Err(revoke(walk));
+    }
+    walk.flow.mtu = walk.flow.mtu.min(route.mtu);
+    transit::leave(walk, EXIT_ROUTE, route.ifindex);
+    Ok(())
+}
+
+#[inline(always)]
+fn snat(walk: &mut Walk, first_host_port: u32) -> Result<(), Reason> {
+    let has_port =
+        matches!(walk.key.protocol as u8, protocol::TCP | protocol::UDP) || is_icmp(walk.key.protocol, walk.ip.v4());
+    if !has_port || !dnat::may_open(walk) || walk.tracked.reply {
+        return Err(Reason::GatewaySource);
+    }
+    ports::allocate(walk, first_host_port)?;
+    // The search has overwritten the tuple.
+    connection::name(walk);
+    Ok(())
+}
+
+/// Removes a translation to an address that the gateway does not have, so that the next packet gets another.
+#[inline(always)]
+fn revoke(walk: &Walk) -> Reason {
+    entries::remove(&walk.nat.subject);
+    Reason::GatewaySource
+}

@@ -1,0 +1,122 @@
+//! The ways of an outside packet: tunnels to and from gateway nodes, and the external interface.
+
+use aya_ebpf::maps::lpm_trie::Key;
+use datapath_common::gateway::{
+    EXIT_HAIRPIN, EXIT_LINK, EXIT_ROUTE, External, HOST_ROUTE_NODE, HOST_ROUTE_ON_LINK, HostRoute, Uplink,
+};
+use datapath_common::{Address, FLOW_ENCAPSULATE, Reason, RouteKey, Segment, slot};
+
+use crate::base::address::{self, aligned};
+use crate::base::entry;
+use crate::base::maps::{EXTERNALS, HOST_ROUTES};
+use crate::base::owner::{family, mac_bytes, mac_words, same};
+use crate::base::walk::{On, Walk};
+use crate::output::encap::{self, Tunnel};
+use crate::stage::route::WHOLE;
+use crate::stage::switch::segment_of;
+
+#[inline(always)]
+fn trie_key(address: &Address, v4: bool) -> Key<RouteKey> {
+    let words = aligned(address);
+    Key::new(
+        WHOLE,
+        RouteKey {
+            router: [0; 4],
+            family: family(v4),
+            address: address::address(words),
+        },
+    )
+}
+
+#[inline(never)]
+pub fn external(address: &Address, v4: bool) -> Option<&'static External> {
+    EXTERNALS.get(trie_key(address, v4))
+}
+
+#[inline(never)]
+pub fn host_route(address: &Address, v4: bool) -> Option<&'static HostRoute> {
+    HOST_ROUTES.get(trie_key(address, v4))
+}
+
+#[inline(always)]
+pub fn is_node(address: &Address, v4: bool) -> bool {
+    host_route(address, v4).is_some_and(|route| route.flags & HOST_ROUTE_NODE != 0)
+}
+
+/// The uplink of an external address, if that uses this interface.
+#[inline(always)]
+pub fn uplink_on(ifindex: u32, external: &External) -> Option<&'static Uplink> {
+    entry::uplink(entry::gateway(external.vni)?.uplink).filter(|uplink| uplink.ifindex == ifindex)
+}
+
+/// Assigns the packet to a domain and one of its segments.
+#[inline(never)]
+pub fn enter(walk: &mut Walk, domain: u32, vni: u32) -> Option<&'static Segment> {
+    walk.depends(On::Domain, slot::domain(domain));
+    walk.depends(On::Source, slot::domain(domain));
+    let segment = entry::segment(vni).filter(|segment| segment.domain == domain)?;
+    (walk.owner.domain, walk.flow.domain, walk.source_vni) = (domain, domain, vni);
+    segment_of(walk, segment);
+    Some(segment)
+}
+
+/// The hop count and number of the transit frame that arrived.
+#[inline(always)]
+pub fn header(walk: &Walk) -> (u8, u32) {
+    let [_, hops, a, b, c, d, ..] = walk.flow.frame;
+    (hops, u32::from_be_bytes([a, b, c, d]))
+}
+
+/// Sends the packet to a peer in a transit frame.
+#[inline(always)]
+pub fn tunnel(walk: &mut Walk, peer: u32, vni: u32, (hops, number): (u8, u32)) -> Result<(), Reason> {
+    let [a, b, c, d] = number.to_be_bytes();
+    leave(walk, 0, peer);
+    set_macs(walk, [2, hops, a, b, c, d], mac_bytes(walk.source_mac));
+    walk.flow.vni = vni;
+    fit_tunnel(walk)
+}
+
+/// Lowers the flow's MTU to its tunnel's, because `emit` cannot send ICMP errors.
+#[inline(never)]
+pub fn fit_tunnel(walk: &mut Walk) -> Result<(), Reason> {
+    Tunnel::to(walk.flow.target, &walk.flow, 0)?;
+    walk.flow.mtu = walk.flow.mtu.min(encap::room(&walk.flow));
+    Ok(())
+}
+
+/// Sends the packet out of this node's external interface.
+#[inline(never)]
+pub fn exit(walk: &mut Walk, uplink: &Uplink) -> Result<(), Reason> {
+    let (v4, ifindex) = (walk.ip.v4(), uplink.ifindex);
+    let next_hop = if v4 { uplink.next_hops[1] } else { uplink.next_hops[0] };
+    if ifindex == 0 || same(mac_words(&next_hop), [0; 3]) {
+        return Err(Reason::NoGateway);
+    }
+    leave(walk, EXIT_LINK, ifindex);
+    set_macs(walk, next_hop, uplink.mac);
+    match host_route(&walk.key.destination, v4) {
+        Some(route) if route.flags & HOST_ROUTE_NODE != 0 => return Err(Reason::GatewayDestination),
+        Some(route) if route.flags & HOST_ROUTE_ON_LINK != 0 && route.ifindex == ifindex => {
+            walk.flow.actions.exit = EXIT_ROUTE
+        }
+        _ => {}
+    }
+    if let Some(own) = external(&walk.key.destination, v4).and_then(|it| uplink_on(ifindex, it)) {
+        walk.flow.actions.exit = EXIT_HAIRPIN;
+        set_macs(walk, own.mac, own.mac);
+    }
+    Ok(())
+}
+
+/// Records that the destination is no local workload.
+#[inline(always)]
+pub fn leave(walk: &mut Walk, exit: u32, target: u32) {
+    walk.flow.flags |= FLOW_ENCAPSULATE;
+    (walk.flow.actions.exit, walk.flow.target, walk.flow.endpoint) = (exit, target, 0);
+}
+
+#[inline(always)]
+pub fn set_macs(walk: &mut Walk, [a, b, c, d, e, f]: [u8; 6], [g, h, i, j, k, l]: [u8; 6]) {
+    walk.flow.leaves = [a, b, c, d, e, f, g, h, i, j, k, l];
+}

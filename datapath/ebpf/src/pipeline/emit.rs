@@ -1,0 +1,101 @@
+//! Outputs flows with `FLOW_EDGE`, cached or not: removes the tunnel, rewrites the packet and sends it on.
+
+use aya_ebpf::macros::classifier;
+use aya_ebpf::programs::TcContext;
+use datapath_common::gateway::{EXIT_HAIRPIN, EXIT_ROUTE};
+use datapath_common::{FLOW_ENCAPSULATE, FLOW_GENEVE, KERNEL_DECAP_L3, Reason, Settings, ecn};
+
+use crate::base::fields::{FRAME_OFFSET_MAX, Inner, Load};
+use crate::base::headers::{ETHERNET, Ethernet, Ipv4, Ipv6, ether, protocol};
+use crate::base::maps::SETTINGS;
+use crate::base::packet::Packet;
+use crate::base::verdict::{TC_ACT_SHOT, Verdict};
+use crate::base::walk::{IP_V4, NO_ICMP, Walk};
+use crate::output::drop::action;
+use crate::output::encap::{self, Tunnel};
+use crate::output::{decap, deliver, kernel, rewrite, trace, translate};
+use crate::parse::transport;
+
+/// Called by the fast path, `commit` and `translate`.
+#[classifier]
+pub fn emit(ctx: TcContext) -> i32 {
+    let mut packet = Packet::new(&ctx);
+    let length = packet.len();
+    let (Some(walk), Some(settings)) = (Walk::resume(), SETTINGS.get(0)) else {
+        return TC_ACT_SHOT;
+    };
+    let result = try_emit(&mut packet, walk, settings);
+    action(result, walk.owner, length)
+}
+
+#[inline(always)]
+fn try_emit(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Result<Verdict, Reason> {
+    let mut protocol_agrees = true;
+    if walk.tunnelled() {
+        let inner = Inner {
+            start: walk.pending.inner.start & FRAME_OFFSET_MAX,
+            ..walk.pending.inner
+        };
+        if inner.start != 0 && needs_device(packet, walk, settings) {
+            return Ok(Verdict::Pass);
+        }
+        let congestion = ecn::decapsulated(inner.ecn, inner.outer_ecn).ok_or(Reason::Ecn)?;
+        if congestion != inner.ecn {
+            decap::mark(packet, inner.start + ETHERNET, inner.v4, congestion)?;
+        }
+        protocol_agrees = decap::shrink(packet, &inner, settings.kernel)?;
+        let load = &mut walk.pending.load;
+        (load.v4, load.ecn, load.fast) = (inner.v4, congestion, inner.fast);
+    }
+    if walk.pending.load.fast {
+        let (flags, header) = if walk.pending.load.v4 {
+            (IP_V4, size_of::<Ipv4>())
+        } else {
+            (0, size_of::<Ipv6>())
+        };
+        (walk.ip.flags, walk.ip.start, walk.ip.upper, walk.ip.icmp) = (flags, 0, header as u32, NO_ICMP);
+    }
+    rewrite::apply(packet, &walk.flow, walk.ip.v4())?;
+    translate::apply(packet, walk)?;
+    send(packet, walk, settings, protocol_agrees)
+}
+
+/// Only a tunnel device clears a GSO packet's tunnel metadata, and before Linux 6.3 corrects a packet's protocol. A packet that
+/// leaves the host again needs both.
+#[inline(always)]
+fn needs_device(packet: &Packet, walk: &Walk, settings: &Settings) -> bool {
+    let device = if walk.flow.flags & FLOW_GENEVE != 0 {
+        settings.geneve_device
+    } else {
+        settings.vxlan_device
+    };
+    let (inner, gso) = (&walk.pending.inner, packet.segment() != 0);
+    device != 0
+        && match walk.flow.flags & FLOW_ENCAPSULATE {
+            0 => gso && walk.key.protocol == protocol::UDP.into(),
+            _ => gso || inner.v4 != inner.outer_v4 && settings.kernel & KERNEL_DECAP_L3 == 0,
+        }
+}
+
+#[inline(always)]
+fn send(packet: &mut Packet, walk: &Walk, settings: &Settings, protocol_agrees: bool) -> Result<Verdict, Reason> {
+    let (flow, fast) = (&walk.flow, walk.pending.load.fast);
+    let leaves = Ethernet::with(flow.leaves, if walk.ip.v4() { ether::IPV4 } else { ether::IPV6 });
+    if flow.flags & FLOW_ENCAPSULATE != 0 && flow.actions.exit == 0 {
+        let tunnel = Tunnel::to(flow.target, flow, 0)?;
+        trace::tunnels(settings, flow, tunnel.peer.ifindex, fast);
+        let load = Load {
+            entropy: transport::entropy(walk),
+            ..walk.pending.load
+        };
+        return encap::send(packet, &leaves, &load, &tunnel, settings);
+    }
+    *packet.at_mut::<Ethernet>(0)? = leaves;
+    trace::delivers(settings, flow, fast);
+    match flow.actions.exit {
+        0 => deliver::to(packet, flow, settings, protocol_agrees),
+        EXIT_HAIRPIN => kernel::receive(flow.target),
+        EXIT_ROUTE if protocol_agrees => kernel::redirect_routed(flow.target),
+        _ => kernel::redirect(flow.target),
+    }
+}

@@ -1,0 +1,154 @@
+//! Pipeline stage for gateways, NAT and load balancers. A packet passes it before `forward` and again after the policy.
+
+use aya_ebpf::macros::classifier;
+use aya_ebpf::programs::TcContext;
+use datapath_common::gateway::TRANSIT_OUT;
+use datapath_common::nat::TRANSLATION_REPLY;
+use datapath_common::{FLOW_EDGE, FLOW_ENCAPSULATE, FLOW_TUNNEL, Reason, SLOT_EMIT, SLOT_FORWARD};
+
+use super::finish::finish;
+use super::forward;
+use crate::base::fields::{FRAME_OFFSET_MAX, NO_STATE};
+use crate::base::headers::{ETHERNET, Ethernet, protocol};
+use crate::base::packet::Packet;
+use crate::base::verdict::{TC_ACT_REDIRECT, TC_ACT_SHOT, Verdict};
+use crate::base::walk::{ANSWER_ECHO, ANSWER_NONE, IP_FRAGMENT, Walk};
+use crate::base::words::{copy, equal};
+use crate::base::{nat, tail_call};
+use crate::conntrack::{flow, fragment};
+use crate::nat::inbound::{self, is_direct};
+use crate::nat::{dnat, outbound, transit};
+use crate::output::{send, split};
+use crate::parse::icmp::{self, Kind};
+use crate::parse::{ip, transport};
+use crate::stage::answer;
+
+/// Called by `from_outside`, `vtep` and `forward`.
+#[classifier]
+pub fn translate(ctx: TcContext) -> i32 {
+    let mut packet = Packet::new(&ctx);
+    let length = packet.len();
+    let Some(walk) = Walk::resume() else { return TC_ACT_SHOT };
+    let result = match walk.nat.phase {
+        nat::STEER => steer(&mut packet, walk),
+        nat::DESTINATION => dnat::internal(&mut packet, walk).and_then(|()| tail_call::next(&mut packet, SLOT_FORWARD)),
+        _ => source(walk).and_then(|()| forward::chain_or_commit(&mut packet, walk)),
+    };
+    if walk.tunnelled() && !is_direct(walk) {
+        walk.answer = ANSWER_NONE;
+    }
+    finish(&ctx, walk, result, length)
+}
+
+/// Handles a packet that has its external addresses.
+#[inline(always)]
+fn steer(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
+    if !is_direct(walk) {
+        parse_transit(packet, walk)?;
+    }
+    if walk.arrival.vni == TRANSIT_OUT {
+        outbound::from_host(walk)?;
+    } else {
+        inbound::classify(packet, walk)?;
+        if !walk.nat.inbound {
+            return Ok(Verdict::Pass);
+        }
+        to_workload(walk)?;
+        if walk.answer == ANSWER_ECHO {
+            return Ok(Verdict::Router);
+        }
+        match check_limits(packet, walk) {
+            Err(Reason::Mtu) if walk.answer == ANSWER_NONE && split::is_allowed(packet, walk) => {
+                return split::in_two(packet, walk.flow.mtu).map(|()| Verdict::Redirect(TC_ACT_REDIRECT));
+            }
+            result => result?,
+        }
+        if walk.flow.endpoint != 0 {
+            return tail_call::next(packet, SLOT_FORWARD);
+        }
+    }
+    pass_on(packet, walk)?;
+    tail_call::next(packet, SLOT_EMIT)
+}
+
+#[inline(never)]
+fn to_workload(walk: &mut Walk) -> Result<(), Reason> {
+    fragment::remember(walk);
+    inbound::steer(walk)
+}
+
+#[inline(never)]
+fn parse_transit(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
+    let start = walk.arrival.start as usize & FRAME_OFFSET_MAX;
+    packet.linear(start + ETHERNET)?;
+    let frame = *packet.at::<Ethernet>(start)?;
+    (walk.flow.frame, walk.key.ingress) = (frame.addresses(), walk.arrival.vni | FLOW_TUNNEL);
+    if !ip::parse(packet, walk, frame.ether_type, start + ETHERNET)? {
+        return Err(Reason::EtherType);
+    }
+    transport::read(packet, walk)
+}
+
+/// Checks the TTL and size of a packet from the external interface.
+#[inline(never)]
+fn check_limits(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
+    if !is_direct(walk) {
+        return Ok(());
+    }
+    if walk.ip.ttl <= 1 {
+        answer::time_exceeded(walk);
+        return Err(Reason::TtlExceeded);
+    }
+    if send::load(packet, walk)?.longest > walk.flow.mtu as usize {
+        if !split::is_allowed(packet, walk) {
+            answer::too_big(walk, walk.flow.mtu);
+        }
+        return Err(Reason::Mtu);
+    }
+    // The first part of a split packet still has the whole payload.
+    if walk.ip.is(IP_FRAGMENT) && packet.len() > walk.flow.mtu + ETHERNET as u32 {
+        packet.resize(walk.ip.end as usize)?;
+    }
+    Ok(())
+}
+
+/// Records and caches a flow that passes this host untranslated.
+#[inline(never)]
+fn pass_on(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
+    walk.nat.translated = false;
+    walk.flow.flags |= FLOW_EDGE;
+    walk.flow.actions.ports = walk.key.ports;
+    copy(&mut walk.flow.actions.source, &walk.key.source);
+    copy(&mut walk.flow.actions.destination, &walk.key.destination);
+    walk.cache &= !walk.turns() && icmp::kind(&walk.ip) == Kind::Other;
+    flow::remember(walk);
+    forward::prepare_output(packet, walk)
+}
+
+/// Translates the source and records the actions.
+#[inline(never)]
+fn source(walk: &mut Walk) -> Result<(), Reason> {
+    walk.flow.actions.exit = 0;
+    if walk.nat.outbound {
+        outbound::from_workload(walk)?;
+    } else if walk.flow.flags & FLOW_ENCAPSULATE != 0 {
+        // The client has migrated, and its new host translates.
+        if walk.nat.entry.flags & TRANSLATION_REPLY != 0 {
+            return Ok(());
+        }
+        transit::fit_tunnel(walk)?;
+    }
+    // An expired untranslated flow may have left a cached reply. For TCP, the handshake replaces it.
+    if walk.tracked.state == NO_STATE && !walk.nat.outbound && walk.key.protocol == protocol::UDP.into() {
+        flow::forget_both(walk);
+    }
+    walk.flow.flags |= FLOW_EDGE;
+    walk.flow.actions.ports = dnat::flow_ports(walk, walk.nat.leaves.ports);
+    copy(&mut walk.flow.actions.destination, &walk.nat.leaves.destination);
+    copy(&mut walk.flow.actions.source, &walk.nat.leaves.source);
+    // An ICMP error from a router on the path keeps its source, unless it leaves the domain.
+    if !walk.nat.outbound && !equal(&walk.key.source, &walk.nat.subject.source) {
+        copy(&mut walk.flow.actions.source, &walk.key.source);
+    }
+    Ok(())
+}

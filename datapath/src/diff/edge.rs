@@ -1,0 +1,81 @@
+//! Map operations for gateways and load balancers. Their order does not affect isolation: the programs check the domain of every
+//! entry, and drop what has no translation.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use datapath_common::nat::{BlockKey, NatKey};
+use datapath_common::slot;
+
+use super::{come, gone, never};
+use crate::table::registry::{Entry, Key, Operation, Tables};
+
+/// Adds before it removes, and then invalidates the cached flows of `domains`.
+pub(crate) fn diff(installed: &Tables, wanted: &Tables, domains: impl IntoIterator<Item = u32>) -> Vec<Operation> {
+    let mut operations = Vec::new();
+    macro_rules! tables {
+        ($($field:ident $variant:ident),+) => {
+            $(operations.extend(
+                come(&installed.$field, &wanted.$field, never).map(|(k, v)| Operation::Put(Entry::$variant(k, v))),
+            );)+
+            $(operations.extend(
+                gone(&installed.$field, &wanted.$field, never).map(|k| Operation::Remove(Key::$variant(k))),
+            );)+
+        };
+    }
+    tables!(backends Backend, services Service, port_owners PortOwner, port_blocks PortBlock);
+    // The tables above affect only new connections.
+    let uncached = operations.len();
+    tables!(host_routes HostRoute, gateways Gateway, externals External, floating Floating);
+    if operations.len() > uncached {
+        operations.extend(domains.into_iter().map(|domain| Operation::Bump(slot::domain(domain))));
+    }
+    operations
+}
+
+impl Tables {
+    /// A domain's entries of these tables.
+    pub(crate) fn edge_of(&self, domain: u32) -> Self {
+        let block = |domain| BlockKey {
+            domain,
+            endpoint: 0,
+            v4: 0,
+            index: 0,
+        };
+        let mut own = Self {
+            floating: of(&self.floating, domain),
+            port_owners: of(&self.port_owners, domain),
+            services: of(&self.services, domain),
+            backends: of(&self.backends, domain),
+            ..Self::default()
+        };
+        own.gateways
+            .extend(self.gateways.iter().filter(|(_, it)| it.domain == domain));
+        own.externals
+            .extend(self.externals.iter().filter(|(_, it)| it.domain == domain));
+        own.port_blocks
+            .extend(self.port_blocks.range(block(domain)..block(domain + 1)));
+        own
+    }
+
+    /// The pools that services refer to.
+    pub(crate) fn pools(&self) -> BTreeSet<u64> {
+        self.services.values().flat_map(|it| [it.pool, it.previous]).collect()
+    }
+
+    /// The domains that have a gateway.
+    pub(crate) fn gateway_domains(&self) -> BTreeSet<u32> {
+        self.gateways.values().map(|it| it.domain).collect()
+    }
+}
+
+fn of<V: Copy>(table: &BTreeMap<NatKey, V>, domain: u32) -> BTreeMap<NatKey, V> {
+    let first = |domain| NatKey {
+        domain,
+        number: 0,
+        address: [0; 16],
+    };
+    table
+        .range(first(domain)..first(domain + 1))
+        .map(|(key, value)| (*key, *value))
+        .collect()
+}

@@ -1,0 +1,238 @@
+//! Lowers gateways, floating IPs and load balancers.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use datapath_common::gateway::{self as map, External};
+use datapath_common::nat::{BlockKey, NatKey, PortBlock, Service, backend_id};
+use datapath_common::{Address, HERE, StationKey};
+use ipnet::IpNet;
+use membership::id::NodeId;
+use overlay::forwarding::edge::{Edge, Gateway, Member};
+use overlay::forwarding::{Forwarding, Place};
+use overlay::name::NetworkName;
+use overlay::object::gateway::GatewayMode;
+use overlay::object::load_balancer::Affinity;
+
+use super::{NOWHERE, Tunnels, flag, maglev, routes};
+use crate::sys::links::fnv1a;
+use crate::table::ids::DomainNumbers;
+use crate::table::registry::Tables;
+use crate::table::tables::address;
+
+/// The backends of each pool.
+pub(crate) type Pools = BTreeMap<u64, Vec<Address>>;
+
+/// A domain's edge with this host's numbers. It is kept, so that a health change needs nothing else.
+#[derive(Debug)]
+pub(crate) struct LocalEdge {
+    pub(crate) edge: Edge,
+    pub(crate) numbers: DomainNumbers,
+    peers: BTreeMap<NodeId, u32>,
+    /// VNI and router MAC.
+    segments: BTreeMap<NetworkName, (u32, [u8; 6])>,
+}
+
+impl LocalEdge {
+    pub(crate) fn new(wanted: &Forwarding, numbers: &DomainNumbers, tunnels: &Tunnels) -> Self {
+        let segments = wanted.networks.iter().filter_map(|(name, it)| {
+            Some((
+                name.clone(),
+                (it.vni.get(), wanted.routers.get(it.router.as_ref()?)?.mac.octets()),
+            ))
+        });
+        Self {
+            edge: wanted.edge.clone(),
+            numbers: numbers.clone(),
+            peers: tunnels.hosts.clone(),
+            segments: segments.collect(),
+        }
+    }
+
+    pub(crate) fn lower(&self, installed: &Tables) -> (Tables, Pools) {
+        let mut tables = Tables::default();
+        for gateway in self.edge.gateways.values() {
+            self.gateway(gateway, &mut tables);
+        }
+        for (name, member) in &self.edge.members {
+            let Some((_, gateway)) = self.edge.gateway_of(&member.network) else {
+                continue;
+            };
+            self.member(member, gateway, &mut tables);
+            if let Some(endpoint) = self.numbers.endpoints.get(name) {
+                self.local_member(*endpoint, member, &mut tables);
+            }
+        }
+        let pools = self.services(installed, &mut tables);
+        (tables, pools)
+    }
+
+    fn gateway(&self, gateway: &Gateway, tables: &mut Tables) {
+        let (spec, host) = (&gateway.spec, gateway.spec.mode == GatewayMode::Host);
+        let value = map::Gateway {
+            uplink: if host {
+                spec.interface.as_ref().map_or(0, |name| fnv1a(name.as_bytes()))
+            } else {
+                gateway.uplink()
+            },
+            domain: self.numbers.domain,
+            flags: flag(host, map::GATEWAY_HOST)
+                | flag(spec.snat_addresses.iter().any(IpAddr::is_ipv4), map::GATEWAY_SNAT4)
+                | flag(spec.snat_addresses.iter().any(IpAddr::is_ipv6), map::GATEWAY_SNAT6),
+            nodes: std::array::from_fn(|position| match gateway.nodes.get(position) {
+                Some(Some(Place::Here)) => HERE,
+                Some(Some(Place::Host(host))) => self.peers.get(host).copied().unwrap_or(NOWHERE),
+                _ => NOWHERE,
+            }),
+        };
+        let vnis: Vec<u32> = gateway
+            .networks
+            .iter()
+            .filter_map(|network| Some(self.segments.get(network)?.0))
+            .collect();
+        tables.gateways.extend(vnis.iter().map(|vni| (*vni, value)));
+        let Some(&vni) = vnis.first() else { return };
+        let mut add = |prefix: IpNet, kind| {
+            tables.externals.insert(
+                routes::key(&prefix),
+                External {
+                    block_size: spec.block_size().into(),
+                    ..self.external(vni, kind)
+                },
+            );
+        };
+        spec.routed_prefixes
+            .iter()
+            .for_each(|it| add(it.net(), map::EXTERNAL_ROUTED));
+        spec.virtual_addresses
+            .iter()
+            .for_each(|it| add((*it).into(), map::EXTERNAL_VIRTUAL));
+        spec.snat_addresses
+            .iter()
+            .for_each(|it| add((*it).into(), map::EXTERNAL_SNAT));
+        self.edge
+            .frontends()
+            .filter(|it| spec.pools(it.address))
+            .for_each(|it| add(it.address.into(), map::EXTERNAL_SERVICE));
+    }
+
+    fn member(&self, member: &Member, gateway: &Gateway, tables: &mut Tables) {
+        let station = StationKey {
+            vni: member.station.0.get(),
+            mac: member.station.1.octets(),
+            zero: [0; 2],
+        };
+        for (inner, floating) in &member.floating {
+            let external = External {
+                inner: address(*inner),
+                ..self.external(station.vni, map::EXTERNAL_FLOATING)
+            };
+            tables.externals.insert(routes::key(&(*floating).into()), external);
+        }
+        if gateway.position().is_some() {
+            tables.port_owners.extend(
+                member
+                    .blocks
+                    .iter()
+                    .map(|it| (self.key(it.first.into(), address(it.address)), station)),
+            );
+        }
+    }
+
+    fn local_member(&self, endpoint: u32, member: &Member, tables: &mut Tables) {
+        tables.floating.extend(
+            member
+                .floating
+                .iter()
+                .map(|(inner, floating)| (self.key(0, address(*inner)), address(*floating))),
+        );
+        for backend in member.serves.iter().map(|(_, backend, _)| address(*backend)) {
+            let words = std::array::from_fn(|index| u32::from_ne_bytes(backend.as_chunks().0[index]));
+            tables.backends.insert(self.key(backend_id(words), [0; 16]), backend);
+        }
+        for v4 in [true, false] {
+            let usable = member
+                .blocks
+                .iter()
+                .filter(|it| !it.retiring && it.address.is_ipv4() == v4);
+            let blocks = usable.clone().count() as u32;
+            tables.port_blocks.extend((0..).zip(usable).map(|(index, it)| {
+                (
+                    BlockKey {
+                        domain: self.numbers.domain,
+                        endpoint,
+                        v4: v4.into(),
+                        index,
+                    },
+                    PortBlock {
+                        address: address(it.address),
+                        first: it.first.into(),
+                        size: it.size.into(),
+                        blocks,
+                    },
+                )
+            }));
+        }
+    }
+
+    fn services(&self, installed: &Tables, tables: &mut Tables) -> Pools {
+        let mut pools = Pools::new();
+        for (name, backends) in self.edge.health.backends(&self.edge) {
+            let balancer = &self.edge.balancers[name];
+            let affinity = (balancer.spec.affinity == Some(Affinity::ClientAddress)).into();
+            for frontend in &balancer.frontends {
+                let Some(&(_, router_mac)) = frontend.scope.first().and_then(|it| self.segments.get(it)) else {
+                    continue;
+                };
+                let addresses: Vec<_> = frontend.pool(&backends).into_iter().map(address).collect();
+                let pool = maglev::id(&addresses);
+                pools.insert(pool, addresses);
+                for port in balancer.spec.ports.iter() {
+                    let key = self.key(
+                        (port.protocol as u32) << 16 | u32::from(port.port.get()),
+                        address(frontend.address),
+                    );
+                    let before = installed.services.get(&key).filter(|_| frontend.network.is_none());
+                    let previous = before.map_or(0, |it| {
+                        if [0, pool].contains(&it.pool) {
+                            it.previous
+                        } else {
+                            it.pool
+                        }
+                    });
+                    tables.services.insert(
+                        key,
+                        Service {
+                            pool,
+                            previous,
+                            router_mac,
+                            target_port: port.target(),
+                            affinity,
+                            zero: 0,
+                        },
+                    );
+                }
+            }
+        }
+        pools.remove(&0);
+        pools
+    }
+
+    fn key(&self, number: u32, address: Address) -> NatKey {
+        NatKey {
+            domain: self.numbers.domain,
+            number,
+            address,
+        }
+    }
+
+    fn external(&self, vni: u32, kind: u32) -> External {
+        External {
+            domain: self.numbers.domain,
+            vni,
+            kind,
+            block_size: 0,
+            inner: [0; 16],
+        }
+    }
+}

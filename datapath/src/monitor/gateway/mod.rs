@@ -1,0 +1,115 @@
+//! Gateway failover. Every host probes the gateway nodes, whose datapaths reply with their readiness, and chooses for itself.
+
+mod election;
+mod node;
+mod segment;
+mod uplink;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use aya::Ebpf;
+use datapath_common::gateway::{ReadinessKey, Uplink};
+use datapath_common::probe::readiness_request;
+use overlay::fact::Vtep;
+
+use self::uplink::Watched;
+use super::probe::Request;
+use super::probe::sockets::Sockets;
+use crate::bpf::maps::elements;
+use crate::error::Error;
+use crate::lower::Local;
+use crate::sys::bpf_syscall::Elements;
+use crate::sys::netlink::Netlink;
+use crate::table::tables::address;
+
+/// The time between rounds.
+pub const GATEWAY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Gateways that have the same nodes, interface and next hops.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WantedUplink {
+    /// The tunnel endpoints of the nodes; `None` for this host and for unknown ones.
+    pub nodes: Vec<Option<Vtep>>,
+    /// This host's position among them.
+    pub own: Option<usize>,
+    /// The external interface.
+    pub interface: String,
+    /// The upstream routers.
+    pub next_hops: Vec<IpAddr>,
+    /// The addresses to announce.
+    pub addresses: BTreeSet<IpAddr>,
+}
+
+/// An uplink as this host sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UplinkStatus {
+    /// The input of [`crate::Datapath::set_uplinks`].
+    pub uplink: Uplink,
+    /// The state of each node: `ready`, `drained`, `down` or `unreachable`.
+    pub nodes: Vec<&'static str>,
+    /// What is wrong with this host as a gateway node.
+    pub problem: Option<String>,
+}
+
+/// Probes gateway nodes and next hops, and announces external addresses.
+#[derive(Debug)]
+pub struct GatewayMonitor {
+    local: Local,
+    netlink: Netlink,
+    sockets: Sockets,
+    replies: Elements<ReadinessKey, u32>,
+    installed: Elements<u64, Uplink>,
+    watched: BTreeMap<u64, Watched>,
+    rounds: u64,
+}
+
+impl GatewayMonitor {
+    pub(crate) fn open(ebpf: &Ebpf, local: Local) -> Result<Self, Error> {
+        Ok(Self {
+            local,
+            netlink: Netlink::connect()?,
+            sockets: Sockets::default(),
+            replies: elements(ebpf, "READINESS")?,
+            installed: elements(ebpf, "UPLINKS")?,
+            watched: BTreeMap::new(),
+            rounds: 0,
+        })
+    }
+
+    /// Reads the replies to the last round and sends the next. Call it every [`GATEWAY_INTERVAL`].
+    pub async fn round(
+        &mut self,
+        wanted: &BTreeMap<u64, WantedUplink>,
+        drained: bool,
+    ) -> Result<BTreeMap<u64, UplinkStatus>, Error> {
+        if self.netlink.is_closed() {
+            self.netlink = Netlink::connect()?;
+        }
+        self.rounds += 1;
+        self.watched.retain(|id, _| wanted.contains_key(id));
+        let (replies, mut statuses) = (BTreeMap::from_iter(self.replies.drain()?), BTreeMap::new());
+        for (&id, wanted) in wanted {
+            let reply = |node| replies.get(&ReadinessKey { uplink: id, node }).copied();
+            let nodes = wanted.nodes.iter().map(|vtep| {
+                let ends = self.local.tunnel(vtep.as_ref()?)?;
+                let request = Request {
+                    ends,
+                    sequence: 0,
+                    nonce: id,
+                    size: 0,
+                    lane: self.rounds,
+                };
+                // A probe that cannot be sent counts as lost.
+                let _ = self.sockets.send(&request, self.local.port, &readiness_request(id));
+                reply(address(ends.1))
+            });
+            let (nodes, installed) = (Vec::from_iter(nodes), self.installed.get(&id)?);
+            let watched = self.watched.entry(id).or_insert_with(|| Watched::new(id, installed));
+            watched.observe(&nodes, reply([0; 16]).is_some());
+            statuses.insert(id, watched.decide(&self.netlink, wanted, drained).await);
+        }
+        Ok(statuses)
+    }
+}

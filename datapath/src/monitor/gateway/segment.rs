@@ -1,0 +1,173 @@
+//! A gateway node's own frames on the external segment: next hop probes, announcements and heartbeats.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+
+use datapath_common::probe::PROBE_ETHER_TYPE;
+use etherparse::PacketBuilder;
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
+use overlay::name::Mac;
+
+use super::election::Heartbeat;
+use crate::sys::packet_socket::PacketSocket;
+
+const BROADCAST: [u8; 6] = [0xff; 6];
+const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+const SOLICITATION: u8 = 135;
+const ADVERTISEMENT: u8 = 136;
+/// The Router and Override flags.
+const UNSOLICITED: u8 = 0xa0;
+
+#[derive(Debug)]
+pub(super) struct Segment {
+    pub(super) ifindex: u32,
+    pub(super) mac: Mac,
+    /// The sender of ARP requests. Without an address they are probes (RFC 5227).
+    pub(super) ipv4: Ipv4Addr,
+    arp: PacketSocket,
+    nd: PacketSocket,
+    heartbeats: PacketSocket,
+    /// Holds the multicast memberships.
+    groups: Option<UdpSocket>,
+}
+
+impl Segment {
+    pub(super) fn open(ifindex: u32, mac: Mac) -> io::Result<Self> {
+        Ok(Self {
+            ifindex,
+            mac,
+            ipv4: Ipv4Addr::UNSPECIFIED,
+            // Only ARP replies, and ICMPv6 of one type.
+            arp: PacketSocket::open(ifindex, 0x0806, &[(21, 2)])?,
+            nd: PacketSocket::open(ifindex, 0x86dd, &[(20, 58), (54, ADVERTISEMENT)])?,
+            heartbeats: PacketSocket::open(ifindex, PROBE_ETHER_TYPE, &[])?,
+            groups: None,
+        })
+    }
+
+    /// Has the NIC and snooping switches pass neighbour solicitations for these addresses.
+    pub(super) fn listen_for(&mut self, addresses: &BTreeSet<IpAddr>) {
+        let groups = socket(AddressFamily::Inet6, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)
+            .ok()
+            .map(UdpSocket::from);
+        for address in addresses {
+            if let (IpAddr::V6(address), Some(groups)) = (address, &groups) {
+                // Fails if another address has the same group.
+                let _ = groups.join_multicast_v6(&solicited_node(*address), self.ifindex);
+            }
+        }
+        self.groups = groups;
+    }
+
+    /// Asks a next hop for its MAC address, by unicast if that is known.
+    pub(super) fn probe(&self, hop: IpAddr, known: Option<[u8; 6]>) {
+        match hop {
+            IpAddr::V4(hop) => self.arp(known.unwrap_or(BROADCAST), self.ipv4, hop),
+            IpAddr::V6(hop) => self.nd(
+                known.map_or_else(|| group(solicited_node(hop)), |mac| (mac, hop)),
+                SOLICITATION,
+                hop,
+            ),
+        }
+    }
+
+    /// The neighbours that replied since the last call.
+    pub(super) fn replies(&self) -> BTreeMap<IpAddr, [u8; 6]> {
+        let arp = self
+            .arp
+            .receive()
+            .map(|frame| (field::<4>(&frame, 28).into(), field(&frame, 22)));
+        // A VRRP router's virtual MAC is in the option, which a reply to a unicast may lack.
+        let nd = self.nd.receive().map(|frame| {
+            (
+                field::<16>(&frame, 62).into(),
+                field(&frame, if frame[78] == 2 { 80 } else { 6 }),
+            )
+        });
+        arp.chain(nd).collect()
+    }
+
+    /// Sends a gratuitous ARP request or an unsolicited neighbour advertisement.
+    pub(super) fn announce(&self, address: IpAddr) {
+        match address {
+            IpAddr::V4(address) => self.arp(BROADCAST, address, address),
+            IpAddr::V6(address) => self.nd(group(ALL_NODES), ADVERTISEMENT, address),
+        }
+    }
+
+    /// The payload is the uplink's ID and a byte each for position, level and isolation.
+    pub(super) fn send_heartbeat(&self, uplink: u64, own: Heartbeat) {
+        let state = [own.position as u8, own.level, own.isolated.into()];
+        self.heartbeats.send(
+            &[
+                &BROADCAST[..],
+                &own.mac,
+                &PROBE_ETHER_TYPE.to_be_bytes(),
+                &uplink.to_be_bytes(),
+                &state,
+            ]
+            .concat(),
+        );
+    }
+
+    pub(super) fn heartbeats(&self, uplink: u64) -> Vec<Heartbeat> {
+        let frames = self
+            .heartbeats
+            .receive()
+            .filter(|frame| field(frame, 14) == uplink.to_be_bytes());
+        frames
+            .map(|frame| Heartbeat {
+                position: frame[22].into(),
+                level: frame[23],
+                isolated: frame[24] != 0,
+                mac: field(&frame, 6),
+            })
+            .collect()
+    }
+
+    fn arp(&self, to: [u8; 6], sender: Ipv4Addr, target: Ipv4Addr) {
+        const REQUEST: [u8; 10] = [0x08, 0x06, 0, 1, 0x08, 0x00, 6, 4, 0, 1];
+        let mac = self.mac.octets();
+        self.arp.send(
+            &[
+                &to[..],
+                &mac,
+                &REQUEST,
+                &mac,
+                &sender.octets(),
+                &[0; 6],
+                &target.octets(),
+            ]
+            .concat(),
+        );
+    }
+
+    fn nd(&self, to: ([u8; 6], Ipv6Addr), kind: u8, target: Ipv6Addr) {
+        let (flags, option) = if kind == SOLICITATION { (0, 1) } else { (UNSOLICITED, 2) };
+        let (mut frame, body) = (
+            Vec::new(),
+            [&target.octets()[..], &[option, 1], &self.mac.octets()].concat(),
+        );
+        let ip =
+            PacketBuilder::ethernet2(self.mac.octets(), to.0).ipv6(self.mac.link_local().octets(), to.1.octets(), 255);
+        ip.icmpv6_raw(kind, 0, [flags, 0, 0, 0])
+            .write(&mut frame, &body)
+            .expect("the body has 24 bytes");
+        self.nd.send(&frame);
+    }
+}
+
+fn solicited_node(address: Ipv6Addr) -> Ipv6Addr {
+    let [.., a, b] = address.segments();
+    Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00 | a, b)
+}
+
+fn group(address: Ipv6Addr) -> ([u8; 6], Ipv6Addr) {
+    let [.., a, b, c, d] = address.octets();
+    ([0x33, 0x33, a, b, c, d], address)
+}
+
+fn field<const N: usize>(frame: &[u8], offset: usize) -> [u8; N] {
+    std::array::from_fn(|index| frame[offset + index])
+}

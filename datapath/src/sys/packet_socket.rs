@@ -1,0 +1,83 @@
+//! A non-blocking packet socket for one interface and EtherType.
+
+use std::io;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+
+use nix::errno::Errno;
+use nix::libc;
+use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, recv, send, socket};
+
+/// Enough for ARP and ND.
+const SNAP_LENGTH: usize = 96;
+/// Most frames per call of `receive`.
+const BATCH: usize = 1024;
+
+#[derive(Debug)]
+pub(crate) struct PacketSocket(OwnedFd);
+
+impl PacketSocket {
+    /// Receives the frames that have these bytes at these offsets.
+    pub(crate) fn open(ifindex: u32, ether_type: u16, bytes: &[(u32, u8)]) -> io::Result<Self> {
+        let socket = socket(
+            AddressFamily::Packet,
+            SockType::Raw,
+            SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK,
+            None,
+        )?;
+        let op = |code: u32, jt, k| libc::sock_filter {
+            code: code as u16,
+            jt,
+            jf: 0,
+            k,
+        };
+        let tests = bytes.iter().flat_map(|(offset, byte)| {
+            [
+                op(libc::BPF_LD | libc::BPF_B | libc::BPF_ABS, 0, *offset),
+                op(libc::BPF_JMP | libc::BPF_JEQ, 1, (*byte).into()),
+                op(libc::BPF_RET, 0, 0),
+            ]
+        });
+        let mut code: Vec<_> = tests.chain([op(libc::BPF_RET, 0, SNAP_LENGTH as u32)]).collect();
+        let filter = libc::sock_fprog {
+            len: code.len() as u16,
+            filter: code.as_mut_ptr(),
+        };
+        // SAFETY: the filter and its code are valid for the call, which copies them.
+        Errno::result(unsafe {
+            libc::setsockopt(
+                socket.as_raw_fd(),
+                libc::SOL_SOCKET,
+                libc::SO_ATTACH_FILTER,
+                (&raw const filter).cast(),
+                size_of_val(&filter) as u32,
+            )
+        })?;
+        let at = libc::sockaddr_ll {
+            sll_family: libc::AF_PACKET as u16,
+            sll_protocol: ether_type.to_be(),
+            sll_ifindex: ifindex.cast_signed(),
+            sll_hatype: 0,
+            sll_pkttype: 0,
+            sll_halen: 0,
+            sll_addr: [0; 8],
+        };
+        // SAFETY: the address has the given size.
+        Errno::result(unsafe { libc::bind(socket.as_raw_fd(), (&raw const at).cast(), size_of_val(&at) as u32) })?;
+        Ok(Self(socket))
+    }
+
+    /// Sends a frame, or loses it as a link might.
+    pub(crate) fn send(&self, frame: &[u8]) {
+        let _ = send(self.0.as_raw_fd(), frame, MsgFlags::empty());
+    }
+
+    /// The waiting frames, cut or padded with zeros.
+    pub(crate) fn receive(&self) -> impl Iterator<Item = [u8; SNAP_LENGTH]> {
+        (0..BATCH).map_while(|_| {
+            let mut frame = [0; SNAP_LENGTH];
+            recv(self.0.as_raw_fd(), &mut frame, MsgFlags::empty())
+                .ok()
+                .map(|_| frame)
+        })
+    }
+}

@@ -1,0 +1,53 @@
+//! The status of gateways and load balancers.
+
+use membership::id::Label;
+use overlay::forwarding::backends::BackendState;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A node of a gateway.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct GatewayNode {
+    /// Its name.
+    pub name: String,
+    /// `ready`, `drained`, `down` or `unreachable`.
+    pub state: String,
+}
+
+/// An endpoint's SNAT ports.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct EndpointPorts {
+    /// Its name.
+    pub endpoint: String,
+    /// Ports of open connections.
+    pub used: usize,
+    /// Ports in its blocks; 0 in mode `host`.
+    pub allocated: usize,
+    /// It ran out of ports within the last minute.
+    pub exhausted: bool,
+}
+
+/// A backend of a load balancer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackendStatus {
+    /// Its endpoint's name.
+    pub endpoint: String,
+    /// Its address.
+    pub address: String,
+    /// Its state.
+    pub state: BackendState,
+}
+
+/// A gateway as one host sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) domain: Label,
+    pub(crate) gateway: Label,
+    /// This host answers for the external addresses.
+    pub(crate) announces: bool,
+    /// The node that this host sends through, if that works.
+    pub(crate) active: Option<String>,
+    pub(crate) nodes: Vec<GatewayNode>,
+    pub(crate) problem: Option<String>,
+    pub(crate) ports: Vec<EndpointPorts>,
+}

@@ -1,0 +1,125 @@
+//! Runs the gateway monitor and programs its decisions; drains nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use datapath::{GATEWAY_INTERVAL, GatewayMonitor, WantedUplink};
+use overlay::forwarding::Place;
+use overlay::view::edge::SINCE;
+use tokio::time::sleep;
+
+use crate::api::types::error::ApiError;
+use crate::api::types::nodes::NodeDrained;
+use crate::endpoint::local::LocalEndpoints;
+use crate::reconcile::gateways::is_drained;
+use crate::reconcile::wire::{Request, Response};
+
+const DRAIN_MAX: Duration = Duration::from_secs(10);
+/// The time for replies in the first rounds after a change, so that a new gateway works at once.
+const FIRST_INTERVAL: Duration = Duration::from_millis(10);
+
+pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
+    let reconcile = &local.waiter.reconcile;
+    let (mut force, mut wanted, mut programmed) = (reconcile.force(), BTreeMap::new(), BTreeMap::new());
+    force.mark_changed();
+    loop {
+        let before = wanted.len();
+        if force.borrow_and_update().has_changed() || wanted.is_empty() {
+            wanted = uplinks(local);
+        }
+        match monitor.round(&wanted, is_drained(&local.membership)).await {
+            Ok(statuses) => {
+                let uplinks: BTreeMap<_, _> = statuses.iter().map(|(id, it)| (*id, it.uplink)).collect();
+                if uplinks != programmed {
+                    match reconcile
+                        .with_datapath(|datapath| datapath.set_uplinks(&uplinks).map(|()| uplinks))
+                        .await
+                    {
+                        Ok(uplinks) => programmed = uplinks,
+                        Err(error) => tracing::warn!(%error, "cannot program gateways"),
+                    }
+                }
+                let old = std::mem::replace(&mut reconcile.directory.write().uplinks, statuses.clone());
+                for (id, it) in statuses
+                    .iter()
+                    .filter(|(id, it)| old.get(id).is_some_and(|old| old.nodes != it.nodes))
+                {
+                    tracing::info!(interface = wanted[id].interface, nodes = ?it.nodes, problem = it.problem, "gateway nodes changed");
+                }
+            }
+            Err(error) => tracing::warn!(%error, "cannot probe gateways"),
+        }
+        if !wanted.is_empty() {
+            sleep(if wanted.len() > before {
+                FIRST_INTERVAL
+            } else {
+                GATEWAY_INTERVAL
+            })
+            .await;
+        } else if force.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn uplinks(local: &LocalEndpoints) -> BTreeMap<u64, WantedUplink> {
+    let edges: Vec<_> = local
+        .waiter
+        .reconcile
+        .directory
+        .read()
+        .domains
+        .values()
+        .map(|it| it.edge.clone())
+        .collect();
+    let mut uplinks = BTreeMap::new();
+    for edge in edges {
+        for gateway in edge.gateways.values().filter(|it| !it.nodes.is_empty()) {
+            let vtep = |node: &Option<Place>| match node {
+                Some(Place::Host(host)) => local.sight.cluster().hosts.get(host).cloned(),
+                _ => None,
+            };
+            let uplink = uplinks.entry(gateway.uplink()).or_insert_with(|| WantedUplink {
+                nodes: gateway.nodes.iter().map(vtep).collect(),
+                own: gateway.position(),
+                interface: gateway.spec.interface.clone().unwrap_or_default(),
+                next_hops: gateway.spec.next_hops.to_vec(),
+                addresses: BTreeSet::new(),
+            });
+            uplink.addresses.extend(edge.announced(&gateway.spec));
+        }
+    }
+    uplinks
+}
+
+/// Sets a node's drain flag. The node stores it, so it must be running.
+pub(crate) async fn drain(local: &LocalEndpoints, node: &str, drained: bool) -> Result<NodeDrained, ApiError> {
+    local.require_version(SINCE)?;
+    let found = local
+        .sight
+        .names()
+        .into_iter()
+        .find(|(id, name)| [id.as_str(), name.as_str()].contains(&node));
+    let (id, name) =
+        found.ok_or_else(|| ApiError::not_found(format!("there is no node {node:?}; see `fabricctl peers`")))?;
+    let answer = local.waiter.call(id, Request::Drain(drained), DRAIN_MAX).await;
+    let Response::Gateways(reports) =
+        answer.map_err(|error| ApiError::try_again(format!("cannot reach node {name}: {error}")))?
+    else {
+        return Err(ApiError::internal(format!("node {name} sent an unexpected reply")));
+    };
+    let kept = reports.iter().filter(|it| drained && it.announces);
+    let warnings = kept
+        .map(|it| {
+            format!(
+                "{name} stays active for Gateway {}/{}: no other node is ready",
+                it.domain, it.gateway
+            )
+        })
+        .collect();
+    Ok(NodeDrained {
+        name: name.to_string(),
+        drained,
+        warnings,
+    })
+}

@@ -1,0 +1,150 @@
+//! Adds the live status to gateways, floating IPs and load balancers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+use membership::id::Label;
+use overlay::forwarding::backends::{Backend, BackendState, Health};
+use overlay::object::Kind;
+
+use crate::api::types::edge::{BackendStatus, Report};
+use crate::api::types::{Condition, Object, ObjectStatus};
+use crate::display::called;
+
+use crate::reconcile::programmed::Waiter;
+use crate::reconcile::wire::{Request, Response};
+
+const ASK_MAX: Duration = Duration::from_secs(1);
+
+/// The objects are of one kind and grouped by domain.
+pub(crate) async fn complete(waiter: &Waiter, kind: Kind, objects: &mut [Object]) {
+    match kind {
+        Kind::Gateway => gateways(waiter, objects).await,
+        Kind::FloatingIP | Kind::LoadBalancer => objects
+            .chunk_by_mut(|a, b| a.domain == b.domain)
+            .for_each(|it| _ = from_replica(waiter, kind, it)),
+        _ => {}
+    }
+}
+
+/// Asks the hosts, because port use and failover state are not replicated.
+async fn gateways(waiter: &Waiter, objects: &mut [Object]) {
+    let hosts: BTreeSet<_> = objects
+        .iter()
+        .filter_map(|it| it.domain.parse().ok())
+        .flat_map(|it| waiter.hosts(&it))
+        .collect();
+    let answers = join_all(hosts.iter().map(|host| waiter.call(*host, Request::Gateways, ASK_MAX))).await;
+    let mut reports: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (host, answer) in called(&Vec::from_iter(hosts), &waiter.sight.names())
+        .into_iter()
+        .zip(answers)
+    {
+        let Ok(Response::Gateways(all)) = answer else { continue };
+        for report in all {
+            reports
+                .entry((report.domain.to_string(), report.gateway.to_string()))
+                .or_default()
+                .push((host.clone(), report));
+        }
+    }
+    for object in objects {
+        gateway(
+            &mut object.status,
+            &reports
+                .remove(&(object.domain.clone(), object.name.clone()))
+                .unwrap_or_default(),
+        );
+    }
+}
+
+fn gateway(status: &mut ObjectStatus, reports: &[(String, Report)]) {
+    if let Some((_, best)) = reports.iter().max_by_key(|(_, it)| (it.announces, it.active.is_some())) {
+        (status.active, status.nodes) = (best.active.clone(), best.nodes.clone());
+    }
+    if status.active.is_none() && !status.nodes.is_empty() {
+        add(status, "NoActiveNode", "no gateway node reaches a next hop");
+    }
+    for (host, report) in reports {
+        status.ports.extend_from_slice(&report.ports);
+        if let Some(problem) = &report.problem {
+            add(status, "NodeNotReady", &format!("{host}: {problem}"));
+        }
+    }
+    status.ports.sort_by(|a, b| a.endpoint.cmp(&b.endpoint));
+    status.ports_used = Some(status.ports.iter().map(|it| it.used).sum());
+    let exhausted: Vec<_> = status
+        .ports
+        .iter()
+        .filter(|it| it.exhausted)
+        .map(|it| &*it.endpoint)
+        .take(10)
+        .collect();
+    if !exhausted.is_empty() {
+        let advice = "if this persists, raise maxPortBlocks, add snatAddresses, or restore the anchors' quorum";
+        let message = format!(
+            "{} ran out of SNAT ports within the last minute; {advice}",
+            exhausted.join(", ")
+        );
+        add(status, "PortsExhausted", &message);
+    }
+}
+
+fn from_replica(waiter: &Waiter, kind: Kind, objects: &mut [Object]) -> Option<()> {
+    let domain: Label = objects.first()?.domain.parse().ok()?;
+    let edge = overlay::compile::edge(&waiter.sight.read(&domain).view?, waiter.membership.id());
+    let unreachable = waiter
+        .reconcile
+        .directory
+        .edge(&domain)
+        .map(|it| it.health.unreachable.clone())
+        .unwrap_or_default();
+    let backends = waiter
+        .membership
+        .read(|replica| Health::read(replica, &domain, &edge, unreachable))
+        .backends(&edge);
+    for object in objects {
+        if kind == Kind::LoadBalancer {
+            balancer(
+                &mut object.status,
+                backends
+                    .get(&object.name.parse::<Label>().ok()?)
+                    .map_or(&[], Vec::as_slice),
+            );
+        } else if let Some(endpoint) = object.spec["endpoint"].as_str()
+            && !edge.members.contains_key(&endpoint.parse::<Label>().ok()?)
+        {
+            add(
+                &mut object.status,
+                "NotAttached",
+                &format!("endpoint {endpoint} does not exist or is not attached"),
+            );
+        }
+    }
+    Some(())
+}
+
+fn balancer(status: &mut ObjectStatus, backends: &[Backend<'_>]) {
+    status.backends.extend(backends.iter().map(|it| BackendStatus {
+        endpoint: it.endpoint.to_string(),
+        address: it.address.to_string(),
+        state: it.state,
+    }));
+    match backends.iter().map(|it| it.state).min() {
+        Some(BackendState::Healthy) => {}
+        None | Some(BackendState::Draining) => add(
+            status,
+            "NoBackend",
+            "no attached endpoint within reach matches spec.backends, or all are draining",
+        ),
+        Some(_) => add(status, "NoHealthyBackend", "no backend is healthy, so all are used"),
+    }
+}
+
+fn add(status: &mut ObjectStatus, reason: &str, message: &str) {
+    status.conditions.push(Condition {
+        reason: reason.to_owned(),
+        message: message.to_owned(),
+    });
+}

@@ -1,0 +1,153 @@
+//! The port blocks of one local endpoint.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use datapath::PortUse;
+use futures::future::join_all;
+use membership::id::Scope;
+use overlay::name::EndpointName;
+use overlay::object::GatewaySpec;
+use overlay::view::edge::PortBlock;
+use tokio::time::Instant;
+
+use super::blocks::{Demand, resize};
+use crate::api::types::edge::EndpointPorts;
+use crate::endpoint::local::LocalEndpoints;
+use crate::reconcile::directory::Workload;
+
+const IDLE: Duration = Duration::from_secs(150);
+const EXHAUSTION_SHOWN: Duration = Duration::from_secs(60);
+/// Most blocks that one pass tries to claim for an endpoint and family.
+const CLAIMS_MAX: usize = 256;
+
+/// A local endpoint behind a gateway.
+pub(super) struct User {
+    pub(super) workload: Arc<Workload>,
+    pub(super) gateway: GatewaySpec,
+    /// When its blocks last grew or were reviewed.
+    pub(super) busy: Instant,
+    pub(super) exhausted: Option<Instant>,
+}
+
+/// Claims free blocks of a domain.
+pub(super) struct Claims<'a> {
+    pub(super) local: &'a LocalEndpoints,
+    pub(super) scope: &'a Scope,
+    /// The endpoint that listed each block last.
+    pub(super) holders: BTreeMap<(IpAddr, u16, u16), EndpointName>,
+}
+
+impl User {
+    /// The blocks that it holds from now on.
+    pub(super) async fn adjust(
+        &mut self,
+        held: &[PortBlock],
+        used: &BTreeSet<SocketAddr>,
+        pressure: &BTreeMap<(u32, bool), bool>,
+        claims: &mut Claims<'_>,
+    ) -> Vec<PortBlock> {
+        let (workload, idle, mut all) = (&self.workload, self.busy.elapsed() >= IDLE, Vec::new());
+        for v4 in BTreeSet::from_iter(workload.port.addresses.keys().map(IpAddr::is_ipv4)) {
+            let demand = match pressure.get(&(workload.id.endpoint, v4)) {
+                Some(true) => Demand::Exhausted,
+                Some(false) => Demand::Scarce,
+                None if idle => Demand::Idle(used),
+                None => Demand::Steady,
+            };
+            let is_own =
+                |it: &PortBlock| it.belongs_to(&self.gateway) && claims.holders.get(&place(it)) == Some(&workload.name);
+            let mut blocks: Vec<_> = held
+                .iter()
+                .copied()
+                .filter(|it| it.address.is_ipv4() == v4 && is_own(it))
+                .collect();
+            let missing = resize(&mut blocks, demand, self.gateway.max_blocks());
+            blocks.extend(
+                claims
+                    .take(
+                        &workload.name,
+                        PortBlock::candidates(&self.gateway, &workload.name, v4),
+                        missing,
+                    )
+                    .await,
+            );
+            if demand != Demand::Steady {
+                self.busy = Instant::now();
+            }
+            if demand == Demand::Exhausted
+                || blocks.is_empty() && self.gateway.snat_addresses.iter().any(|it| it.is_ipv4() == v4)
+            {
+                self.exhausted = Some(Instant::now());
+            }
+            all.extend(blocks);
+        }
+        all
+    }
+
+    /// The ports of its own addresses, and those in its blocks that its allowed addresses use.
+    pub(super) fn ports_in_use(&self, all: &PortUse, held: &[PortBlock]) -> BTreeSet<SocketAddr> {
+        let mut used = BTreeSet::new();
+        for ((_, inner), ports) in all.iter().filter(|((domain, _), _)| *domain == self.workload.id.domain) {
+            match self.workload.port.addresses.contains_key(inner) {
+                true => used.extend(ports),
+                false => used.extend(held.iter().flat_map(|block| ports.range(block.ports()))),
+            }
+        }
+        used
+    }
+
+    pub(super) fn status(&self, blocks: &[PortBlock], used: &BTreeSet<SocketAddr>) -> EndpointPorts {
+        EndpointPorts {
+            endpoint: self.workload.name.to_string(),
+            used: used.len(),
+            allocated: blocks.iter().map(|it| usize::from(it.size)).sum(),
+            exhausted: self.exhausted.is_some_and(|at| at.elapsed() < EXHAUSTION_SHOWN),
+        }
+    }
+}
+
+impl Claims<'_> {
+    /// Claims up to `count` of the candidates.
+    async fn take(
+        &mut self,
+        endpoint: &EndpointName,
+        candidates: impl Iterator<Item = PortBlock>,
+        count: usize,
+    ) -> Vec<PortBlock> {
+        let (mut free, mut taken) = (
+            candidates
+                .filter(|it| !self.holders.contains_key(&place(it)))
+                .take(CLAIMS_MAX),
+            Vec::new(),
+        );
+        loop {
+            let batch: Vec<_> = free.by_ref().take(count - taken.len()).collect();
+            if batch.is_empty() || !self.local.membership.is_majority_there() {
+                break;
+            }
+            taken.extend(self.claim(&batch).await);
+        }
+        self.holders
+            .extend(taken.iter().map(|it| (place(it), endpoint.clone())));
+        taken
+    }
+
+    /// Returns the blocks that the anchors granted.
+    pub(super) async fn claim(&self, blocks: &[PortBlock]) -> Vec<PortBlock> {
+        let claims = blocks.iter().copied().map(|it| async move {
+            self.local
+                .membership
+                .claim(self.scope.clone(), &it.claim_key())
+                .await
+                .map(|_| it)
+        });
+        join_all(claims).await.into_iter().flatten().collect()
+    }
+}
+
+pub(super) fn place(block: &PortBlock) -> (IpAddr, u16, u16) {
+    (block.address, block.first, block.size)
+}

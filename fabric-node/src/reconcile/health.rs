@@ -1,0 +1,77 @@
+//! Programs changes of backend health without compiling their domain.
+
+use std::collections::BTreeSet;
+
+use membership::id::NodeId;
+use overlay::forwarding::Change;
+use overlay::forwarding::backends::Health;
+use overlay::forwarding::edge::Edge;
+use overlay::name::DomainName;
+
+use super::incremental::Order;
+use super::{Reconciler, is_waiting};
+
+impl Reconciler {
+    /// Adds the current health to compiled forwarding.
+    pub(super) fn add_health(&self, order: &mut Order) {
+        if let Order::Whole(forwarding) | Order::Change(Change { forwarding, .. }) = order {
+            forwarding.edge.health = self.health(&forwarding.domain, &forwarding.edge);
+        }
+    }
+
+    /// Completes a pass if only health check results have changed.
+    pub(super) fn health_pass(&mut self, domain: &DomainName, pass: u64) -> Option<()> {
+        self.force
+            .borrow()
+            .domains
+            .get(domain)
+            .filter(|it| !it.ports.values().any(is_waiting))?;
+        let root = self
+            .membership
+            .read(|replica| self.following.skip_checks(replica, domain))?;
+        self.program_health(domain).ok()?;
+        self.force.send_modify(|force| {
+            force
+                .domains
+                .entry(domain.clone())
+                .and_modify(|it| (it.pass, it.root) = (pass, root));
+        });
+        Some(())
+    }
+
+    pub(super) fn set_unreachable(&mut self, hosts: BTreeSet<NodeId>) {
+        self.unreachable = hosts;
+        let domains: Vec<_> = self.directory.read().domains.keys().cloned().collect();
+        if domains
+            .iter()
+            .try_for_each(|domain| self.program_health(domain))
+            .is_err()
+        {
+            self.mark_everything();
+        }
+    }
+
+    fn program_health(&mut self, domain: &DomainName) -> Result<(), datapath::Error> {
+        let Some(edge) = self.directory.edge(domain).filter(|edge| !edge.balancers.is_empty()) else {
+            return Ok(());
+        };
+        let health = self.health(domain, &edge);
+        self.datapath.set_health(domain, health.clone())?;
+        let edge = Edge {
+            health,
+            ..(*edge).clone()
+        }
+        .into();
+        self.directory
+            .write()
+            .domains
+            .entry(domain.clone())
+            .and_modify(|it| it.edge = edge);
+        Ok(())
+    }
+
+    fn health(&self, domain: &DomainName, edge: &Edge) -> Health {
+        self.membership
+            .read(|replica| Health::read(replica, domain, edge, self.unreachable.clone()))
+    }
+}

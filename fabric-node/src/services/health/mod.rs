@@ -1,0 +1,169 @@
+//! Checks the local backends of load balancers and publishes the results as facts.
+
+mod probe;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use datapath::ServiceSender;
+use membership::id::Scope;
+use membership::record::{BATCH_RECORDS_MAX, Key};
+use membership::service::FactWrite;
+use overlay::fact::Content as _;
+use overlay::name::DomainName;
+use overlay::object::load_balancer::HealthCheckType;
+use overlay::view::edge::{CHECKS_KIND, Checks};
+use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
+
+pub(super) use self::probe::Replies;
+use self::probe::Target;
+use super::frame::Envelope;
+use crate::api::types::error::ApiError;
+use crate::endpoint::local::LocalEndpoints;
+use crate::reconcile::directory::Content;
+
+/// Limits the rate of writes.
+const GATHER: Duration = Duration::from_millis(50);
+const RETRY: Duration = Duration::from_secs(10);
+
+/// The task of each target and its latest result. Load balancers with the same check share one.
+type Running = HashMap<Target, (AbortOnDropHandle<()>, Option<bool>)>;
+
+pub(super) async fn run(local: Arc<LocalEndpoints>, sender: Arc<ServiceSender>, replies: Replies) {
+    let (mut force, mut running) = (local.waiter.reconcile.force(), Running::new());
+    let (report, mut results) = mpsc::unbounded_channel();
+    // The first pass also withdraws what an earlier run published.
+    let mut published = local.sight.domains();
+    loop {
+        let (wanted, mut before) = (
+            targets(&local.waiter.reconcile.directory.read()),
+            std::mem::take(&mut running),
+        );
+        for (_, target) in wanted.values().flatten() {
+            let start = || {
+                (
+                    AbortOnDropHandle::new(tokio::spawn(target.clone().watch(
+                        sender.clone(),
+                        replies.clone(),
+                        report.clone(),
+                    ))),
+                    None,
+                )
+            };
+            running
+                .entry(target.clone())
+                .or_insert_with(|| before.remove(target).unwrap_or_else(start));
+        }
+        drop(before);
+        published.extend(wanted.keys().cloned());
+        for domain in published.clone() {
+            match publish(
+                &local,
+                &domain,
+                wanted.get(&domain).map_or(&[], Vec::as_slice),
+                &running,
+            )
+            .await
+            {
+                Ok(()) if wanted.contains_key(&domain) => {}
+                Ok(()) => drop(published.remove(&domain)),
+                Err(error) => tracing::warn!(%domain, error = error.message, "cannot publish health checks"),
+            }
+        }
+        tokio::time::sleep(GATHER).await;
+        let mut changes = Vec::new();
+        tokio::select! {
+            _ = tokio::time::timeout(RETRY, force.changed()) => {}
+            _ = results.recv_many(&mut changes, usize::MAX) => {}
+        }
+        for (target, passes) in changes {
+            running.entry(target).and_modify(|(_, result)| *result = Some(passes));
+        }
+    }
+}
+
+/// Each domain's targets, with the key of their load balancer's fact.
+fn targets(content: &Content) -> BTreeMap<DomainName, Vec<(Key, Target)>> {
+    let mut targets: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for workload in content.workloads.values().filter(|it| !it.port.options.standby) {
+        let Some(edge) = content.domains.get(&workload.domain).map(|it| &it.edge) else {
+            continue;
+        };
+        let served = edge
+            .members
+            .get(&workload.name)
+            .into_iter()
+            .flat_map(|member| &member.serves);
+        let checked = served.filter_map(|(name, address, mac)| {
+            let (spec, network) = (&edge.balancers.get(name)?.spec, &workload.network);
+            let check = spec.health_check.as_ref()?;
+            let mut near = [address]
+                .into_iter()
+                .chain(workload.port.addresses.keys())
+                .filter(|it| it.is_ipv4() == address.is_ipv4());
+            let envelope = Envelope {
+                from_mac: network.mac,
+                to_mac: mac.octets(),
+                from: (near.find_map(|it| network.server(*it))?, 0).into(),
+                to: (*address, spec.health_port()?).into(),
+            };
+            let path =
+                (check.kind == HealthCheckType::Http).then(|| check.path.clone().unwrap_or_else(|| "/".to_owned()));
+            Some((
+                Checks::key(name),
+                Target {
+                    port: workload.id,
+                    envelope,
+                    path,
+                    interval: check.period(),
+                },
+            ))
+        });
+        checked.for_each(|it| targets.entry(workload.domain.clone()).or_default().push(it));
+    }
+    targets
+}
+
+/// Writes the facts that differ. A target without a result keeps the published one, so that a restart changes nothing.
+async fn publish(
+    local: &LocalEndpoints,
+    domain: &DomainName,
+    targets: &[(Key, Target)],
+    running: &Running,
+) -> Result<(), ApiError> {
+    let (scope, here) = (Scope::Domain(domain.clone()), local.membership.id());
+    let old: BTreeMap<Key, Checks> = local.membership.read(|replica| {
+        let own = replica
+            .facts_from(&scope, here)
+            .filter(|it| &*it.key.kind == CHECKS_KIND);
+        own.filter_map(|it| Some((it.key.clone(), Checks::decode(it.body.as_ref()?).ok()?)))
+            .collect()
+    });
+    let mut new: BTreeMap<&Key, Checks> = BTreeMap::new();
+    for (key, target) in targets {
+        let address = target.envelope.to.ip();
+        if let Some(passes) = running[target].1.or_else(|| old.get(key)?.0.get(&address).copied()) {
+            new.entry(key).or_default().0.insert(address, passes);
+        }
+    }
+    let mut writes: Vec<_> = old
+        .keys()
+        .filter(|key| !new.contains_key(key))
+        .map(|key| FactWrite {
+            key: key.clone(),
+            body: None,
+        })
+        .collect();
+    for (key, checks) in new.into_iter().filter(|(key, checks)| old.get(*key) != Some(checks)) {
+        writes.push(FactWrite {
+            key: key.clone(),
+            body: Some(checks.encode()?),
+        });
+    }
+    for batch in writes.chunks(BATCH_RECORDS_MAX) {
+        local.membership.write_facts(scope.clone(), batch.to_vec()).await?;
+    }
+    Ok(())
+}

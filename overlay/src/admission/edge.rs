@@ -1,0 +1,419 @@
+//! Rules for gateways, floating IPs and load balancers. A change is refused if it gives any of them a fault that it did not have.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use membership::id::Label;
+
+use super::contents::Contents;
+use super::edge_fault::EdgeFault as Fault;
+use super::refusal::{Refusal, Rule};
+use crate::object::gateway::GatewayMode;
+use crate::object::load_balancer::{HealthCheckType, PortNumber, ServiceProtocol};
+use crate::object::{FloatingIPSpec, GatewaySpec, Kind, LoadBalancerSpec, Object};
+use crate::types::name::DomainName;
+use crate::types::prefix::overlap;
+use crate::types::subnet::{Subnet, unusable_address};
+use crate::view::fact::Binding;
+
+const PATH_MAX: usize = 1024;
+
+/// What external addresses must not clash with.
+pub(super) struct Outside<'a> {
+    pub(super) nodes: &'a BTreeSet<IpAddr>,
+    pub(super) gateways: BTreeMap<(&'a DomainName, &'a Label), &'a GatewaySpec>,
+}
+
+/// The path of a field, and what is wrong with it.
+type Checked = Result<(), (&'static str, Fault)>;
+
+pub(super) fn check(
+    domain: &DomainName,
+    before: &Contents,
+    after: &Contents,
+    part: &[(usize, &Object)],
+    outside: &Outside<'_>,
+) -> Vec<Refusal> {
+    let mut faults = Rules::faults(domain, after, outside);
+    if !faults.is_empty() {
+        let old = Rules::faults(domain, before, outside);
+        faults.retain(|(kind, name), fault| {
+            old.get(&(*kind, name)) != Some(fault) || before.get(*kind, name) != after.get(*kind, name)
+        });
+    }
+    let changed = || {
+        part.iter()
+            .filter(|(_, it)| before.get(it.kind(), &it.name) != after.get(it.kind(), &it.name))
+    };
+    let refusals = faults.into_iter().filter_map(|((kind, name), (path, fault))| {
+        Some(match changed().find(|(_, it)| (it.kind(), &it.name) == (kind, name)) {
+            Some((index, _)) => Refusal::new(*index, path, Rule::Edge(fault)),
+            None => Refusal::new(
+                changed().next_back()?.0,
+                "",
+                Rule::BreaksEdge(kind, name.clone(), fault),
+            ),
+        })
+    });
+    refusals.collect()
+}
+
+struct Rules<'a> {
+    domain: &'a DomainName,
+    contents: &'a Contents,
+    outside: &'a Outside<'a>,
+    /// Addresses that an object has for itself.
+    owners: BTreeMap<IpAddr, (Kind, &'a Label)>,
+    ports: BTreeMap<(IpAddr, ServiceProtocol, PortNumber), &'a Label>,
+    /// Floating IPs by endpoint and family.
+    assigned: BTreeMap<(&'a Label, bool), &'a Label>,
+}
+
+impl<'a> Rules<'a> {
+    /// The first fault of each object.
+    fn faults(
+        domain: &'a DomainName,
+        contents: &'a Contents,
+        outside: &'a Outside<'a>,
+    ) -> BTreeMap<(Kind, &'a Label), (&'static str, Fault)> {
+        let mut rules = Self {
+            domain,
+            contents,
+            outside,
+            owners: BTreeMap::new(),
+            ports: BTreeMap::new(),
+            assigned: BTreeMap::new(),
+        };
+        if !contents.balancers.is_empty() {
+            rules.read_endpoints();
+        }
+        let mut faults = BTreeMap::new();
+        faults.extend(
+            contents
+                .gateways
+                .iter()
+                .filter_map(|(name, it)| Some(((Kind::Gateway, name), rules.gateway(name, it).err()?))),
+        );
+        faults.extend(
+            contents
+                .floating_ips
+                .iter()
+                .filter_map(|(name, it)| Some(((Kind::FloatingIP, name), rules.floating_ip(name, it).err()?))),
+        );
+        faults.extend(
+            contents
+                .balancers
+                .iter()
+                .filter_map(|(name, it)| Some(((Kind::LoadBalancer, name), rules.balancer(name, it).err()?))),
+        );
+        faults
+    }
+
+    fn read_endpoints(&mut self) {
+        let endpoints = &self.contents.endpoints;
+        for (name, spec) in endpoints {
+            let addresses = spec
+                .addresses
+                .iter()
+                .copied()
+                .chain(spec.allowed_addresses.iter().filter_map(|it| it.single()));
+            self.owners
+                .extend(addresses.map(|address| (address, (Kind::Endpoint, name))));
+        }
+        let claimed = self
+            .contents
+            .claimed
+            .iter()
+            .filter(|(_, name)| endpoints.contains_key(*name));
+        self.owners
+            .extend(claimed.map(|((_, address), name)| (*address, (Kind::Endpoint, name))));
+    }
+
+    fn subnets(&self) -> impl Iterator<Item = (&'a Label, Subnet)> + use<'a> {
+        self.contents
+            .networks
+            .iter()
+            .flat_map(|(name, (spec, _))| spec.subnets.iter().map(move |subnet| (name, *subnet)))
+    }
+
+    fn gateway(&mut self, name: &'a Label, spec: &GatewaySpec) -> Checked {
+        gateway_fields(spec)?;
+        let router = self
+            .contents
+            .routers
+            .get(&spec.router)
+            .ok_or(("spec.router", Fault::Missing(Kind::Router, spec.router.clone())))?;
+        if let Some((other, _)) = self
+            .contents
+            .gateways
+            .range::<Label, _>(..name)
+            .find(|(_, other)| other.router == spec.router)
+        {
+            return Err(("spec.router", Fault::RouterTaken(other.clone())));
+        }
+        let joined = self
+            .subnets()
+            .filter(|(network, _)| router.networks.contains(*network))
+            .map(|(_, it)| it.net());
+        let inner: Vec<_> = joined.chain(router.routes.keys().map(|it| it.net())).collect();
+        if let Some(prefix) = spec
+            .routed_prefixes
+            .iter()
+            .find(|it| !inner.iter().any(|inner| overlap(*inner, it.net())))
+        {
+            return Err(("spec.routedPrefixes", Fault::NotInner(prefix.net())));
+        }
+        for (path, prefix) in spec.externals() {
+            self.external(name, spec, prefix, path == "spec.routedPrefixes")
+                .map_err(|fault| (path, fault))?;
+        }
+        for (path, addresses) in [
+            ("spec.snatAddresses", &*spec.snat_addresses),
+            ("spec.virtualAddresses", &spec.virtual_addresses),
+        ] {
+            addresses
+                .iter()
+                .try_for_each(|it| self.take(*it, Kind::Gateway, name))
+                .map_err(|fault| (path, fault))?;
+        }
+        Ok(())
+    }
+
+    fn external(&self, name: &Label, spec: &GatewaySpec, prefix: IpNet, routed: bool) -> Result<(), Fault> {
+        if let Some(why) = unusable_address(prefix.network()).or_else(|| unusable_address(prefix.broadcast())) {
+            return Err(Fault::Unusable(prefix, why));
+        }
+        if !spec.carries(prefix.addr()) {
+            return Err(Fault::NoNextHop(prefix));
+        }
+        let refuse = |other: Option<String>| other.map_or(Ok(()), |other| Err(Fault::Overlap(prefix, other)));
+        refuse(
+            self.outside
+                .nodes
+                .iter()
+                .find(|it| prefix.contains(*it))
+                .map(|it| format!("the node address {it}")),
+        )?;
+        refuse(
+            self.subnets()
+                .find(|(_, it)| !routed && overlap(it.net(), prefix))
+                .map(|(network, it)| format!("{it} of Network {network}")),
+        )?;
+        let own = self
+            .contents
+            .gateways
+            .iter()
+            .map(|(other, it)| ((self.domain, other), it));
+        let others = self
+            .outside
+            .gateways
+            .iter()
+            .filter(|((domain, _), _)| *domain != self.domain)
+            .map(|(key, it)| (*key, *it));
+        for ((domain, other), theirs) in own.chain(others) {
+            refuse(
+                theirs
+                    .next_hops
+                    .iter()
+                    .find(|it| prefix.contains(*it))
+                    .map(|it| format!("the next hop {it} of Gateway {domain}/{other}")),
+            )?;
+            let clash = theirs
+                .externals()
+                .find(|(_, it)| (domain, other) != (self.domain, name) && overlap(*it, prefix));
+            refuse(clash.map(|(_, it)| format!("{it} of Gateway {domain}/{other}")))?;
+        }
+        Ok(())
+    }
+
+    fn floating_ip(&mut self, name: &'a Label, spec: &'a FloatingIPSpec) -> Checked {
+        let gateway = self
+            .contents
+            .gateways
+            .get(&spec.gateway)
+            .ok_or(("spec.gateway", Fault::Missing(Kind::Gateway, spec.gateway.clone())))?;
+        require(
+            gateway.pools(spec.address),
+            "spec.address",
+            Fault::NotInPool(spec.address, spec.gateway.clone()),
+        )?;
+        self.take(spec.address, Kind::FloatingIP, name)
+            .map_err(|fault| ("spec.address", fault))?;
+        let (Some(endpoint), v4) = (&spec.endpoint, spec.address.is_ipv4()) else {
+            return Ok(());
+        };
+        if let Some(other) = self.assigned.insert((endpoint, v4), name) {
+            return Err((
+                "spec.endpoint",
+                Fault::SecondFloatingIP(endpoint.clone(), other.clone()),
+            ));
+        }
+        let Some(network) = self.contents.endpoints.get(endpoint).map(|it| &it.network) else {
+            return Ok(());
+        };
+        let joined = self
+            .contents
+            .routers
+            .get(&gateway.router)
+            .is_some_and(|router| router.networks.contains(network));
+        let has_family = self
+            .subnets()
+            .any(|(of, subnet)| of == network && subnet.ipv4().is_some() == v4);
+        require(
+            joined && has_family,
+            "spec.endpoint",
+            Fault::EndpointUnreachable(endpoint.clone()),
+        )
+    }
+
+    fn balancer(&mut self, name: &'a Label, spec: &LoadBalancerSpec) -> Checked {
+        balancer_fields(spec)?;
+        for &address in spec.addresses.iter() {
+            self.service_address(address)
+                .map_err(|fault| ("spec.addresses", fault))?;
+            for port in spec.ports.iter() {
+                if let Some(other) = self.ports.insert((address, port.protocol, port.port), name) {
+                    return Err((
+                        "spec.ports",
+                        Fault::PortTaken((address, port.port.get()).into(), other.clone()),
+                    ));
+                }
+            }
+        }
+        let usable = |backend: &IpAddr| {
+            spec.addresses.iter().any(|it| it.is_ipv4() == backend.is_ipv4())
+                && (self.subnets().any(|(_, it)| it.contains(*backend)) || self.owners.contains_key(backend))
+        };
+        spec.backends
+            .addresses
+            .iter()
+            .find(|it| !usable(it))
+            .map_or(Ok(()), |it| Err(("spec.backends.addresses", Fault::Backend(*it))))
+    }
+
+    fn service_address(&self, address: IpAddr) -> Result<(), Fault> {
+        self.free(address)?;
+        match self.subnets().find(|(_, it)| it.contains(address)) {
+            Some((_, subnet)) => subnet.admits(address).map_err(|why| Fault::Reserved(address, why)),
+            None if self.contents.gateways.values().any(|it| it.pools(address)) => Ok(()),
+            None => Err(Fault::NoSubnetOrPool(address)),
+        }
+    }
+
+    fn free(&self, address: IpAddr) -> Result<(), Fault> {
+        self.owners.get(&address).map_or(Ok(()), |(kind, other)| {
+            Err(Fault::Taken(address, *kind, (*other).clone()))
+        })
+    }
+
+    fn take(&mut self, address: IpAddr, kind: Kind, name: &'a Label) -> Result<(), Fault> {
+        self.free(address)?;
+        self.owners.insert(address, (kind, name));
+        Ok(())
+    }
+}
+
+fn gateway_fields(spec: &GatewaySpec) -> Checked {
+    let (through_nodes, routed) = (spec.mode != GatewayMode::Host, spec.mode == GatewayMode::Routed);
+    // Each field with whether it is set, allowed and required.
+    for (path, set, allowed, required) in [
+        ("spec.nodes", !spec.nodes.is_empty(), through_nodes, through_nodes),
+        ("spec.interface", spec.interface.is_some(), true, through_nodes),
+        (
+            "spec.nextHops",
+            !spec.next_hops.is_empty(),
+            through_nodes,
+            through_nodes,
+        ),
+        (
+            "spec.snatAddresses",
+            !spec.snat_addresses.is_empty(),
+            through_nodes,
+            spec.mode == GatewayMode::Nat && spec.address_pool.is_empty(),
+        ),
+        ("spec.addressPool", !spec.address_pool.is_empty(), through_nodes, false),
+        ("spec.routedPrefixes", !spec.routed_prefixes.is_empty(), routed, routed),
+        (
+            "spec.virtualAddresses",
+            !spec.virtual_addresses.is_empty(),
+            routed,
+            false,
+        ),
+        (
+            "spec.portBlockSize",
+            spec.port_block_size.is_some(),
+            through_nodes,
+            false,
+        ),
+        (
+            "spec.maxPortBlocks",
+            spec.max_port_blocks.is_some(),
+            through_nodes,
+            false,
+        ),
+    ] {
+        require(allowed || !set, path, Fault::Field("this mode does not use it"))?;
+        require(set || !required, path, Fault::Field("this mode requires it"))?;
+    }
+    require(
+        BTreeSet::from_iter(spec.nodes.iter()).len() == spec.nodes.len(),
+        "spec.nodes",
+        Fault::Field("a node is listed twice"),
+    )?;
+    let is_name = spec
+        .interface
+        .clone()
+        .is_none_or(|name| Binding::Interface { name }.check().is_ok());
+    require(
+        is_name,
+        "spec.interface",
+        Fault::Field("an interface name has 1 to 15 bytes, without '/', ':' and spaces"),
+    )?;
+    let is_unicast = |hop: &IpAddr| !hop.is_unspecified() && !hop.is_loopback() && !hop.is_multicast();
+    require(
+        spec.next_hops.iter().all(is_unicast),
+        "spec.nextHops",
+        Fault::Field("a next hop must be a router's unicast address"),
+    )
+}
+
+fn balancer_fields(spec: &LoadBalancerSpec) -> Checked {
+    require(
+        !spec.addresses.is_empty(),
+        "spec.addresses",
+        Fault::Field("at least one is required"),
+    )?;
+    require(
+        !spec.ports.is_empty(),
+        "spec.ports",
+        Fault::Field("at least one is required"),
+    )?;
+    require(
+        spec.backends.selector.is_some() || !spec.backends.addresses.is_empty(),
+        "spec.backends",
+        Fault::Field("a selector or addresses are required"),
+    )?;
+    let Some(check) = &spec.health_check else { return Ok(()) };
+    require(
+        spec.health_port().is_some(),
+        "spec.healthCheck.port",
+        Fault::Field("checks use TCP, so it is required if all ports are UDP"),
+    )?;
+    let Some(path) = &check.path else { return Ok(()) };
+    require(
+        check.kind == HealthCheckType::Http,
+        "spec.healthCheck.path",
+        Fault::Field("only the type http has a path"),
+    )?;
+    let valid = path.starts_with('/') && path.len() <= PATH_MAX && path.bytes().all(|byte| byte.is_ascii_graphic());
+    require(
+        valid,
+        "spec.healthCheck.path",
+        Fault::Field("it must start with '/' and have at most 1024 ASCII characters, without spaces"),
+    )
+}
+
+fn require(holds: bool, path: &'static str, fault: Fault) -> Checked {
+    holds.then_some(()).ok_or((path, fault))
+}

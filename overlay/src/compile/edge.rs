@@ -1,0 +1,291 @@
+//! Compiles gateways, floating IPs and load balancers. Where concurrent writes clash, the older object wins.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use membership::id::{Label, NodeId};
+
+use super::endpoints::Admitted;
+use super::segments::Segments;
+use crate::forwarding::condition::{Cause, Report};
+use crate::forwarding::edge::{Balancer, Edge, Frontend, Gateway, Member};
+use crate::forwarding::{Place, Route, Router};
+use crate::object::{FloatingIPSpec, Kind};
+use crate::types::name::{EndpointName, Mac, NetworkName, RouterName};
+use crate::view::View;
+
+type FloatingIPs<'a> = BTreeMap<IpAddr, (&'a Label, &'a FloatingIPSpec)>;
+
+/// The whole edge, with the members among the view's endpoints.
+pub(super) fn in_force(
+    view: &View,
+    here: NodeId,
+    segments: &Segments,
+    admitted: &BTreeMap<EndpointName, Admitted<'_>>,
+    report: &mut Report,
+) -> Edge {
+    let mut edge = Edge {
+        gateways: gateways(view, here, segments, report),
+        ..Edge::default()
+    };
+    let floating = floating_ips(view, &edge, report);
+    edge.balancers = balancers(view, segments, &edge, &floating, report);
+    if !edge.is_empty() {
+        let index = Index::new(&edge, &floating);
+        edge.members = admitted
+            .iter()
+            .filter_map(|(name, it)| Some((name.clone(), index.member(view, name, it)?)))
+            .collect();
+        edge.node_addresses = view.edge.node_addresses.clone();
+    }
+    edge
+}
+
+/// Gives each gateway's router its default routes. The domain's other subnets get blackhole routes, so that they never count as
+/// outside.
+pub(super) fn add_routes(view: &View, edge: &Edge, routers: &mut BTreeMap<RouterName, Router>, report: &mut Report) {
+    for (name, gateway) in &edge.gateways {
+        let Some(Router { routes, .. }) = routers.get_mut(&gateway.spec.router) else {
+            continue;
+        };
+        for subnet in view.networks.values().flat_map(|network| network.spec.subnets.iter()) {
+            if !routes.keys().any(|prefix| prefix.contains(&subnet.net())) {
+                routes.insert(subnet.net(), Route::Blackhole);
+            }
+        }
+        for default in [IpNet::V4(Default::default()), IpNet::V6(Default::default())] {
+            if gateway.spec.carries(default.addr())
+                && *routes.entry(default).or_insert(Route::Gateway) != Route::Gateway
+            {
+                report.add(Kind::Gateway, name.as_str(), &Cause::DefaultRouteTaken(default));
+            }
+        }
+    }
+}
+
+fn gateways(view: &View, here: NodeId, segments: &Segments, report: &mut Report) -> BTreeMap<Label, Gateway> {
+    let (mut gateways, mut routers) = (BTreeMap::new(), BTreeSet::new());
+    for ((_, name), seen) in &view.edge.gateways {
+        let mut report = |cause| report.add(Kind::Gateway, name.as_str(), &cause);
+        let networks = joined(segments, &seen.spec.router);
+        if let Some((prefix, domain, other)) = &seen.conflict {
+            report(Cause::AddressConflict(*prefix, format!("Gateway {domain}/{other}")));
+        } else if networks.is_empty() || !routers.insert(&seen.spec.router) {
+            report(Cause::NoRouter(seen.spec.router.clone()));
+        } else {
+            let unknown = seen.spec.nodes.iter().zip(&seen.nodes).filter(|(_, id)| id.is_none());
+            unknown.for_each(|(node, _)| report(Cause::UnknownNode(node.clone())));
+            let nodes = seen
+                .nodes
+                .iter()
+                .map(|id| id.map(|id| if id == here { Place::Here } else { Place::Host(id) }))
+                .collect();
+            gateways.insert(
+                name.clone(),
+                Gateway {
+                    spec: seen.spec.clone(),
+                    nodes,
+                    networks,
+                },
+            );
+        }
+    }
+    gateways
+}
+
+fn floating_ips<'a>(view: &'a View, edge: &Edge, report: &mut Report) -> FloatingIPs<'a> {
+    let mut floating = FloatingIPs::new();
+    for ((_, name), spec) in &view.edge.floating_ips {
+        let mut report = |cause| report.add(Kind::FloatingIP, name.as_str(), &cause);
+        if !edge
+            .gateways
+            .get(&spec.gateway)
+            .is_some_and(|it| it.spec.pools(spec.address))
+        {
+            report(Cause::NoSubnetOrPool(spec.address));
+        } else if let Some((other, _)) = floating.get(&spec.address) {
+            report(Cause::AddressConflict(
+                spec.address.into(),
+                format!("FloatingIP {other}"),
+            ));
+        } else {
+            floating.insert(spec.address, (name, spec));
+        }
+    }
+    floating
+}
+
+fn balancers(
+    view: &View,
+    segments: &Segments,
+    edge: &Edge,
+    floating: &FloatingIPs<'_>,
+    report: &mut Report,
+) -> BTreeMap<Label, Balancer> {
+    let (mut balancers, mut taken) = (BTreeMap::new(), BTreeMap::new());
+    for ((_, name), spec) in &view.edge.balancers {
+        let mut frontends = Vec::new();
+        for &address in spec.addresses.iter() {
+            let ports = || spec.ports.iter().map(|it| (address, it.protocol, it.port));
+            let other = floating.get(&address).map(|(other, _)| format!("FloatingIP {other}"));
+            let other = other.or_else(|| ports().find_map(|port| Some(format!("LoadBalancer {}", taken.get(&port)?))));
+            match other.map_or_else(
+                || frontend(address, segments, edge),
+                |other| Err(Cause::AddressConflict(address.into(), other)),
+            ) {
+                Ok(frontend) => {
+                    taken.extend(ports().map(|port| (port, name)));
+                    frontends.push(frontend);
+                }
+                Err(cause) => report.add(Kind::LoadBalancer, name.as_str(), &cause),
+            }
+        }
+        balancers.insert(
+            name.clone(),
+            Balancer {
+                spec: spec.clone(),
+                frontends,
+            },
+        );
+    }
+    balancers
+}
+
+fn frontend(address: IpAddr, segments: &Segments, edge: &Edge) -> Result<Frontend, Cause> {
+    if let Some(gateway) = edge.gateways.values().find(|it| it.spec.pools(address)) {
+        return Ok(Frontend {
+            address,
+            network: None,
+            scope: gateway.networks.clone(),
+        });
+    }
+    let has_it = |network| {
+        segments
+            .subnets(network)
+            .any(|it| it.contains(address) && it.admits(address).is_ok())
+    };
+    let (network, segment) = segments
+        .in_force
+        .iter()
+        .find(|(network, _)| has_it(network))
+        .ok_or(Cause::NoSubnetOrPool(address))?;
+    let scope = segment
+        .router
+        .as_ref()
+        .map_or_else(|| [network.clone()].into(), |router| joined(segments, router));
+    Ok(Frontend {
+        address,
+        network: Some(network.clone()),
+        scope,
+    })
+}
+
+fn joined(segments: &Segments, router: &RouterName) -> BTreeSet<NetworkName> {
+    segments
+        .in_force
+        .iter()
+        .filter(|(_, it)| it.router.as_ref() == Some(router))
+        .map(|(name, _)| name.clone())
+        .collect()
+}
+
+/// Finds the objects that refer to an endpoint.
+struct Index<'a> {
+    edge: &'a Edge,
+    floating: BTreeMap<&'a EndpointName, Vec<&'a FloatingIPSpec>>,
+    listed: BTreeMap<IpAddr, Vec<(&'a Label, &'a Balancer)>>,
+}
+
+impl<'a> Index<'a> {
+    fn new(edge: &'a Edge, floating: &FloatingIPs<'a>) -> Self {
+        let mut index = Self {
+            edge,
+            floating: BTreeMap::new(),
+            listed: BTreeMap::new(),
+        };
+        for (endpoint, spec) in floating
+            .values()
+            .filter_map(|(_, spec)| Some((spec.endpoint.as_ref()?, *spec)))
+        {
+            index.floating.entry(endpoint).or_default().push(spec);
+        }
+        for (name, balancer) in &edge.balancers {
+            for address in balancer.spec.backends.addresses.iter() {
+                index.listed.entry(*address).or_default().push((name, balancer));
+            }
+        }
+        index
+    }
+
+    fn member(&self, view: &View, name: &EndpointName, endpoint: &Admitted<'_>) -> Option<Arc<Member>> {
+        let mut member = Member {
+            host: endpoint.attachment?.0,
+            network: endpoint.network.clone(),
+            station: (endpoint.vni, endpoint.mac),
+            floating: BTreeMap::new(),
+            blocks: Vec::new(),
+            serves: self.serves(endpoint),
+        };
+        let Some((gateway, Gateway { spec, .. })) = self.edge.gateway_of(endpoint.network) else {
+            return (!member.serves.is_empty()).then(|| member.into());
+        };
+        let floating = self
+            .floating
+            .get(name)
+            .into_iter()
+            .flatten()
+            .filter(|it| it.gateway == *gateway);
+        member
+            .floating
+            .extend(floating.filter_map(|it| Some((first_address(endpoint, it.address.is_ipv4())?, it.address))));
+        let blocks = view.edge.blocks.get(name).into_iter().flat_map(|(_, blocks)| &blocks.0);
+        member.blocks.extend(blocks.filter(|block| block.belongs_to(spec)));
+        Some(member.into())
+    }
+
+    fn serves(&self, endpoint: &Admitted<'_>) -> Vec<(Label, IpAddr, Mac)> {
+        let selects = |it: &Balancer| {
+            it.spec
+                .backends
+                .selector
+                .as_ref()
+                .is_some_and(|it| it.selects(endpoint.labels))
+        };
+        let firsts = [true, false].map(|v4| first_address(endpoint, v4));
+        let selected = self
+            .edge
+            .balancers
+            .iter()
+            .filter(|(_, it)| selects(it))
+            .flat_map(|it| firsts.into_iter().flatten().map(move |address| (it, address)));
+        let listed = endpoint.own().chain(endpoint.single_prefixes()).flat_map(|address| {
+            self.listed
+                .get(&address)
+                .into_iter()
+                .flatten()
+                .map(move |it| (*it, address))
+        });
+        let usable = selected
+            .chain(listed)
+            .filter(|((_, it), address)| it.frontends.iter().any(|it| it.reaches(endpoint.network, *address)));
+        let mac = |address| {
+            endpoint
+                .held
+                .learned
+                .get(&address)
+                .map_or(endpoint.mac, |(mac, _)| *mac)
+        };
+        let mut serves: Vec<_> = usable
+            .map(|((name, _), address)| (name.clone(), address, mac(address)))
+            .collect();
+        serves.sort();
+        serves.dedup();
+        serves
+    }
+}
+
+fn first_address(endpoint: &Admitted<'_>, v4: bool) -> Option<IpAddr> {
+    endpoint.own().find(|it| it.is_ipv4() == v4)
+}

@@ -1,0 +1,152 @@
+//! Gateway: a router's connection to the outside.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use membership::id::Label;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::domain::Description;
+use crate::object::Kind;
+use crate::object::bounded::{Bounded, Ranged};
+use crate::object::definition::{Cell, Column, Definition, Field};
+use crate::types::prefix::Prefix;
+
+/// The content of a Gateway.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct GatewaySpec {
+    /// The router that gets default routes.
+    #[schema(value_type = String)]
+    pub router: Label,
+    /// How packets leave.
+    pub mode: GatewayMode,
+    /// Gateway nodes, in order of preference.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub nodes: Bounded<Label, 8>,
+    /// The external interface.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interface: Option<String>,
+    /// Upstream routers, in order of preference.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub next_hops: Bounded<IpAddr, 8>,
+    /// Shared source addresses.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub snat_addresses: Bounded<IpAddr, 64>,
+    /// Prefixes for floating IPs and external load balancers.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub address_pool: Bounded<Prefix, 64>,
+    /// Inner prefixes that are not translated.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub routed_prefixes: Bounded<Prefix, 64>,
+    /// The upstream router's next hops to the routed prefixes.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub virtual_addresses: Bounded<IpAddr, 8>,
+    /// SNAT ports per block; 128 if unset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u16>)]
+    pub port_block_size: Option<Ranged<16, 64_512>>,
+    /// Blocks per endpoint and address family; 32 if unset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u16>)]
+    pub max_port_blocks: Option<Ranged<1, 64>>,
+    /// For people.
+    #[serde(default, skip_serializing_if = "Description::is_empty")]
+    #[schema(value_type = String)]
+    pub description: Description,
+}
+
+/// How packets leave through a gateway.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum GatewayMode {
+    /// Each host masquerades behind its own address.
+    Host,
+    /// Translated, through gateway nodes.
+    Nat,
+    /// As `nat`, except for the routed prefixes.
+    Routed,
+}
+
+impl Definition for GatewaySpec {
+    const FIELDS: &[Field] = &[
+        Field::new(1, "router"),
+        Field::new(2, "mode"),
+        Field::new(3, "nodes"),
+        Field::new(4, "interface"),
+        Field::new(5, "nextHops"),
+        Field::new(6, "snatAddresses"),
+        Field::new(7, "addressPool"),
+        Field::new(8, "routedPrefixes"),
+        Field::new(9, "virtualAddresses"),
+        Field::new(10, "portBlockSize"),
+        Field::new(11, "maxPortBlocks"),
+        Field::new(12, "description"),
+    ];
+
+    const COLUMNS: &[Column] = &[
+        ("ROUTER", Cell::Spec("router")),
+        ("MODE", Cell::Spec("mode")),
+        ("NODES", Cell::Spec("nodes")),
+        ("ACTIVE", Cell::Status("active")),
+        ("SNAT", Cell::Spec("snatAddresses")),
+        ("PORTS USED", Cell::Status("ports_used")),
+    ];
+
+    fn references(&self) -> Vec<(Kind, &Label)> {
+        vec![(Kind::Router, &self.router)]
+    }
+}
+
+impl GatewaySpec {
+    /// Ports per block.
+    #[must_use]
+    pub fn block_size(&self) -> u16 {
+        self.port_block_size.map_or(128, Ranged::get)
+    }
+
+    /// Most blocks per endpoint and address family.
+    #[must_use]
+    pub fn max_blocks(&self) -> usize {
+        self.max_port_blocks.map_or(32, Ranged::get).into()
+    }
+
+    /// Whether the address is in its pool.
+    #[must_use]
+    pub fn pools(&self, address: IpAddr) -> bool {
+        self.address_pool.iter().any(|prefix| prefix.contains(address))
+    }
+
+    /// Whether it carries the family of this address.
+    #[must_use]
+    pub fn carries(&self, address: IpAddr) -> bool {
+        self.mode == GatewayMode::Host || self.next_hops.iter().any(|hop| hop.is_ipv4() == address.is_ipv4())
+    }
+
+    /// The external prefixes that no other gateway may have, each with the path of its field.
+    pub fn externals(&self) -> impl Iterator<Item = (&'static str, IpNet)> {
+        let addresses = [
+            ("spec.snatAddresses", &*self.snat_addresses),
+            ("spec.virtualAddresses", &*self.virtual_addresses),
+        ];
+        let prefixes = [
+            ("spec.addressPool", &self.address_pool),
+            ("spec.routedPrefixes", &self.routed_prefixes),
+        ];
+        let addresses = addresses
+            .into_iter()
+            .flat_map(|(path, all)| all.iter().map(move |it| (path, IpNet::from(*it))));
+        addresses.chain(
+            prefixes
+                .into_iter()
+                .flat_map(|(path, all)| all.iter().map(move |it| (path, it.net()))),
+        )
+    }
+}

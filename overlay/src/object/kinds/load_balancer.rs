@@ -1,0 +1,197 @@
+//! LoadBalancer: spreads connections to a service address over endpoints.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use membership::id::Label;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::domain::Description;
+use super::policy::Selector;
+use crate::object::SpecError;
+use crate::object::bounded::{Bounded, Ranged};
+use crate::object::definition::{Cell, Column, Definition, Field};
+
+/// A TCP or UDP port.
+pub type PortNumber = Ranged<1, 65_535>;
+
+/// The content of a LoadBalancer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct LoadBalancerSpec {
+    /// Free addresses of a subnet or of a gateway's pool.
+    #[schema(value_type = Vec<String>)]
+    pub addresses: Bounded<IpAddr, 8>,
+    /// The ports that it serves.
+    #[schema(value_type = Vec<ServicePort>)]
+    pub ports: Bounded<ServicePort, 64>,
+    /// Where connections go.
+    pub backends: Backends,
+    /// What the choice of a backend depends on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub affinity: Option<Affinity>,
+    /// How backends are checked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health_check: Option<HealthCheck>,
+    /// For people.
+    #[serde(default, skip_serializing_if = "Description::is_empty")]
+    #[schema(value_type = String)]
+    pub description: Description,
+}
+
+/// A port of a load balancer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct ServicePort {
+    /// TCP if unset.
+    #[serde(default)]
+    pub protocol: ServiceProtocol,
+    /// The port that clients use.
+    #[schema(value_type = u16)]
+    pub port: PortNumber,
+    /// The backends' port; the same if unset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u16>)]
+    pub target_port: Option<PortNumber>,
+}
+
+/// The backends of a load balancer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Backends {
+    /// Endpoints with these labels.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub selector: Option<Selector>,
+    /// Addresses of endpoints.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub addresses: Bounded<IpAddr, 1024>,
+    /// Endpoints that get no new connections.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub draining: Bounded<Label, 256>,
+}
+
+/// A periodic check of each backend.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct HealthCheck {
+    /// The protocol.
+    #[serde(rename = "type")]
+    pub kind: HealthCheckType,
+    /// The first TCP target port if unset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u16>)]
+    pub port: Option<PortNumber>,
+    /// The path of an HTTP check; `/` if unset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
+    /// One second if unset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub interval: Option<Interval>,
+}
+
+/// A protocol that can be balanced, with its IP protocol number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum ServiceProtocol {
+    /// TCP.
+    #[default]
+    #[serde(alias = "TCP")]
+    Tcp = 6,
+    /// UDP.
+    #[serde(alias = "UDP")]
+    Udp = 17,
+}
+
+/// What the choice of a backend depends on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum Affinity {
+    /// The client's address and port.
+    None,
+    /// The client's address.
+    ClientAddress,
+}
+
+/// The protocol of a health check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum HealthCheckType {
+    /// The backend accepts a connection.
+    Tcp,
+    /// It answers a GET with a status from 200 to 399.
+    Http,
+}
+
+/// The time between health checks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Interval(Duration);
+
+impl Definition for LoadBalancerSpec {
+    const FIELDS: &[Field] = &[
+        Field::new(1, "addresses"),
+        Field::new(2, "ports"),
+        Field::new(3, "backends"),
+        Field::new(4, "affinity"),
+        Field::new(5, "healthCheck"),
+        Field::new(6, "description"),
+    ];
+    const COLUMNS: &[Column] = &[
+        ("ADDRESSES", Cell::Spec("addresses")),
+        ("PORTS", Cell::ServicePorts),
+        ("HEALTHY", Cell::Healthy),
+    ];
+}
+
+impl LoadBalancerSpec {
+    /// The port of its health check.
+    #[must_use]
+    pub fn health_port(&self) -> Option<u16> {
+        let first = || {
+            self.ports
+                .iter()
+                .find(|it| it.protocol == ServiceProtocol::Tcp)
+                .map(ServicePort::target)
+        };
+        self.health_check.as_ref()?.port.map(Ranged::get).or_else(first)
+    }
+}
+
+impl ServicePort {
+    /// The backends' port.
+    #[must_use]
+    pub fn target(&self) -> u16 {
+        self.target_port.unwrap_or(self.port).get()
+    }
+}
+
+impl HealthCheck {
+    /// The time between checks.
+    #[must_use]
+    pub fn period(&self) -> Duration {
+        self.interval.map_or(Duration::from_secs(1), |it| it.0)
+    }
+}
+
+impl TryFrom<String> for Interval {
+    type Error = SpecError;
+
+    fn try_from(text: String) -> Result<Self, SpecError> {
+        let allowed = Duration::from_millis(200)..=Duration::from_secs(3600);
+        humantime::parse_duration(&text)
+            .ok()
+            .filter(|it| allowed.contains(it))
+            .map(Self)
+            .ok_or(SpecError::Interval(text))
+    }
+}
+
+impl From<Interval> for String {
+    fn from(interval: Interval) -> Self {
+        humantime::format_duration(interval.0).to_string()
+    }
+}

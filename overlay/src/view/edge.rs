@@ -1,0 +1,207 @@
+//! A domain's edge as read from the replica: gateways, floating IPs and load balancers, and the hosts' facts about them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use membership::hlc::Stamp;
+use membership::id::{Label, NodeId, Scope};
+use membership::record::{Fact, Intent, Key};
+use serde::{Deserialize, Serialize};
+
+use super::fact::{Content, FactError};
+use crate::object::age::since;
+use crate::object::{FloatingIPSpec, GatewaySpec, Kind, LoadBalancerSpec, Spec};
+use crate::types::hash::Hash;
+use crate::types::name::{DomainName, EndpointName};
+use crate::types::prefix::overlap;
+
+/// The first cluster version with these kinds and facts.
+pub const SINCE: u16 = 5;
+/// The kind of [`PortBlocks`].
+pub const PORT_BLOCKS_KIND: &str = "PortBlocks";
+/// The kind of [`Checks`].
+pub const CHECKS_KIND: &str = "HealthChecks";
+/// The kind of [`Drained`].
+pub const DRAINED_KIND: &str = "Drained";
+const FIRST_PORT: u16 = 1024;
+
+/// The objects, oldest first, and the port blocks.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SeenEdge {
+    /// Gateways.
+    pub gateways: BTreeMap<(Stamp, Label), SeenGateway>,
+    /// Floating IPs.
+    pub floating_ips: BTreeMap<(Stamp, Label), FloatingIPSpec>,
+    /// Load balancers.
+    pub balancers: BTreeMap<(Stamp, Label), Arc<LoadBalancerSpec>>,
+    /// The latest list of each endpoint, with its time and author. A former host's list applies until the new host has copied it.
+    pub blocks: BTreeMap<EndpointName, ((Stamp, NodeId), PortBlocks)>,
+    /// Tunnel and advertised addresses of all nodes.
+    pub node_addresses: Arc<BTreeSet<IpAddr>>,
+}
+
+/// A Gateway in its cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SeenGateway {
+    /// The object.
+    pub spec: GatewaySpec,
+    /// The IDs of its nodes; `None` for one that is no member or has no tunnel address.
+    pub nodes: Vec<Option<NodeId>>,
+    /// An older gateway's prefix that overlaps one of its own.
+    pub conflict: Option<ExternalOwner>,
+}
+
+/// An external prefix with its domain and gateway.
+pub type ExternalOwner = (IpNet, DomainName, Label);
+
+/// A host's fact: the SNAT ports of an endpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct PortBlocks(pub Vec<PortBlock>);
+
+/// Consecutive ports of an SNAT address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PortBlock {
+    /// The address.
+    pub address: IpAddr,
+    /// The first port.
+    pub first: u16,
+    /// The number of ports.
+    pub size: u16,
+    /// It gets no new connections, and is returned when it has none.
+    pub retiring: bool,
+}
+
+/// A host's fact: whether a load balancer's local backends pass their health checks.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Checks(pub BTreeMap<IpAddr, bool>);
+
+/// A node's fact in the system scope: other gateway nodes take precedence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Drained(pub bool);
+
+impl SeenEdge {
+    /// Reads a fact if it lists port blocks.
+    pub fn read_fact(&mut self, fact: &Fact) -> Option<()> {
+        let blocks = PortBlocks::decode(fact.body.as_ref().filter(|_| &*fact.key.kind == PORT_BLOCKS_KIND)?).ok()?;
+        let (endpoint, rank) = (fact.key.name.parse().ok()?, (fact.stamp, fact.origin));
+        if self.blocks.get(&endpoint).is_none_or(|(other, _)| *other < rank) {
+            self.blocks.insert(endpoint, (rank, blocks));
+        }
+        Some(())
+    }
+
+    /// The blocks of all endpoints.
+    pub fn all_blocks(&self) -> impl Iterator<Item = &PortBlock> {
+        self.blocks.values().flat_map(|(_, blocks)| &blocks.0)
+    }
+}
+
+impl PortBlock {
+    /// All blocks of a family in the order in which an endpoint tries them: address by address, each from a hashed position.
+    pub fn candidates(gateway: &GatewaySpec, endpoint: &EndpointName, v4: bool) -> impl Iterator<Item = Self> + use<> {
+        let hash = Hash::of("ports", &[endpoint.as_str()]).number() as usize;
+        let mut addresses: Vec<_> = gateway
+            .snat_addresses
+            .iter()
+            .copied()
+            .filter(|it| it.is_ipv4() == v4)
+            .collect();
+        let (size, start) = (gateway.block_size(), (hash >> 16) % addresses.len().max(1));
+        addresses.rotate_left(start);
+        let count = usize::from((u16::MAX - FIRST_PORT + 1) / size);
+        addresses.into_iter().flat_map(move |address| {
+            (0..count).map(move |step| Self {
+                address,
+                first: FIRST_PORT + ((hash % count + step) % count) as u16 * size,
+                size,
+                retiring: false,
+            })
+        })
+    }
+
+    /// Its ports.
+    #[must_use]
+    pub fn ports(&self) -> RangeInclusive<SocketAddr> {
+        (self.address, self.first).into()
+            ..=(self.address, self.first.saturating_add(self.size.saturating_sub(1))).into()
+    }
+
+    /// Whether the gateway has this block.
+    #[must_use]
+    pub fn belongs_to(&self, gateway: &GatewaySpec) -> bool {
+        self.size == gateway.block_size() && gateway.snat_addresses.contains(&self.address)
+    }
+
+    /// The key under which anchors witness it.
+    #[must_use]
+    pub fn claim_key(&self) -> String {
+        format!("ports:{}:{}+{}", self.address, self.first, self.size)
+    }
+}
+
+impl PortBlocks {
+    /// The key of the fact.
+    #[must_use]
+    pub fn key(endpoint: &EndpointName) -> Key {
+        Key::new(PORT_BLOCKS_KIND, endpoint.as_str())
+    }
+}
+
+impl Content for PortBlocks {
+    fn check(&self) -> Result<(), FactError> {
+        Ok(())
+    }
+}
+
+impl Checks {
+    /// The key of the fact.
+    #[must_use]
+    pub fn key(balancer: &Label) -> Key {
+        Key::new(CHECKS_KIND, balancer.as_str())
+    }
+}
+
+impl Content for Checks {
+    fn check(&self) -> Result<(), FactError> {
+        Ok(())
+    }
+}
+
+impl Drained {
+    /// The key of the fact.
+    #[must_use]
+    pub fn key() -> Key {
+        Key::new(DRAINED_KIND, "drained")
+    }
+}
+
+impl Content for Drained {
+    fn check(&self) -> Result<(), FactError> {
+        Ok(())
+    }
+}
+
+/// The gateways that lose an external address to an older one.
+pub(super) fn conflicts(intents: &[&Intent]) -> BTreeMap<(DomainName, Label), ExternalOwner> {
+    let gateway = |intent: &&Intent| match (&intent.scope, Kind::of_key(&intent.key)?) {
+        (Scope::Domain(domain), (Kind::Gateway, name)) => match Spec::decode(Kind::Gateway, intent.body.as_ref()?) {
+            Ok(Spec::Gateway(spec)) => Some(((since(intent), domain.clone(), name), spec)),
+            _ => None,
+        },
+        _ => None,
+    };
+    let (mut owners, mut conflicts) = (Vec::<ExternalOwner>::new(), BTreeMap::new());
+    for ((_, domain, name), spec) in intents.iter().filter_map(gateway).collect::<BTreeMap<_, _>>() {
+        match owners
+            .iter()
+            .find(|(theirs, ..)| spec.externals().any(|(_, own)| overlap(own, *theirs)))
+        {
+            Some(owner) => drop(conflicts.insert((domain, name), owner.clone())),
+            None => owners.extend(spec.externals().map(|(_, own)| (own, domain.clone(), name.clone()))),
+        }
+    }
+    conflicts
+}
