@@ -18,7 +18,7 @@ readonly MODULES=(llc stp bridge veth sch_ingress cls_bpf tun udp_tunnel ip6_udp
     libcrc32c sctp garp mrp 8021q)
 # The default tests, by part of their names: random packets against the model, and real traffic. Loading the programs under
 # emulation takes most of each test's time.
-readonly PACKETS=(differential::the_programs)
+readonly PACKETS=(differential::the_programs nat::the_programs)
 readonly WIRE=(geneves_device_is_checked)
 readonly NAMESPACES=(each_other_over_ipv4)
 # With --all, these too, and all of `packets`. All of the others would take too long.

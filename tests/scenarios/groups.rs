@@ -269,7 +269,8 @@ fn storm(lab: &Lab) -> Result<()> {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
         socket.set_broadcast(true)?;
         let mut sent = 0;
-        while !stop.load(Ordering::SeqCst) {
+        // Several times the burst of 10,000, however soon the connections are done.
+        while sent < 50_000 || !stop.load(Ordering::SeqCst) {
             sent += u64::from(socket.send_to(b"storm", (Ipv4Addr::new(10, 0, 0, 255), 9)).is_ok());
         }
         Ok(sent)

@@ -113,7 +113,10 @@ pub(crate) fn knows_decap_l3() -> bool {
 }
 
 /// Tables that are walked often, with as much room as few flows need: a walk takes as long as a table is large.
-const SMALL: [(&str, u32); 17] = [
+const SMALL: [(&str, u32); 20] = [
+    ("TRANSLATIONS", 4096),
+    ("NAT_HALF_OPEN", 4096),
+    ("CHOICES", 4096),
     ("PORTS", 1024),
     ("STATIONS", 1024),
     ("NEIGHBOURS", 4096),

@@ -186,7 +186,7 @@ impl Backend for Fleet {
             Kind::Network => Ok(vec![network()]),
             Kind::Router => Ok(vec![router("core")]),
             Kind::SecurityPolicy => Ok(vec![policy("web")]),
-            Kind::Domain => Ok(vec![]),
+            _ => Ok(vec![]),
         }
     }
 
@@ -198,7 +198,7 @@ impl Backend for Fleet {
         let mut object = match kind {
             Kind::Router => router(name.as_str()),
             Kind::SecurityPolicy => policy(name.as_str()),
-            Kind::Domain | Kind::Network | Kind::Endpoint => endpoint(name.as_str(), true),
+            _ => endpoint(name.as_str(), true),
         };
         object.status.programmed = programmed.then(|| Programmed {
             hosts: vec![text("h1")],

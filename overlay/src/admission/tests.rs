@@ -1,3 +1,4 @@
+mod edge;
 pub(crate) mod routing;
 
 use std::net::IpAddr;

@@ -305,6 +305,7 @@ pub mod account;
 mod host;
 mod journey;
 pub(crate) mod local;
+pub mod nat;
 pub(crate) mod parse;
 mod port;
 pub mod reason;

@@ -89,10 +89,10 @@ fn shows(vm: &Vm<'_>, arguments: &str, texts: &[&str]) -> Result<()> {
 fn is_configured(tenant: Tenant<'_>, vm: &Vm<'_>) -> Result<()> {
     shows(vm, "address", &["10.1.0.12/24", "fd01::c/128"])?;
     shows(vm, "-4 route", &["default via 10.1.0.1 "])?;
-    shows(
-        vm,
-        "-6 route",
-        &["fd01::/64 dev eth0", "default via fe80::1 ", "mtu 1400"],
+    shows(vm, "-6 route", &["fd01::/64 dev eth0", "default via fe80::1 "])?;
+    contains(
+        &output(&vm.netns, "cat", "/proc/sys/net/ipv6/conf/eth0/mtu")?,
+        &["1400"],
     )?;
     lacks(&output(&vm.netns, "ip", "-6 address show scope global")?, &["/64"])?;
     tenant.apply(&[ingress("{action: allow}")])?;

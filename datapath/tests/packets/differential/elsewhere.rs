@@ -8,7 +8,18 @@ use overlay::model;
 /// A reason, why the model and the facility have nothing to compare, the file of a test below `datapath`, and the test.
 type Row = (Reason, &'static str, &'static str, &'static str);
 
-const ELSEWHERE: [Row; 13] = [
+const ELSEWHERE: [Row; 19] = [
+    (
+        Reason::NoGateway,
+        "the model knows no next hops",
+        include_str!("nat/mod.rs"),
+        "the_programs_translate_as_the_model",
+    ),
+    nat(Reason::PortsExhausted),
+    nat(Reason::NoTranslation),
+    nat(Reason::NoBackend),
+    nat(Reason::GatewaySource),
+    nat(Reason::GatewayDestination),
     (
         Reason::Standby,
         "the model has no punts",
@@ -88,6 +99,15 @@ const ELSEWHERE: [Row; 13] = [
         "a_host_that_asks_too_much_is_not_answered_for_a_while",
     ),
 ];
+
+const fn nat(reason: Reason) -> Row {
+    (
+        reason,
+        "compared with `model::nat`",
+        include_str!("nat/mod.rs"),
+        "the_programs_translate_as_the_model",
+    )
+}
 
 #[test]
 fn every_reason_is_compared_or_shown_elsewhere() {

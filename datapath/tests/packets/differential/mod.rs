@@ -29,6 +29,7 @@ mod elsewhere;
 mod flow;
 mod functions;
 mod hosts;
+mod nat;
 mod neighbours;
 mod odd;
 mod owners;

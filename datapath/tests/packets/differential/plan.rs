@@ -131,7 +131,7 @@ impl Plan {
         overlay::compile(&self.view(hosts), node(HERE))
     }
 
-    fn view(&self, hosts: &BTreeMap<NodeId, Vtep>) -> View {
+    pub(super) fn view(&self, hosts: &BTreeMap<NodeId, Vtep>) -> View {
         let stamp = Stamp::default();
         let networks = self.networks.iter().enumerate();
         let endpoints = self.endpoints.iter();

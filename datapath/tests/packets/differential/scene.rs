@@ -37,7 +37,7 @@ const WAYS: [(bool, Encapsulation); 4] = [
     (false, Encapsulation::Geneve),
 ];
 
-fn plan(number: usize, encapsulation: Encapsulation) -> Plan {
+pub(super) fn plan(number: usize, encapsulation: Encapsulation) -> Plan {
     let places = [(0, HERE), (0, HERE), (0, B), (1, HERE), (1, C), (1, D)];
     let endpoint = |(number, (network, host)): (usize, (usize, u8))| Endpoint {
         network,

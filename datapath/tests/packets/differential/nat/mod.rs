@@ -1,0 +1,185 @@
+//! Compares every translation with `overlay::model::nat`, byte by byte and across two hosts. Connections use few source ports, so
+//! that their tuples collide.
+
+mod cluster;
+mod domains;
+mod packets;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use overlay::model::nat::{Connections, Flow, outcomes};
+
+use self::cluster::Cluster;
+use self::domains::{DENIED, EMPTY, FLOATING, INTERNAL, SERVICE, SNAT, external};
+use self::packets::{Shape, build, parse};
+use super::dice::Dice;
+use super::hosts::{B, tunnel_ends};
+use super::plan::addresses;
+
+struct Run<'a> {
+    cluster: &'a mut Cluster,
+    model: Connections,
+    opened: Vec<Flow>,
+    drops: &'a mut BTreeSet<&'static str>,
+}
+
+#[test]
+fn the_programs_translate_as_the_model() {
+    let Some(mut cluster) = Cluster::load() else { return };
+    let (mut dice, mut drops) = (Dice::of(super::seed().into_inner()), BTreeSet::new());
+    for (mode, underlay_v4) in ["host", "nat", "routed"]
+        .into_iter()
+        .flat_map(|mode| [(mode, true), (mode, false)])
+    {
+        cluster.reset(mode, underlay_v4);
+        let mut run = Run {
+            cluster: &mut cluster,
+            model: Connections::default(),
+            opened: Vec::new(),
+            drops: &mut drops,
+        };
+        for _ in 0..super::packets().min(super::PACKETS) / 150 {
+            let domain = dice.below(2);
+            run.open(domain, &random(&mut dice, run.cluster, domain, mode));
+        }
+        for port in 0..40 {
+            run.open(0, &outbound(run.cluster, 50_000 + port));
+        }
+        run.cluster.evict();
+        for flow in std::mem::take(&mut run.opened)
+            .iter()
+            .filter(|it| it.destination.port() != 0)
+        {
+            run.exchange(flow, Shape::Data);
+        }
+    }
+    assert!(cluster.cached > 0);
+    if super::packets() >= super::PACKETS {
+        assert_eq!(
+            Vec::from_iter(drops),
+            [
+                "gateway_destination",
+                "gateway_source",
+                "no_backend",
+                "no_translation",
+                "policy",
+                "ports_exhausted"
+            ]
+        );
+    }
+    cluster.set_next_hop([0; 6]);
+    assert_eq!(
+        cluster.send(&outbound(&cluster, 50_000), Shape::Syn).err(),
+        Some("no_gateway")
+    );
+}
+
+impl Run<'_> {
+    fn open(&mut self, domain: usize, sent: &Flow) {
+        if self.model.translate(sent).is_none() {
+            let permitted = outcomes(&self.cluster.domains[domain].1, &self.cluster.host_ports(sent), sent);
+            let result = self
+                .cluster
+                .send(sent, Shape::Syn)
+                .map(|it| parse(it.party, &it.packet));
+            assert!(
+                self.model.open(sent, &permitted, &result),
+                "{sent:?} became {result:?}, not one of {permitted:#?}"
+            );
+            let Ok(received) = result.map_err(|reason| self.drops.insert(reason)) else {
+                return;
+            };
+            self.follow(sent, Shape::Syn);
+            self.follow(&received.reversed(), Shape::SynAck);
+            self.opened.push(sent.clone());
+        }
+        for shape in [
+            Shape::Data,
+            Shape::Data,
+            Shape::FirstFragment,
+            Shape::LastFragment,
+            Shape::Error,
+        ] {
+            self.exchange(sent, shape);
+        }
+    }
+
+    fn exchange(&mut self, sent: &Flow, shape: Shape) {
+        let reply = self.follow(sent, shape).reversed();
+        self.follow(&reply, shape);
+    }
+
+    fn follow(&mut self, sent: &Flow, shape: Shape) -> Flow {
+        let expected = self.model.translate(sent).unwrap().clone();
+        let context = format!("{shape:?} of {sent:?}, expected as {expected:?}");
+        let received = self.cluster.send(sent, shape).expect(&context);
+        assert_eq!(
+            (&received.party, received.packet),
+            (
+                &expected.party,
+                build(&expected, shape, 63 - u8::from(received.hairpinned))
+            ),
+            "{context}"
+        );
+        expected
+    }
+}
+
+/// A TCP connection from an endpoint that is not on the gateway node.
+fn outbound(cluster: &Cluster, port: u16) -> Flow {
+    let (plan, _) = &cluster.domains[0];
+    Flow {
+        party: Some((plan.domain(), plan.endpoints[2].name())),
+        protocol: 6,
+        source: ([10, 0, 0, 12], port).into(),
+        destination: ([198, 51, 100, 9], 443).into(),
+    }
+}
+
+fn random(dice: &mut Dice, cluster: &Cluster, domain: usize, mode: &str) -> Flow {
+    let (plan, family) = (&cluster.domains[domain].0, dice.below(2));
+    let outside: [IpAddr; 2] = ["198.51.100.7", "2001:db8:ff::7"].map(|it| it.parse().unwrap());
+    let (index, inbound) = (dice.below(6), mode != "host" && dice.percent(35));
+    let [own, other] = [index, (index + dice.between(1, 5)) % 6]
+        .map(|it| addresses(plan.endpoints[it].network, plan.endpoints[it].last));
+    let (service, plain) = (&[80, 80, 8080, 24, EMPTY][..], &[0, 8080, 8080, DENIED, 4789][..]);
+    let floating = external(
+        domain,
+        FLOATING[usize::from(index == 1 || index != 4 && dice.percent(50))],
+    );
+    let mut targets = vec![(external(domain, SERVICE), service), (floating, plain)];
+    match inbound {
+        false => targets.extend([
+            (outside, plain),
+            (outside, plain),
+            (other, plain),
+            (addresses(0, INTERNAL), service),
+            (tunnel_ends(B), plain),
+        ]),
+        true if (mode, domain) == ("routed", 0) => targets.push((addresses(1, 13 + dice.below(3) as u8), plain)),
+        true => targets.push((external(domain, SNAT), service)),
+    }
+    let (to, ports) = *dice.pick(&targets);
+    let port = *dice.pick(ports);
+    Flow {
+        party: (!inbound).then(|| (plan.domain(), plan.endpoints[index].name())),
+        protocol: if port == 0 {
+            [1, 58][family]
+        } else {
+            *dice.pick(&[6, 17])
+        },
+        source: (
+            if !inbound {
+                own
+            } else if dice.percent(5) {
+                addresses(0, 77)
+            } else {
+                outside
+            }[family],
+            *dice.pick(&[123, 40_000, 40_001]),
+        )
+            .into(),
+        destination: (to[family], port).into(),
+    }
+}

@@ -1,0 +1,95 @@
+//! Admission of gateways, floating IPs and load balancers.
+
+use super::{Catalogue, apply, red, shown};
+
+const NAT: &str = "router: core, mode: nat, nodes: [a], interface: ext0, nextHops: [203.0.113.1]";
+const WEB: &str = "ports: [{port: 80}], backends: {selector: {}}";
+
+/// Applies objects written as `KIND DOMAIN NAME FIELDS`, with the two constants by name.
+fn try_apply(catalogue: &mut Catalogue, objects: &[&str]) -> String {
+    let documents = objects.iter().map(|it| {
+        let it = it.replace("NAT", NAT).replace("WEB", WEB);
+        let [kind, domain, name, fields] = it.splitn(4, ' ').collect::<Vec<_>>()[..] else {
+            panic!("{it}")
+        };
+        format!("kind: {kind}\ndomain: {domain}\nname: {name}\nspec: {{{fields}}}\n")
+    });
+    shown(&apply(catalogue, 2, &Vec::from_iter(documents).join("---\n"))).join("; ")
+}
+
+fn base() -> Catalogue {
+    let mut catalogue = red();
+    catalogue.node_addresses = std::sync::Arc::new([[192, 0, 2, 1].into()].into());
+    let objects = [
+        "Router red core networks: [lan]",
+        "Gateway red out NAT, snatAddresses: [203.0.113.16], addressPool: [203.0.113.16/28]",
+        "FloatingIP red ip gateway: out, address: 203.0.113.17, endpoint: web",
+        "LoadBalancer red lb WEB, addresses: [10.0.0.100, 203.0.113.18]",
+        "LoadBalancer red udp addresses: [10.0.0.100], ports: [{port: 80, protocol: udp}], backends: {selector: {}}",
+        "Domain blue blue ",
+        "Network blue lan subnets: [10.0.0.0/24]",
+        "Router blue core networks: [lan]",
+    ];
+    let outcome = try_apply(&mut catalogue, &objects);
+    assert_eq!(outcome.matches("created").count(), objects.len(), "{outcome}");
+    catalogue
+}
+
+/// Each line is an object and a part of the reason for its refusal.
+const REFUSED: &str = "\
+Gateway blue out NAT, snatAddresses: [203.0.113.20] | overlaps 203.0.113.16/28 of Gateway red/out
+Gateway blue out NAT, addressPool: [192.0.2.0/24] | the node address 192.0.2.1
+Gateway blue out NAT, snatAddresses: [203.0.113.1] | the next hop
+Gateway blue out NAT, snatAddresses: [10.0.0.9] | of Network lan
+Gateway blue out NAT, snatAddresses: [224.0.0.9] | multicast
+Gateway blue out NAT, snatAddresses: ['2001:db8::1'] | needs a next hop
+Gateway blue out NAT | spec.snatAddresses: this mode requires it
+Gateway blue out router: core, mode: host, nodes: [a] | spec.nodes: this mode does not use it
+Gateway blue out router: edge, mode: host | no Router edge
+Gateway red again router: core, mode: host | a router has one gateway
+Gateway red out NAT, snatAddresses: [203.0.113.16] | conflicts with FloatingIP ip
+FloatingIP red x gateway: out, address: 203.0.113.99 | not in the addressPool
+FloatingIP red x gateway: out, address: 203.0.113.16 | used by Gateway out
+FloatingIP red x gateway: out, address: 203.0.113.17 | used by FloatingIP ip
+FloatingIP red x gateway: out, address: 203.0.113.18 | conflicts with LoadBalancer lb
+FloatingIP red x gateway: out, address: 203.0.113.19, endpoint: web | one per address family
+LoadBalancer red x WEB, addresses: [10.0.0.5] | used by Endpoint web
+LoadBalancer red x WEB, addresses: [10.0.0.1] | gateway
+LoadBalancer red x WEB, addresses: [10.0.0.100] | 10.0.0.100:80 is also used by LoadBalancer lb
+LoadBalancer red x WEB, addresses: [10.9.0.1] | in no subnet
+LoadBalancer red x WEB, addresses: [10.0.0.9], healthCheck: {type: http, path: '/a b'} | spec.healthCheck.path
+LoadBalancer red x addresses: [10.0.0.9], ports: [{port: 1}], backends: {addresses: [192.0.2.1]} | inside the domain
+Endpoint red x network: lan, addresses: [10.0.0.100] | conflicts with LoadBalancer lb
+Network red x subnets: [203.0.113.0/24] | conflicts with Gateway out";
+
+#[test]
+fn clashing_and_unusable_addresses_are_refused() {
+    for (object, reason) in REFUSED.lines().map(|line| line.split_once(" | ").unwrap()) {
+        let mut catalogue = base();
+        let outcome = try_apply(&mut catalogue, &[object]);
+        assert!(outcome.contains(reason), "{object}: {outcome}");
+        assert_eq!(catalogue, base());
+    }
+}
+
+#[test]
+fn one_apply_cannot_give_an_address_to_two_domains() {
+    let objects = [
+        "Gateway blue out NAT, snatAddresses: [203.0.113.9]",
+        "Gateway red out NAT, snatAddresses: [203.0.113.9], addressPool: [203.0.113.16/28]",
+    ];
+    assert_eq!(
+        try_apply(&mut base(), &objects),
+        "0 created; 1 spec.snatAddresses: 203.0.113.9/32 overlaps 203.0.113.9/32 of Gateway blue/out"
+    );
+}
+
+#[test]
+fn an_existing_fault_does_not_block_other_changes() {
+    let mut catalogue = base();
+    catalogue.node_addresses = std::sync::Arc::new([[203, 0, 113, 30].into()].into());
+    assert_eq!(
+        try_apply(&mut catalogue, &["Endpoint red db network: lan"]),
+        "0 created"
+    );
+}

@@ -1,0 +1,269 @@
+//! The reference model of gateways, NAT and load balancers, from sender to receiver.
+//!
+//! It knows no hosts, because the result must not depend on them. The datapath is free to choose ports and backends, so the
+//! model lists the permitted [`outcomes`] of a connection's first packet. [`Connections`] checks the choice and predicts all
+//! further packets.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
+
+use super::parse::transport::{Content, ICMP, ICMPV6, Transport, Tuple};
+use super::stage::owner::{NO_GROUPS, Owner, longest};
+use super::stage::policy::{self, End, Spoken};
+use crate::forwarding::edge::Gateway;
+use crate::forwarding::{Direction, Forwarding, Route, Station};
+use crate::object::gateway::GatewayMode;
+use crate::types::name::{DomainName, EndpointName};
+
+const UDP: u8 = 17;
+const TUNNEL_PORTS: [u16; 2] = [4789, 6081];
+
+/// An endpoint, or `None` for the outside.
+pub type Party = Option<(DomainName, EndpointName)>;
+/// Consecutive ports of an address.
+pub type Ports = RangeInclusive<SocketAddr>;
+/// The name of a drop reason.
+pub type Dropped = &'static str;
+
+/// A packet's tuple as one party sends or receives it. An echo has its identifier as the initiator's port, and 0 as the other.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Flow {
+    /// The sender or receiver.
+    pub party: Party,
+    /// The IP protocol.
+    pub protocol: u8,
+    /// The source.
+    pub source: SocketAddr,
+    /// The destination.
+    pub destination: SocketAddr,
+}
+
+/// One way in which a connection may arrive.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Outcome {
+    /// What arrives. The source port changes if another connection has this tuple.
+    pub flow: Flow,
+    /// With SNAT, the source is any free one of these instead.
+    pub snat: Option<Vec<Ports>>,
+}
+
+impl Flow {
+    /// The same party's packets in the other direction.
+    #[must_use]
+    pub fn reversed(&self) -> Self {
+        Self {
+            source: self.destination,
+            destination: self.source,
+            ..self.clone()
+        }
+    }
+}
+
+/// What may become of a connection's first packet in a domain with one router. `host` holds the ports of the sender's host in mode `host`.
+#[must_use]
+pub fn outcomes(domain: &Forwarding, host: &Ports, sent: &Flow) -> Vec<Result<Outcome, Dropped>> {
+    let (gateway, to) = (domain.edge.gateways.values().next(), sent.destination.ip());
+    let is_outside =
+        |ip| gateway.and_then(|it| longest(&domain.routers.get(&it.spec.router)?.routes, ip)) == Some(&Route::Gateway);
+    if sent.party.is_none() && !is_outside(sent.source.ip()) {
+        return vec![Err("gateway_source")];
+    }
+    match (backends(domain, sent), gateway) {
+        (Some(backends), _) if backends.is_empty() => vec![Err("no_backend")],
+        (Some(backends), _) => backends
+            .into_iter()
+            .map(|backend| deliver(domain, sent, backend))
+            .collect(),
+        (None, Some(gateway)) if sent.party.is_none() => vec![inbound(domain, gateway, sent)],
+        (None, Some(gateway)) if is_outside(to) => vec![outbound(domain, gateway, host, sent)],
+        (None, _) => vec![deliver(domain, sent, sent.destination)],
+    }
+}
+
+/// The backends, if the packet is addressed to a load balancer.
+fn backends(domain: &Forwarding, sent: &Flow) -> Option<Vec<SocketAddr>> {
+    domain.edge.balancers.iter().find_map(|(name, it)| {
+        let frontend = it.frontends.iter().find(|it| it.address == sent.destination.ip())?;
+        let port = it
+            .spec
+            .ports
+            .iter()
+            .find(|it| (it.protocol as u8, it.port.get()) == (sent.protocol, sent.destination.port()))?;
+        let pool = frontend.pool(&domain.edge.health.backends(&domain.edge)[name]);
+        Some(
+            pool.into_iter()
+                .map(|backend| (backend, port.target()).into())
+                .collect(),
+        )
+    })
+}
+
+fn inbound(domain: &Forwarding, gateway: &Gateway, sent: &Flow) -> Result<Outcome, Dropped> {
+    let to = sent.destination.ip();
+    let floating = domain
+        .edge
+        .members
+        .values()
+        .flat_map(|it| &it.floating)
+        .find(|(_, external)| **external == to);
+    let inner = floating
+        .map(|(inner, _)| *inner)
+        .or(is_routed(gateway, to).then_some(to))
+        .ok_or("no_translation")?;
+    deliver(domain, sent, (inner, sent.destination.port()).into())
+}
+
+fn outbound(domain: &Forwarding, gateway: &Gateway, host: &Ports, sent: &Flow) -> Result<Outcome, Dropped> {
+    let (from, masquerades) = (sent.source.ip(), gateway.spec.mode == GatewayMode::Host);
+    authorize(domain, sent, sent.destination)?;
+    if domain.edge.node_addresses.contains(&sent.destination.ip())
+        || masquerades && sent.protocol == UDP && TUNNEL_PORTS.contains(&sent.destination.port())
+    {
+        return Err("gateway_destination");
+    }
+    let member = sent
+        .party
+        .as_ref()
+        .and_then(|(_, name)| domain.edge.members.get(name))
+        .ok_or("gateway_source")?;
+    let blocks = member
+        .blocks
+        .iter()
+        .filter(|it| !it.retiring && it.address.is_ipv4() == from.is_ipv4());
+    let (source, snat) = match member.floating.get(&from) {
+        _ if masquerades => (host.start().ip(), Some(vec![host.clone()])),
+        _ if is_routed(gateway, from) => (from, None),
+        Some(floating) => (*floating, None),
+        None => (
+            blocks.clone().next().ok_or("ports_exhausted")?.address,
+            Some(blocks.map(|it| it.ports()).collect()),
+        ),
+    };
+    let flow = Flow {
+        party: None,
+        source: (source, sent.source.port()).into(),
+        ..sent.clone()
+    };
+    if !domain.edge.announced(&gateway.spec).contains(&sent.destination.ip()) {
+        return Ok(Outcome { flow, snat });
+    }
+    // Hairpinning: the packet comes back from outside.
+    outcomes(domain, host, &flow)
+        .swap_remove(0)
+        .map(|it| Outcome { snat, ..it })
+}
+
+fn deliver(domain: &Forwarding, sent: &Flow, to: SocketAddr) -> Result<Outcome, Dropped> {
+    let party = Some((
+        domain.domain.clone(),
+        station(domain, to.ip()).ok_or("unknown_neighbour")?.endpoint.clone(),
+    ));
+    authorize(domain, sent, to)?;
+    // A backend that reaches itself sees the service's address.
+    let source = if party == sent.party {
+        (sent.destination.ip(), sent.source.port()).into()
+    } else {
+        sent.source
+    };
+    Ok(Outcome {
+        flow: Flow {
+            party,
+            source,
+            destination: to,
+            protocol: sent.protocol,
+        },
+        snat: None,
+    })
+}
+
+/// Policy sees the source before its translation, and the destination after it.
+fn authorize(domain: &Forwarding, sent: &Flow, to: SocketAddr) -> Result<(), Dropped> {
+    let [source, destination] = [sent.source.ip(), to.ip()].map(|address| {
+        let station = station(domain, address);
+        End {
+            address,
+            groups: station.map_or(&NO_GROUPS, |it| &it.groups),
+            asked: station.is_some(),
+        }
+    });
+    let content = match sent.protocol {
+        ICMP | ICMPV6 => Content::Icmp {
+            kind: if to.is_ipv4() { 8 } else { 128 },
+            code: 0,
+            identifier: sent.source.port(),
+        },
+        _ => Content::Ports {
+            source: sent.source.port(),
+            destination: to.port(),
+        },
+    };
+    let transport = Transport {
+        protocol: sent.protocol,
+        content,
+    };
+    let what = Spoken::by(
+        Tuple::of(source.address, destination.address, transport),
+        false,
+        transport,
+    );
+    let sides = [
+        (Direction::Egress, (source, destination)),
+        (Direction::Ingress, (destination, source)),
+    ];
+    sides
+        .into_iter()
+        .all(|(direction, ends)| !ends.0.asked || policy::allows(domain, direction, ends, what, &mut Vec::new()))
+        .then_some(())
+        .ok_or("policy")
+}
+
+fn station(domain: &Forwarding, address: IpAddr) -> Option<&Station> {
+    domain
+        .networks
+        .values()
+        .find_map(|it| Some(Owner::exact(domain, it.vni, address)?.station()?.1))
+}
+
+fn is_routed(gateway: &Gateway, address: IpAddr) -> bool {
+    gateway.spec.routed_prefixes.iter().any(|it| it.contains(address))
+}
+
+/// The open connections of all domains: what is received for what is sent, in both directions.
+#[derive(Debug, Default)]
+pub struct Connections(BTreeMap<Flow, Flow>);
+
+impl Connections {
+    /// What is received of an open connection's packet. Fragments and ICMP errors follow the same translation.
+    #[must_use]
+    pub fn translate(&self, sent: &Flow) -> Option<&Flow> {
+        self.0.get(sent)
+    }
+
+    /// Returns whether one of the outcomes permits what became of a first packet, and records the connection.
+    pub fn open(&mut self, sent: &Flow, outcomes: &[Result<Outcome, Dropped>], result: &Result<Flow, Dropped>) -> bool {
+        let permitted = outcomes.iter().any(|outcome| match outcome {
+            Ok(outcome) => self.permits(outcome, result),
+            Err(reason) => *result == Err(reason),
+        });
+        if let Ok(received) = result {
+            self.0
+                .extend([(sent.clone(), received.clone()), (received.reversed(), sent.reversed())]);
+        }
+        permitted
+    }
+
+    fn permits(&self, Outcome { flow, snat }: &Outcome, result: &Result<Flow, Dropped>) -> bool {
+        let from = |source| Flow { source, ..flow.clone() };
+        let is_free = |source| !self.0.contains_key(&from(source).reversed());
+        match (result, snat) {
+            (Ok(it), _) if *it != from(it.source) || !is_free(it.source) => false,
+            (Ok(it), Some(ranges)) => ranges.iter().any(|ports| ports.contains(&it.source)),
+            (Ok(it), None) => it == flow || it.source.ip() == flow.source.ip() && !is_free(flow.source),
+            (Err("ports_exhausted"), Some(ranges)) => !ranges
+                .iter()
+                .any(|it| (it.start().port()..=it.end().port()).any(|port| is_free((it.start().ip(), port).into()))),
+            (Err(_), _) => false,
+        }
+    }
+}
