@@ -153,3 +153,53 @@ spec:
       to:
         selector:
           matchLabels: { app: db }
+
+---
+kind: Gateway
+domain: example
+name: out
+spec:
+  #description: To the data centre's network
+  router: core
+  # host, nat or routed. Mode host takes no further field but an optional interface.
+  mode: nat
+  # Up to 8, in order of preference.
+  nodes: [fab1, fab2]
+  interface: ext0
+  nextHops: [203.0.113.1]
+  snatAddresses: [203.0.113.10]
+  # For floating IPs and external load balancers.
+  addressPool: [203.0.113.16/28]
+  #portBlockSize: 128
+  #maxPortBlocks: 32
+  # Mode routed adds routedPrefixes, such as [10.0.1.0/24], and virtualAddresses, such as [203.0.113.11].
+
+---
+kind: FloatingIP
+domain: example
+name: web-1
+spec:
+  #description: Public address
+  gateway: out
+  address: 203.0.113.17
+  # Without it, the address is only reserved.
+  endpoint: web-1
+
+---
+kind: LoadBalancer
+domain: example
+name: web
+spec:
+  #description: The shop
+  # Up to 8 free addresses of a subnet or of a gateway's pool.
+  addresses: [10.0.0.200, 203.0.113.18]
+  ports:
+    - { protocol: tcp, port: 80, targetPort: 8080 }
+  backends:
+    selector:
+      matchLabels: { app: web }
+    #addresses: [10.0.0.11]
+    #draining: [web-1]
+  # none or clientAddress.
+  #affinity: none
+  #healthCheck: { type: http, port: 8080, path: /healthz, interval: 1s }
