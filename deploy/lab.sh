@@ -4,7 +4,7 @@
 set -euo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-for part in say toolchain state net daemon demo fault vm; do
+for part in say toolchain state net daemon demo outside fault vm; do
     # shellcheck source=/dev/null
     source "$repo/deploy/lab/$part.sh"
 done
@@ -12,12 +12,13 @@ done
 usage() {
     cat <<'USAGE'
 usage: lab.sh [--id LAB] COMMAND
-  up [--hosts 3] [--underlay ipv4|ipv6|routed|cable] [--cluster-version N]
-                                          install what is missing, build, make hosts fab1…, show the demo
+  up [--hosts 3] [--underlay ipv4|ipv6|routed|cable] [--cluster-version N] [--empty]
+                                          install what is missing, build, make hosts fab1…, show the demo;
+                                          without options, also a gateway and a load balancer; --empty: no demo
   vm                                      boot a QEMU guest with DHCP and DNS, and live-migrate it during a download;
                                           uses the lab if it is up, otherwise a temporary one
   exec HOST -- CMD…                       run CMD in the host's namespace, FABRIC_API set, our binaries on the path
-  workload NAME -- CMD…                   run CMD in a workload's namespace (red-web-1, …)
+  workload NAME -- CMD…                   run CMD in a workload's namespace (red-web-1, …), or in "outside"
   attach HOST DOMAIN/ENDPOINT             make a workload DOMAIN-ENDPOINT on the host, for an endpoint that was applied;
                                           or attach it again
   kill HOST                               SIGKILL the host's daemon; workloads go on
@@ -77,13 +78,14 @@ show_logs() {
 }
 
 lab_up() {
-    local count=3 underlay=ipv4 version=''
+    local count=3 underlay=ipv4 version='' empty='' options=$#
     while (($#)); do
         case $1 in
             --hosts) need_value "$@" && count=$2 && shift 2 ;;
             --underlay) need_value "$@" && underlay=$2 && shift 2 ;;
             --cluster-version) need_value "$@" && version=$2 && shift 2 ;;
-            *) usage_error "up takes --hosts N, --cluster-version N and --underlay ipv4|ipv6|routed|cable, not $1" ;;
+            --empty) empty=yes && shift ;;
+            *) usage_error "up takes --hosts N, --empty, --cluster-version N and --underlay ipv4|ipv6|routed|cable, not $1" ;;
         esac
     done
     if ! [[ $count =~ ^[1-9][0-9]?$ ]] || ((count < 2 || count > 50)); then
@@ -96,8 +98,14 @@ lab_up() {
     [[ ! -e $(state) ]] || die "lab '$lab_id' is there already; remove it with: $(script) down"
 
     make_lab "$count" "$underlay" "$version"
+    if [[ -n $empty ]]; then
+        write_list
+        trap - EXIT
+        return
+    fi
     apply_demo
     attach_demo
+    ((options > 0)) || make_outside
     write_list
     show_demo || die "the demo did not hold; see the lines marked FAILED"
     trap - EXIT
@@ -123,6 +131,7 @@ make_lab() {
 
 lab_down() {
     local name host
+    stop_nginx
     while read -r host; do
         end_daemon "$host" KILL
     done < <(hosts)
@@ -189,7 +198,7 @@ lab_exec() {
 }
 
 lab_workload() {
-    workloads | cut -d ' ' -f 1 | grep -Fxq -- "${1:-}" ||
+    { workloads && { ! exists outside || echo outside; }; } | cut -d ' ' -f 1 | grep -Fxq -- "${1:-}" ||
         die "lab '$lab_id' has no workload '${1:-}'; it has: $(workloads | cut -d ' ' -f 1 | xargs)"
     lab_run "$@"
 }

@@ -124,6 +124,7 @@ show_demo() {
     show_inside blue
     echo "Between the domains:"
     show_between
+    ! exists outside || show_outside
     echo "fabricctl status on fab2:"
     fabricctl fab2 status | sed 's/^/  /' || failed=yes
     [[ -z $failed ]]

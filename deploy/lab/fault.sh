@@ -187,7 +187,10 @@ host_start() {
             ;;
         *) usage_error "start takes a host and --bin DIR" ;;
     esac
-    exists "$1" || make_host "$1"
+    if ! exists "$1"; then
+        make_host "$1"
+        ! exists outside || plug_outside "$1"
+    fi
     start_daemon "$1"
     say "$1 is back"
 }

@@ -4,6 +4,7 @@
 #   namespaces  every network namespace made, one a line      underlay   ipv4, ipv6, routed, cable
 #   workloads   name domain endpoint host, one a line         bin        folder of the binaries
 #   list.json   answer of `list -o json`                      fabK/      config.toml data/ bpf/ api.sock log pid bin
+#   nginx/NAME/ a web server of the demo: nginx.conf log pid
 #
 # shellcheck disable=SC2154 # lab_id is set by lab.sh
 

@@ -63,10 +63,7 @@ workloads() {
     ! wants dhcp || measure_workload dhcp --size $((seconds * 45))
     ! wants dns || measure_dns
     ! wants cni || measure_workload cni --size "$endpoints"
-    workloads_report >"$samples.json"
-    workloads_cells | awk -F '\t' '{ printf "%-66s %8s %10s  %-8s %s\n", $1, $2, $3, $4, $5 }'
-    [[ -z $markdown ]] || workloads_cells | sed 's/\t/ | /g; s/.*/| & |/; 1a|---|---|---|---|---|' >"$markdown"
-    keep_report "$json"
+    report_goals "{\"connections\": $connections, \"clients\": $clients, \"endpoints\": $endpoints}" "${WORKLOAD_GOALS[@]}"
 }
 
 # An interrupted fabric-load leaves its namespaces behind.
@@ -136,26 +133,4 @@ dns_rate() {
     state_sample "dns_$1" "$rate"
     state_sample "dns_$1_lost" "$lost"
     echo "$rate"
-}
-
-workloads_report() {
-    jq -Rn --arg kernel "$(uname -r)" --arg goals "$(printf '%s\n' "${WORKLOAD_GOALS[@]}")" --argjson rounds "$rounds" \
-        --argjson connections "$connections" --argjson clients "$clients" --argjson endpoints "$endpoints" '
-        def median: sort | (.[(length - 1) / 2 | floor] + .[length / 2 | floor]) / 2;
-        def verdict: if .goal == null then "-"
-            elif (if .comparison == "<=" then .measured <= .goal else .measured >= .goal end) then "met" else "missed" end;
-        [inputs | split(" ")] as $all
-        | {$kernel, $rounds, $connections, $clients, $endpoints,
-           rows: [$goals | split("\n")[] | split(" ") as $row
-              | [$all[] | select(.[0] == $row[0]) | .[1] | tonumber] | select(length > 0)
-              | {name: $row[0], what: ($row[3:] | join(" ")), comparison: $row[1],
-                 goal: (if $row[2] == "-" then null else $row[2] | tonumber end), measured: median, samples: .}
-              | .verdict = verdict]}' <"$samples"
-}
-
-workloads_cells() {
-    jq -r 'def cut: . * 100 | round / 100;
-        ["what", "goal", "measured", "verdict", "lowest–highest"],
-        (.rows[] | [.what, if .goal then "\(.comparison) \(.goal)" else "-" end, (.measured | cut), .verdict,
-                    (.samples | "\(min | cut)–\(max | cut)")]) | @tsv' "$samples.json"
 }

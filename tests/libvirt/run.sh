@@ -125,7 +125,7 @@ transferring() {
 set_up() {
     local host
     mount -t tmpfs tmpfs /run
-    quietly "$work/output" "$repo/deploy/lab.sh" up
+    quietly "$work/output" "$repo/deploy/lab.sh" up --hosts 3
     vm_network
     fabricctl fab1 apply --wait -f - >/dev/null \
         <<<"{ kind: Endpoint, domain: lab-vm, name: second, spec: { network: lan, mac: '$SECOND_MAC' } }"

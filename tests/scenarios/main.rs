@@ -19,6 +19,7 @@ mod paths;
 mod preflight;
 mod redeploy;
 mod routed;
+mod services;
 mod survival;
 mod traffic;
 mod underlay6;
@@ -35,6 +36,8 @@ const PARALLEL: &[Scenario] = &[
     ("failure", failure::main),
     ("endurance", endurance::main),
     ("upkeep", upkeep::main),
+    ("continuity", services::continuity),
+    ("gateways", services::gateways),
     ("endpoints", endpoints::main),
     ("services", workloads::services),
     ("mobility", workloads::mobility),

@@ -95,6 +95,11 @@ impl Lab {
         Self::start(binaries, name, hosts, &["--underlay", underlay.as_str()])
     }
 
+    /// A cluster without the demo's domains and workloads.
+    pub fn empty(name: &str, hosts: usize) -> Result<Self> {
+        Self::start(None, name, hosts, &["--empty"])
+    }
+
     /// A cluster at version 1, on the previous release if its binaries are available.
     pub fn before_upgrade(name: &str, hosts: usize) -> Result<Self> {
         Self::start(previous().as_deref(), name, hosts, &["--cluster-version", "1"])

@@ -85,3 +85,10 @@ pub fn run(command: &mut Command) -> Result<Output> {
     }
     Ok(output)
 }
+
+/// Runs a command line of space-separated words in a namespace, and returns its standard output.
+pub fn output(name: &str, line: &str) -> Result<String> {
+    let mut words = line.split_whitespace();
+    let program = words.next().context("no program")?;
+    Ok(String::from_utf8(run(command(name, program).args(words))?.stdout)?)
+}

@@ -25,7 +25,7 @@ pub struct Tenant<'a> {
 }
 
 impl<'a> Tenant<'a> {
-    /// Creates the domain with a default policy and these objects.
+    /// Creates the domain with these objects. Further fields of its spec may follow the default policy.
     pub fn create(lab: &'a Lab, domain: &'a str, policy: &str, objects: &[Object]) -> Result<Self> {
         let tenant = Self { lab, domain };
         let head = format!("{{kind: Domain, name: {domain}, spec: {{defaultPolicy: {policy}}}}}\n");

@@ -1,0 +1,119 @@
+//! Load balancers spread TCP and UDP from inside and outside, and preserve the client's address.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use fabric_tests::deadline::eventually;
+use fabric_tests::netns::{Netns, output};
+use fabric_tests::sandbox::contains;
+use fabric_tests::scenario::{Step, step};
+use fabric_tests::tenant::{lan, object};
+
+use super::connections::Connections;
+use super::site::{NICS, SELECTOR, SERVICE, Site};
+use super::web::{PORT, query, udp};
+use super::world::{Dual, HOSTS, REMOTE, World, items};
+
+/// Enough that missing one of three backends in one family has a probability below 1e-8.
+const SAMPLES: usize = 100;
+
+pub(super) fn steps() -> Vec<Step<World>> {
+    vec![
+        step("load_balancer_serves_inside_and_outside", serves),
+        step("load_balancer_needs_no_router_and_has_a_name", without_router),
+    ]
+}
+
+fn serves(world: &World) -> Result<()> {
+    for site in &Site::pair(world, "balanced", &HOSTS)? {
+        site.tenant
+            .apply(&[site.gateway("mode: nat"), site.balancer(SELECTOR, "")])?;
+        spreads(site, &[0, 1, 2], &mut Connections::default())?;
+        affinity(site)?;
+        for backend in &site.vms[..2] {
+            site.tenant
+                .apply(&[site.balancer(&format!("addresses: [{}]", items(backend.nic.addresses())), "")])?;
+            let path = site.inbound(backend, site.public());
+            path.connects()?;
+            path.carries_tcp_and_udp()?;
+        }
+        let client = &site.vms[2];
+        site.path(&client.netns, client.nic.addresses(), &site.vms[1], site.public())
+            .connects()?;
+    }
+    Ok(())
+}
+
+fn affinity(site: &Site<'_>) -> Result<()> {
+    site.tenant
+        .apply(&[site.balancer(SELECTOR, "affinity: clientAddress")])?;
+    for (from, to) in [
+        (&site.world.remote, site.public()),
+        (&site.vms[2].netns, SERVICE.addresses()),
+    ] {
+        eventually("one backend per address family", || {
+            for replies in [Connections::default().open(from, to, 80, 40)?, udp_replies(from, to)?] {
+                ensure!(replies.len() == 2, "{replies:?}");
+            }
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+fn without_router(world: &World) -> Result<()> {
+    let site = Site::start(world, "flat", "vxlan", &HOSTS)?;
+    let (backend, client, service) = (&site.vms[0], &site.vms[2], SERVICE.addresses());
+    site.ctl("fab1", "delete router core")?;
+    let spec = format!(
+        "addresses: [{}], ports: [{{port: {PORT}}}, {{protocol: udp, port: {PORT}}}], backends: {{addresses: [{}]}}",
+        items(service),
+        items(backend.nic.addresses())
+    );
+    site.tenant
+        .apply(&[lan("dns: {enabled: true}"), object("LoadBalancer", "web", &spec)])?;
+    site.path(&client.netns, client.nic.addresses(), backend, service)
+        .connects()?;
+    site.path(&backend.netns, service, backend, service).connects()?;
+    let dig = format!(
+        "dig +short @10.1.0.1 web.{0}.internal A web.{0}.internal AAAA",
+        site.tenant.domain
+    );
+    eventually("the DNS name", || {
+        contains(&output(&client.netns.name, &dig)?, &["10.1.0.100", "fd01::64"])
+    })?;
+    backend.endpoint("fab1", "detach")?;
+    site.shows("describe loadbalancer web", &["NoBackend"])?;
+    site.drops("no_backend", || Ok(udp(&client.netns, (service[0], PORT))?.send(b"?")?))
+}
+
+/// Waits until new flows from the remote machine and the third guest reach exactly these guests. Keeps the TCP ones open.
+pub(super) fn spreads(site: &Site<'_>, backends: &[usize], connections: &mut Connections) -> Result<()> {
+    let (client, service) = (&site.vms[2], SERVICE.addresses());
+    for (from, source, to) in [
+        (&site.world.remote, REMOTE, site.public()),
+        (&client.netns, client.nic.addresses(), service),
+    ] {
+        let replies = |&index: &usize| {
+            let nic = NICS[index];
+            let seen = if nic.addresses() == source { service } else { source };
+            seen.map(|ip| format!("{}/{} {ip}", site.tenant.domain, nic.name))
+        };
+        let expected: BTreeSet<_> = backends.iter().flat_map(replies).collect();
+        let check = |replies| {
+            ensure!(replies == expected, "{to:?} replies {replies:?}, not {expected:?}");
+            Ok(())
+        };
+        eventually("UDP", || check(udp_replies(from, to)?))?;
+        check(connections.open(from, to, 80, SAMPLES)?)?;
+    }
+    Ok(())
+}
+
+fn udp_replies(from: &Netns, to: Dual) -> Result<BTreeSet<String>> {
+    to.into_iter()
+        .cycle()
+        .take(SAMPLES)
+        .map(|ip| query(&udp(from, (ip, 80))?))
+        .collect()
+}

@@ -1,0 +1,121 @@
+//! The active role moves from fab1 to fab2 and back under 1,000 TCP connections, and none is reset.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use fabric_tests::deadline::{DEADLINE, eventually};
+use fabric_tests::netns::output;
+use fabric_tests::scenario::{Step, say, step, tiered};
+
+use super::connections::{Connections, during};
+use super::site::Site;
+use super::survival::translated;
+use super::web::{PORT, query, udp};
+use super::world::{REMOTE, World};
+
+pub(super) fn steps() -> Vec<Step<World>> {
+    vec![step("drain_and_gateway_failures_reset_no_connection", failures)]
+}
+
+fn failures(world: &World) -> Result<()> {
+    let sites = [
+        Site::start(world, "failover", "vxlan", &["fab3", "fab2"])?,
+        Site::start(world, "failover", "geneve", &["fab2", "fab3"])?,
+    ];
+    let load = Load {
+        connections: translated(&sites, 125)?,
+        world,
+        sites,
+    };
+    let link = |state| world.upstream.ip(&format!("link set fab1 {state}"));
+    for _ in 0..tiered(1, 5) {
+        load.drain()?;
+        load.event("the external link is cut", "fab2", || link("down"))?;
+        load.event("the external link returns", "fab1", || link("up"))?;
+        load.partitions()?;
+        load.power_cycle()?;
+    }
+    Ok(())
+}
+
+struct Load<'a> {
+    connections: Connections,
+    world: &'a World,
+    sites: [Site<'a>; 2],
+}
+
+impl Load<'_> {
+    /// UDP flows without retransmission show that no packet is lost.
+    fn drain(&self) -> Result<()> {
+        self.settled("fab1")?;
+        let mut flows = Vec::new();
+        for site in &self.sites {
+            for ip in REMOTE {
+                let flow = udp(&site.vms[0].netns, (ip, PORT))?;
+                flow.set_read_timeout(Some(DEADLINE))?;
+                flows.push(flow);
+            }
+        }
+        let probe = || flows.iter().try_for_each(|flow| query(flow).map(drop));
+        for (command, active, state) in [("drain", "fab2", "drained"), ("undrain", "fab1", "ready")] {
+            during(Duration::from_millis(2), probe, || {
+                self.event(command, active, || {
+                    self.world.lab.ctl("fab3", &["node", command, "fab1"])
+                })?;
+                self.sites[0].shows("describe gateway out", &[state])
+            })
+            .context(command)?;
+        }
+        Ok(())
+    }
+
+    fn partitions(&self) -> Result<()> {
+        let nft = |command: &str| output(&self.world.lab.netns("underlay"), &format!("nft {command}")).map(drop);
+        let cut = |rule| nft(&format!("add rule bridge fabric_lab cut {rule} drop"));
+        let heal = || nft("flush chain bridge fabric_lab cut");
+        self.event("the gateway nodes lose each other", "fab1", || {
+            cut("iifname != fab3 oifname != fab3")
+        })?;
+        self.event("they find each other", "fab1", heal)?;
+        self.event("the underlay is cut", "fab2", || {
+            cut("iifname fab1")?;
+            cut("oifname fab1")?;
+            self.sites.iter().try_for_each(|site| site.active("fab1", false))
+        })?;
+        self.event("the underlay returns", "fab1", heal)
+    }
+
+    fn power_cycle(&self) -> Result<()> {
+        self.event("power off", "fab2", || self.world.lab.sh(&["off", "fab1"]))?;
+        self.event("power on", "fab1", || {
+            self.world.lab.sh(&["start", "fab1"])?;
+            self.world.plug("fab1")
+        })
+    }
+
+    /// Old connections survive the action, and new ones work after it.
+    fn event(&self, name: &'static str, active: &str, action: impl FnOnce() -> Result<()>) -> Result<()> {
+        say(name);
+        self.connections
+            .survive(|| action().and_then(|()| self.settled(active)))
+            .context(name)?;
+        for site in &self.sites {
+            Connections::default()
+                .open(&site.vms[0].netns, REMOTE, PORT, 2)
+                .context(name)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until a node has the active role and fab3 knows it.
+    fn settled(&self, active: &str) -> Result<()> {
+        self.sites.iter().try_for_each(|site| {
+            site.active(active, true)?;
+            eventually(format!("fab3 uses {active}"), || {
+                let status = site.status("fab3", "gateway out")?;
+                ensure!(status["active"] == active, "{status}");
+                Ok(())
+            })
+        })
+    }
+}
