@@ -151,5 +151,5 @@ described() {
         jq -r 'if type == "array" then .[0] else . end | .spec.network')
     jq -nc --arg name "$1" --arg domain "$2" --arg network "$network" --arg host "$4" \
         --arg mac "$(own_mac "$1")" --arg v4 "$(address "$1" 4)" --arg v6 "$(address "$1" 6)" \
-        '{workload: {name: $name, domain: $domain, network: $network, host: $host, mac: $mac, addresses: [$v4, $v6]}}'
+        '{workload: {name: $name, domain: $domain, network: $network, host: $host, mac: $mac, addresses: ([$v4, $v6] - [""])}}'
 }

@@ -38,19 +38,8 @@ fn health(world: &World) -> Result<()> {
 
 fn http_checks(site: &Site<'_>) -> Result<()> {
     let mut connections = Connections::default();
-    let compilations = || {
-        HOSTS
-            .iter()
-            .map(|host| site.metric(host, "fabric_compile_seconds_count", &[]))
-            .sum::<Result<f64>>()
-    };
-    // The allocation of port blocks may compile the domain, so it must be over.
-    site.vms
-        .iter()
-        .try_for_each(|vm| site.outbound(vm, site.snat()).connects())?;
     states(site, ["healthy"; 3])?;
     spreads(site, &[0, 1, 2], &mut connections)?;
-    let before = compilations()?;
     set_healthy(&site.vms[1], false)?;
     states(site, ["healthy", "unhealthy", "healthy"])?;
     spreads(site, &[0, 2], &mut connections)?;
@@ -59,13 +48,26 @@ fn http_checks(site: &Site<'_>) -> Result<()> {
     site.shows("describe loadbalancer web", &["10.2.0.12", "unhealthy"])?;
     set_healthy(&site.vms[1], true)?;
     states(site, ["healthy"; 3])?;
-    let after = compilations()?;
-    ensure!(before > 0.0 && after == before, "{before} compilations became {after}");
+    // A young cluster also compiles for other reasons, such as address claims.
+    eventually("a health change without a compilation", || flap(site))?;
     site.vms.iter().try_for_each(|vm| set_healthy(vm, false))?;
     states(site, ["unhealthy"; 3])?;
     site.shows("describe loadbalancer web", &["NoHealthyBackend"])?;
     spreads(site, &[0, 1, 2], &mut connections)?;
     connections.exchange().map(drop)
+}
+
+fn flap(site: &Site<'_>) -> Result<()> {
+    let count = |host| site.metric(host, "fabric_compile_seconds_count", &[]);
+    let compilations = || HOSTS.into_iter().map(count).sum::<Result<f64>>();
+    let before = compilations()?;
+    for state in ["unhealthy", "healthy"] {
+        set_healthy(&site.vms[1], state == "healthy")?;
+        states(site, ["healthy", state, "healthy"])?;
+    }
+    let after = compilations()?;
+    ensure!(before > 0.0 && after == before, "{before} compilations became {after}");
+    Ok(())
 }
 
 fn set_healthy(vm: &Vm<'_>, healthy: bool) -> Result<()> {

@@ -37,9 +37,11 @@ impl Path<'_> {
     pub(super) fn carries_everything(&self) -> Result<()> {
         self.connects()?;
         for size in [56, 3000] {
-            // With -w, ping repeats its request: the first large one may only discover the path MTU.
+            // The first large request may only discover the path MTU.
             self.each("ping", |ip, _| {
-                output(&self.from.name, &format!("ping -n -c 1 -i 0.05 -w 20 -s {size} {ip}")).map(drop)
+                forget_mtu(self.remote(), ip)?;
+                let ping = format!("ping -n -c 1 -W 0.1 -s {size} {ip}");
+                eventually("a reply", || output(&self.from.name, &ping).map(drop))
             })?;
         }
         self.carries_tcp_and_udp()
@@ -65,6 +67,10 @@ impl Path<'_> {
         self.destination == REMOTE
     }
 
+    fn remote(&self) -> &Netns {
+        if self.is_outbound() { self.to } else { self.from }
+    }
+
     /// Uploads and downloads 2 MB over the narrow route, whose MTU the guest must discover.
     fn transfer(&self, ip: IpAddr, narrow: IpAddr) -> Result<()> {
         let (guest, ip, path) = if self.is_outbound() {
@@ -85,7 +91,7 @@ impl Path<'_> {
 
     /// 1,450 bytes leave the remote machine with DF set and exceed the guest's MTU. 3,000 bytes leave as fragments.
     fn large_datagrams(&self, ip: IpAddr) -> Result<()> {
-        forget_mtu(if self.is_outbound() { self.to } else { self.from }, ip)?;
+        forget_mtu(self.remote(), ip)?;
         let [client, server] = &self.flow(ip)?;
         for size in [1450, 3000] {
             for (from, to) in [(client, server), (server, client)] {
