@@ -127,17 +127,13 @@ services_scale() {
         lab exec fab1 -- fabricctl apply -f "$samples.batch$n" >/dev/null
     done
     lab exec fab1 -- fabricctl apply --wait -f "$samples.batch3" >/dev/null
-    within 60 all_programmed || die "fab1 has not programmed 1,000 services"
     state_sample scale_s "$((${EPOCHREALTIME/./} - began))e-6"
+    (($(service_map dump SERVICES | jq length) == 1000)) || die "fab2 has not programmed 1,000 services"
     state_sample scale_mb "$(for n in SERVICES POOLS BACKENDS; do service_map show "$n"; done |
         jq -s 'map(.bytes_memlock) | add / 1e6')"
 }
 
-all_programmed() {
-    (($(service_map dump SERVICES | jq length) >= 1000))
-}
-
 # service_map show|dump NAME
 service_map() {
-    bpftool -j map "$1" pinned "$(find "/run/fabric-lab/$id/fab1/bpf" -name "$2")"
+    bpftool -j map "$1" pinned "$(find "/run/fabric-lab/$id/fab2/bpf" -name "$2")"
 }
