@@ -14,7 +14,7 @@ use crate::base::headers::protocol;
 use crate::base::maps::{CHOICES, PORT_PRESSURE};
 use crate::base::nat::reverse_into;
 use crate::base::walk::Walk;
-use crate::base::words::copy;
+use crate::base::words::{copy, equal};
 use crate::base::{address, entry};
 use crate::conntrack::{connection, limit};
 use crate::parse::transport::is_icmp;
@@ -23,6 +23,8 @@ const PORTS: u32 = 1 << 16;
 const HASHED_ATTEMPTS: u32 = 8;
 /// From this attempt on, ports of finished connections are reused.
 const REUSE_ATTEMPT: u32 = 4;
+/// Seconds for which a port is avoided, because the server may hold its last connection in TIME-WAIT.
+const TIME_WAIT: u32 = 70;
 const DNS_PORT: u32 = 53;
 /// Seconds after which a DNS exchange counts as finished (RFC 4787 REQ-5a).
 const DNS_IDLE: u32 = 10;
@@ -89,19 +91,21 @@ fn socket_key(walk: &mut Walk) -> bool {
 
 #[inline(always)]
 fn hashed(walk: &Walk, attempt: u32) -> u32 {
-    let subject = &walk.nat.subject;
-    let socket = Entropy::of(
+    let (port, ports) = (walk.nat.subject.ports >> 16, walk.nat.search.ports.max(1));
+    // The first attempt adds the port instead of hashing it, so that consecutive inner ports do not collide.
+    let offset = Entropy::of(
         false,
-        address::aligned(&subject.source),
+        address::aligned(&walk.nat.subject.source),
         [attempt; 4],
-        (subject.ports >> 16).into(),
+        (port * attempt).into(),
     );
-    socket.hop(walk.nat.search.ports)
+    (offset.hop(ports) + port) % ports
 }
 
 #[inline(always)]
 fn run(walk: &mut Walk) -> Result<(), Reason> {
     let attempts = walk.nat.search.ports + HASHED_ATTEMPTS;
+    // Passing the context tells the compiler that the search changes it.
     let mut context: *mut Walk = walk;
     let callback = step as unsafe extern "C" fn(u32, *mut *mut Walk) -> i64;
     // SAFETY: the callback has the helper's signature, and the context outlives the call.
@@ -111,20 +115,16 @@ fn run(walk: &mut Walk) -> Result<(), Reason> {
 }
 
 /// Returns 1 to end the search.
-unsafe extern "C" fn step(attempt: u32, context: *mut *mut Walk) -> i64 {
-    // SAFETY: `run` passes its packet context and waits.
-    i64::from(unsafe { try_port(*context, attempt) } != 0)
+extern "C" fn step(attempt: u32, _: *mut *mut Walk) -> i64 {
+    i64::from(try_port(attempt) != 0)
 }
 
-/// Tries one port. It is a global function, so the verifier checks it only once.
-///
-/// # Safety
-/// `walk` is null or not in use elsewhere.
+/// Tries one port. It is a global function, so the verifier checks it only once. It looks the context up itself, because Linux 6.1
+/// accepts no map key within a global function's argument.
 #[inline(never)]
 #[unsafe(no_mangle)]
-unsafe extern "C" fn try_port(walk: *mut Walk, attempt: u32) -> u32 {
-    // SAFETY: the caller guarantees it.
-    let Some(walk) = (unsafe { walk.as_mut() }) else {
+extern "C" fn try_port(attempt: u32) -> u32 {
+    let Some(walk) = Walk::resume() else {
         return 1;
     };
     walk.nat.search.attempts = attempt;
@@ -180,7 +180,11 @@ fn is_free(walk: &mut Walk) -> bool {
     let scarce = walk.nat.search.attempts >= REUSE_ATTEMPT;
     let free = match entries::find(walk) {
         Found::Missing => return true,
-        Found::Stale => !snat || elapsed(walk.nat.entry.created, walk.now) >= TRANSLATION_GRACE,
+        Found::Stale if !snat || equal(&walk.nat.entry.opposite, &walk.nat.subject) => true,
+        Found::Stale if !scarce && walk.key.protocol == protocol::TCP.into() => {
+            elapsed(walk.nat.entry.created, walk.now) >= TIME_WAIT
+        }
+        Found::Stale => elapsed(walk.nat.entry.created, walk.now) >= TRANSLATION_GRACE,
         Found::Closed => !snat || scarce,
         Found::Open => scarce && is_finished_dns(walk),
     };

@@ -9,7 +9,7 @@ use super::encap::DONT_FRAGMENT;
 use super::kernel::{self, checked};
 use crate::base::headers::{ETHERNET, Ipv4};
 use crate::base::packet::Packet;
-use crate::base::walk::{IP_EXTENDED, Walk};
+use crate::base::walk::{IP_EXTENDED, IP_LATER, Walk};
 use crate::parse::ip::MORE_FRAGMENTS4;
 
 const HEADER: u16 = size_of::<Ipv4>() as u16;
@@ -17,6 +17,9 @@ const HEADER: u16 = size_of::<Ipv4>() as u16;
 const ROOM_NET: u32 = 0;
 /// Every IPv4 link carries 68 bytes, and `bpf_skb_adjust_room` removes at most 4,095.
 const PART: (u32, u32) = (68, 4095);
+
+/// The reserved flag of IPv4 marks a fragment while it is queued.
+const QUEUED: u16 = 0x8000_u16.to_be();
 
 /// Whether the packet may be fragmented.
 #[inline(always)]
@@ -44,6 +47,18 @@ pub fn in_two(packet: &mut Packet, mtu: u32) -> Result<(), Reason> {
     checked(unsafe { bpf_skb_adjust_room(packet.skb(), -i32::from(first), ROOM_NET, 0) })?;
     set(packet, total - first, (u16::from_be(fragment) + first / 8).to_be())?;
     kernel::receive(packet.ifindex()).map(drop)
+}
+
+/// Queues a later fragment once, so that it does not overtake the parts of its first fragment. Returns whether it did.
+#[inline(always)]
+pub fn requeue(packet: &mut Packet, walk: &Walk) -> Result<bool, Reason> {
+    if !walk.ip.v4() || !walk.ip.is(IP_LATER) || walk.ip.position + u32::from(HEADER) <= walk.flow.mtu {
+        return Ok(false);
+    }
+    let header = packet.at::<Ipv4>(ETHERNET)?;
+    let (total, fragment) = (u16::from_be(header.total_length), header.fragment ^ QUEUED);
+    set(packet, total, fragment)?;
+    Ok(fragment & QUEUED != 0 && kernel::receive(packet.ifindex()).is_ok())
 }
 
 #[inline(always)]

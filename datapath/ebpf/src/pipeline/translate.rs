@@ -63,6 +63,9 @@ fn steer(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
             }
             result => result?,
         }
+        if is_direct(walk) && split::requeue(packet, walk)? {
+            return Ok(Verdict::Redirect(TC_ACT_REDIRECT));
+        }
         if walk.flow.endpoint != 0 {
             return tail_call::next(packet, SLOT_FORWARD);
         }

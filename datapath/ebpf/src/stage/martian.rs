@@ -16,7 +16,8 @@ pub fn check(walk: &Walk, everybody: bool) -> Result<(), Reason> {
     let v4 = walk.ip.v4();
     let wrong_destination = nobodys(destination, v4) && !(everybody && group(destination, v4));
     let wrong_source = nobodys(source, v4) && !(everybody && unspecified(source, v4));
-    if wrong_destination || wrong_source || address::same(source, destination) {
+    // A hairpinned packet may have one external address at both ends.
+    if wrong_destination || wrong_source || address::same(source, destination) && !walk.nat.inbound {
         return Err(Reason::Martian);
     }
     Ok(())
