@@ -112,7 +112,10 @@ impl Plugin {
         let name = self.name(attachment, &node);
         let container =
             json!({"node": node, "id": attachment.id, "interface": attachment.ifname, "network": config.name});
-        let spec = json!({"network": config.network, "labels": config.labels, "container": container});
+        let (mac, addresses) = config.requested(&variable("CNI_ARGS").unwrap_or_default());
+        let spec = json!({
+            "network": config.network, "labels": config.labels, "container": container, "mac": mac, "addresses": addresses
+        });
         let endpoint = json!({"kind": "Endpoint", "domain": config.domain, "name": name, "spec": spec});
         let applied: Applied = self.client.post("/v1/apply", &json!({"objects": [endpoint]})).await?;
         let path = format!("/v1/endpoints/{}/{name}/attach", config.domain);

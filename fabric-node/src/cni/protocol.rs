@@ -44,6 +44,32 @@ pub(super) struct Config {
     /// The name of that key in libcni 1.2.0.
     #[serde(rename = "cni.dev/attachments")]
     pub(super) attachments: Option<Vec<Attachment>>,
+    #[serde(default, rename = "runtimeConfig")]
+    runtime: RuntimeConfig,
+}
+
+/// The capabilities `ips` and `mac`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct RuntimeConfig {
+    ips: Vec<String>,
+    mac: Option<String>,
+}
+
+impl Config {
+    /// The MAC and IP addresses that the runtime asks for, as capabilities or in `CNI_ARGS`.
+    pub(super) fn requested(&self, arguments: &str) -> (Option<String>, BTreeSet<String>) {
+        let argument = |key| arguments.split(';').find_map(|pair| pair.strip_prefix(key));
+        let listed = argument("IP=").unwrap_or_default().split_terminator(',');
+        let addresses = listed.chain(self.runtime.ips.iter().map(String::as_str));
+        (
+            self.runtime.mac.as_deref().or(argument("MAC=")).map(String::from),
+            addresses
+                .filter_map(|address| address.split('/').next())
+                .map(String::from)
+                .collect(),
+        )
+    }
 }
 
 /// One interface of one container.

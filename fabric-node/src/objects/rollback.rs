@@ -1,9 +1,9 @@
 //! Restores a domain's objects to a past time, as one batch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use membership::id::{Label, NodeId};
-use membership::record::{BATCH_RECORDS_MAX, Key};
+use membership::record::{BATCH_RECORDS_MAX, Intent, Key};
 use membership::replica::Siblings;
 use membership::service::{IntentWrite, Saw, WriteError};
 use overlay::admission::admit;
@@ -29,7 +29,8 @@ pub(crate) async fn rollback(
     dry_run: bool,
 ) -> Result<RolledBack, ApiError> {
     let _turn = store.writes.lock().await;
-    let changes = history::changes(&store.sight, domain, to).await?;
+    let mut changes = history::changes(&store.sight, domain, to).await?;
+    skip_containers(&mut changes.changes);
     let mut obstacles = unknown(domain, &changes);
     let (view, names) = (store.sight.read(domain).view, store.sight.names());
     obstacles.extend(attached(view.as_ref(), &names, domain, &changes));
@@ -49,6 +50,25 @@ pub(crate) async fn rollback(
         tracing::info!(%author, %domain, to = %done.to, objects = done.objects.len(), "rolled back");
     }
     Ok(done)
+}
+
+/// Container runtimes own their endpoints, so a rollback neither restores nor deletes them, unless their network goes.
+fn skip_containers(changes: &mut Vec<Change>) {
+    let deleted: BTreeSet<Key> = changes
+        .iter()
+        .filter(|it| it.then.is_none())
+        .map(|it| it.key.clone())
+        .collect();
+    let network = |intent: &Intent| match Spec::decode(Kind::of_key(&intent.key)?.0, intent.body.as_ref()?) {
+        Ok(Spec::Endpoint(spec)) if spec.container.is_some() => Some(Kind::Network.key(&spec.network)),
+        _ => None,
+    };
+    changes.retain(
+        |change| match change.now.as_ref().and_then(|now| network(now.shown())) {
+            Some(network) => deleted.contains(&network),
+            None => change.then.as_ref().and_then(|then| network(then.value())).is_none(),
+        },
+    );
 }
 
 async fn write(store: &ObjectStore, author: &str, domain: &Label, changes: Vec<Change>) -> Result<(), ApiError> {
@@ -197,7 +217,7 @@ mod tests {
     }
 
     /// Network `lan` as it was, and what is there.
-    fn changes(then: Option<Signed<membership::record::Intent>>, now: &Writer) -> Changes {
+    fn changes(then: Option<Signed<Intent>>, now: &Writer) -> Changes {
         let change = Change {
             key: lan(),
             then,

@@ -23,6 +23,7 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
         step("cni_reports_errors_and_leaves_nothing_behind", errors),
         step("cni_check_notices_damage_and_del_still_succeeds", check),
         step("cni_gc_removes_only_its_own_stale_endpoints", gc),
+        step("a_rollback_leaves_containers_alone", rollback),
         step("cni_gives_a_second_interface_its_routes", second_interface),
         step("cni_reuses_addresses_while_a_member_is_down", churn),
     ]
@@ -69,10 +70,16 @@ fn podman(lab: &Lab) -> Result<()> {
     )])?;
     let _far = Vm::start(tenant, FAR, "fab2")?;
     let plugin = Plugin::new(tenant, "fab1").with("labels", json!({"app": "web"}));
-    let script = "cat /etc/resolv.conf; /busybox ping -4 -c 1 -w 20 far; /busybox ping -6 -c 1 -w 20 far";
+    let script =
+        "cat /etc/resolv.conf; /busybox ip a; /busybox ping -4 -c 1 -w 20 far; /busybox ping -6 -c 1 -w 20 far";
     contains(
         &podman_run(lab, &plugin, script)?,
-        &["nameserver 10.1.0.1\n", "search podman.internal"],
+        &[
+            "nameserver 10.1.0.1\n",
+            "search podman.internal",
+            "10.1.0.77/24",
+            "02:00:00:00:00:77",
+        ],
     )?;
     has_containers(tenant, &[])
 }
@@ -101,6 +108,7 @@ fn podman_run(lab: &Lab, plugin: &Plugin<'_>, script: &str) -> Result<String> {
     fs::write(format!("{path}/containers.toml"), config)?;
     let arguments = format!(
         "--root {path}/root --runroot {path}/run --tmpdir {path}/tmp --storage-driver vfs run --rm --timeout 60
+        --ip 10.1.0.77 --mac-address 02:00:00:00:00:77
         --cgroups no-conmon --cap-add NET_RAW --network fabric --rootfs {path}/rootfs /busybox sh -ec"
     );
     let mut podman = command(&lab.netns("fab1"), "podman");
@@ -198,6 +206,23 @@ fn gc(lab: &Lab) -> Result<()> {
     plugin.with("cni.dev/valid-attachments", attachments).call("GC", None)?;
     has_containers(tenant, &[&valid, &other_node, &other_network])?;
     reaches(&far.netns, &valid, &addresses)
+}
+
+fn rollback(lab: &Lab) -> Result<()> {
+    let tenant = routed(lab, "rollback")?;
+    let plugin = Plugin::new(tenant, "fab1");
+    let (old, _) = add(&plugin, "old")?;
+    tenant.apply(&[ingress("{action: allow}")])?;
+    let policy = lab.json("fab1", &["get", "policy", "all", "-d", "rollback"])?;
+    let before = policy["version"].as_str().context("no version")?;
+    plugin.call("DEL", Some(&old.name))?;
+    let (new, _) = add(&plugin, "new")?;
+    tenant.apply(&[ingress("{action: deny}")])?;
+    contains(
+        &String::from_utf8(tenant.ctl("fab1", &format!("rollback -d rollback --to {before}"))?)?,
+        &["configured"],
+    )?;
+    has_containers(tenant, &[&new])
 }
 
 fn second_interface(lab: &Lab) -> Result<()> {

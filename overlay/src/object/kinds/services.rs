@@ -9,7 +9,11 @@ use crate::object::bounded::Bounded;
 
 /// DHCPv4, DHCPv6 and router advertisements.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[serde(
+    deny_unknown_fields,
+    rename_all = "camelCase",
+    expecting = "a mapping such as { enabled: true }"
+)]
 pub struct Dhcp {
     /// Whether the network's hosts answer.
     pub enabled: bool,
@@ -33,7 +37,7 @@ pub struct Dhcp {
 
 /// The resolver at each subnet's first address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "a mapping such as { enabled: true }")]
 pub struct Dns {
     /// Whether the network's hosts answer.
     pub enabled: bool,
