@@ -7,6 +7,7 @@
 pub mod admission;
 pub mod compile;
 pub mod forwarding;
+pub mod function;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod manifest;

@@ -159,6 +159,8 @@ reasons! {
     GatewaySource = 67, "gateway_source";
     /// An outbound packet to a node or a tunnel port.
     GatewayDestination = 68, "gateway_destination";
+    /// A frame to or from an appliance or mirror target that matches no step, port or steered connection.
+    ChainTransit = 69, "chain_transit";
 }
 
 #[cfg(test)]

@@ -12,6 +12,12 @@ macro_rules! layouts {
             // SAFETY: repr(C) of integers and byte arrays whose fields leave no padding (asserted below).
             unsafe impl aya::Pod for $name {}
 
+            impl $name {
+                /// All fields zero.
+                // SAFETY: it consists of integers.
+                pub const ZERO: Self = unsafe { core::mem::zeroed() };
+            }
+
             const _: () = assert!(size_of::<$name>() == 0 $(+ size_of::<$ty>())+, "padding");
         )+
     };

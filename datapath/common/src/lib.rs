@@ -29,6 +29,7 @@
 #[macro_use]
 mod layout;
 
+pub mod abi;
 pub mod checksum;
 pub mod connection;
 pub mod drop;
@@ -42,6 +43,7 @@ pub mod program;
 pub mod punt;
 pub mod seal;
 pub mod slot;
+pub mod step;
 pub mod table;
 
 pub use drop::Reason;

@@ -32,6 +32,10 @@ pub const SLOT_COMMIT: u32 = 13;
 pub const SLOT_FROM_DEVICE: u32 = 14;
 /// Pipeline stage: parsing and anti-spoofing of a tunnelled frame.
 pub const SLOT_INGRESS: u32 = 15;
+/// Runs one leg of a chain.
+pub const SLOT_STEPS: u32 = 16;
+/// Carries packets to and from appliances and mirror targets.
+pub const SLOT_DETOUR: u32 = 18;
 /// Alias of [`SLOT_CHAIN`].
 pub const SLOT_CHAIN_FLOOD: u32 = SLOT_CHAIN;
 /// Alias of [`SLOT_CHAIN`].
@@ -44,11 +48,23 @@ pub const SLOT_SLOW_DEVICE: u32 = SLOT_SLOW_UNDERLAY;
 /// bank that the load before did not use, so that no program ever calls one of another load.
 pub const SLOTS: u32 = 16;
 
+/// A program's index in `PROGRAMS`. That map stays pinned across upgrades and cannot grow, so slots beyond a bank borrow the
+/// second bank's places of the stubs' programs, which are never used.
+#[must_use]
+#[inline(always)]
+pub const fn banked(bank: u32, slot: u32) -> u32 {
+    match slot {
+        SLOT_STEPS if bank != 0 => SLOTS + SLOT_TO_ENDPOINT,
+        SLOT_DETOUR if bank != 0 => SLOTS + SLOT_TO_DEVICE,
+        _ => bank + slot,
+    }
+}
+
 /// The program of each slot that is in use. In the order of filling: who is called comes first.
-pub const SLOT_PROGRAMS: [(u32, &str); 16] = [
+pub const SLOT_PROGRAMS: [(u32, &str); 18] = [
     (SLOT_ROUTER, "router"),
     (SLOT_FLOOD, "flood"),
-    (SLOT_EMIT, "emit"),
+    (SLOT_EMIT, "emit"), (SLOT_DETOUR, "detour"), (SLOT_STEPS, "steps"),
     (SLOT_COMMIT, "commit"),
     (SLOT_CHAIN, "chain"),
     (SLOT_FORWARD, "forward"),

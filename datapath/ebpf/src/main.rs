@@ -19,6 +19,7 @@
 
 mod base;
 mod conntrack;
+mod function;
 mod hook;
 mod local;
 mod nat;

@@ -5,7 +5,7 @@ use std::io::Read as _;
 
 use aya::programs::SchedClassifier;
 use aya::{Ebpf, EbpfLoader};
-use datapath_common::{KERNEL_STRICT, SLOT_PROGRAMS, Settings};
+use datapath_common::{KERNEL_STRICT, SLOT_PROGRAMS, Settings, banked};
 
 use super::attach::Hook;
 use super::bpffs::Pins;
@@ -45,7 +45,7 @@ pub(crate) fn load(pins: &Pins, kernel: &Kernel, local: Local) -> Result<Loaded,
     let mut maps = Maps::of(&ebpf, pins)?;
     write_settings(&mut maps, kernel, local)?;
     for (slot, program) in SLOT_PROGRAMS.into_iter().filter(|(_, name)| !is_entry(name)) {
-        fill_slot(&ebpf, &mut maps, bank + slot, program)?;
+        fill_slot(&ebpf, &mut maps, banked(bank, slot), program)?;
     }
     Ok(Loaded { maps, ebpf, bank })
 }
@@ -66,7 +66,7 @@ pub(crate) fn mend(ebpf: &Ebpf, maps: &mut Maps, bank: u32, is_in_force: bool) -
         let slot = match is_entry(name) {
             true if is_in_force => slot,
             true => continue,
-            false => bank + slot,
+            false => banked(bank, slot),
         };
         let program = ebpf.program(name).ok_or(Error::Part(name))?;
         let program: &SchedClassifier = program.try_into().map_err(Error::program("load", name))?;

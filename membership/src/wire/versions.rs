@@ -38,7 +38,7 @@ pub struct NoCommon {
 
 impl Versions {
     /// What this software speaks: every version, because released clusters start at the first.
-    pub const OWN: Self = Self { min: FIRST, max: 5 };
+    pub const OWN: Self = Self { min: FIRST, max: 6 };
 
     /// From one version to another; `None` where there is none in between.
     #[must_use]

@@ -71,7 +71,7 @@ fn dependants(contents: &Contents, kind: Kind, name: &Label) -> Vec<(Kind, Label
     // References lead to earlier kinds, so one pass finds all.
     for later in Kind::ALL.into_iter().filter(|later| *later > kind) {
         for other in contents.names(later) {
-            let needs = |spec: Spec| spec.references().iter().any(|needed| gone.contains(needed));
+            let needs = |spec: Spec| spec.references().into_iter().chain(pools(contents, &spec)).any(|needed| gone.contains(&needed));
             if kind == Kind::Domain || contents.get(later, other).is_some_and(needs) {
                 gone.insert((later, other));
             }
@@ -81,4 +81,11 @@ fn dependants(contents: &Contents, kind: Kind, name: &Label) -> Vec<(Kind, Label
     let mut order: Vec<_> = gone.into_iter().map(|(kind, name)| (kind, name.clone())).collect();
     order.sort_by_key(|(kind, _)| kind.info().deletion_order);
     order
+}
+
+/// The gateways that a load balancer has addresses from.
+fn pools<'a>(contents: &'a Contents, spec: &'a Spec) -> impl Iterator<Item = (Kind, &'a Label)> {
+    let addresses = if let Spec::LoadBalancer(it) = spec { &it.addresses[..] } else { &[] };
+    let used = contents.gateways.iter().filter(|(_, gateway)| addresses.iter().any(|it| gateway.has_in_pool(*it)));
+    used.map(|(name, _)| (Kind::Gateway, name))
 }

@@ -9,6 +9,7 @@
 pub mod catalogue;
 pub(crate) mod contents;
 pub mod delete;
+mod chains;
 mod edge;
 mod edge_fault;
 mod fill;
@@ -28,7 +29,7 @@ use crate::types::name::DomainName;
 use crate::view::vni::{Owner, Owners};
 
 pub use delete::{DeleteError, delete};
-pub use edge_fault::EdgeFault;
+pub use edge_fault::EdgeFault; pub use chains::ChainFault;
 pub use refusal::{Refusal, Rule};
 
 /// Largest body of an object, in bytes: what else a record holds is under a kilobyte, but for the causal context.
@@ -137,7 +138,7 @@ fn admit_domain(
     }
     let after = fill::fill(domain, before, part, vnis);
     let mut refusals = rules::check(domain, before, &after, part, vnis, exclusive_sources);
-    refusals.extend(edge::check(domain, before, &after, part, outside));
+    refusals.extend(edge::check(domain, before, &after, part, outside)); refusals.extend(chains::check(before, &after, part));
     let changes: Vec<Change> = part
         .iter()
         .filter_map(|(index, given)| change(*index, given, before, &after))

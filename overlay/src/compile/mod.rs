@@ -6,6 +6,7 @@
 //! result is cut to what this host needs: networks with a port here, those that are routed to from them, and the
 //! stations in all of these.
 
+mod chains;
 mod edge;
 mod endpoints;
 pub mod incremental;
@@ -56,19 +57,22 @@ pub(crate) fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<Netwo
     let mut edge = edge::in_force(view, here, &segments, &admitted, &mut report);
     edge::add_routes(view, &edge, &mut routers, &mut report);
     let (default_policy, ruleset) = policies::in_force(view, &mut report);
-    let ports = ports(&admitted, &segments, &routers, here);
+    let mut ports = ports(&admitted, &segments, &routers, here);
+chains::select(view, &admitted, &mut ports, &mut report);
     let steered = edge
         .gateways
         .values()
         .filter(|it| it.position().is_some())
         .flat_map(|it| &it.networks);
-    let local: BTreeSet<&NetworkName> = ports
+    let mut local: BTreeSet<&NetworkName> = ports
         .values()
         .map(|port| &port.network)
         .chain(elsewhere)
         .chain(steered)
         .collect();
-    let mut networks = needed(&segments, &local);
+    // Appliances and mirror targets exchange packets with hosts of any network.
+if !local.is_empty() && view.chains.values().any(|it| it.targets().next().is_some()) { local.extend(segments.in_force.keys()); }
+let mut networks = needed(&segments, &local);
     routers.retain(|name, _| networks.values().any(|segment| segment.router.as_ref() == Some(name)));
     edge.gateways.retain(|_, it| routers.contains_key(&it.spec.router));
     edge.members.retain(|_, it| networks.contains_key(&it.network));
@@ -83,7 +87,7 @@ pub(crate) fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<Netwo
         rules: if networks.is_empty() { Vec::new() } else { ruleset.rules },
         hosts: hosts(view, &stations, &edge),
         edge,
-        names: services::names(&networks, &admitted),
+        chains: chains::resolve(view, &admitted, &mut report), names: services::names(&networks, &admitted),
         networks,
         ports,
         stations,

@@ -2,6 +2,7 @@
 //! [`crate::view::View`]; the datapath obeys it; the reference model forwards packets by it.
 
 pub mod backends;
+pub mod chain;
 pub mod condition;
 pub mod edge;
 mod workload;
@@ -55,6 +56,8 @@ pub struct Forwarding {
     pub names: BTreeMap<EndpointName, Box<[IpAddr]>>,
     /// Gateways, floating IPs and load balancers. It is complete in a [`Change`] too.
     pub edge: Edge,
+/// All chains, in a [`Change`] too.
+pub chains: chain::Chains,
 }
 
 /// What changes of a domain on a host where only endpoints did.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use super::chain::PortChains;
 use crate::object::kinds::network::PacketRate;
 use crate::object::kinds::services::{Dhcp, Dns};
 use crate::types::name::Mac;
@@ -41,6 +42,8 @@ pub struct PortOptions {
     pub allowed_macs: Vec<Mac>,
     /// It may take any unused MAC address.
     pub any_mac: bool,
+/// Its part in chains.
+pub chains: PortChains,
 }
 
 impl PortOptions {

@@ -46,7 +46,7 @@ pub type Column = (&'static str, Cell);
 /// What a column shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cell {
-    /// A field of the spec.
+    /// A field of the spec, or a path such as `manifest/name`.
     Spec(&'static str),
     /// The length of a list in the spec.
     Count(&'static str),

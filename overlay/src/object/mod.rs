@@ -32,6 +32,8 @@ pub use self::kinds::network::NetworkSpec;
 pub use self::kinds::policy::SecurityPolicySpec;
 pub use self::kinds::router::RouterSpec;
 pub use self::kinds::services;
+pub use self::kinds::chain::{self, ChainSpec};
+pub use self::kinds::function::FunctionSpec;
 pub use error::SpecError;
 pub(crate) use table::kind_table;
 pub use table::{Info, Kind, Spec};

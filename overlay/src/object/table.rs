@@ -70,6 +70,20 @@ macro_rules! kind_table {
                 since: 5,
                 deletion_order: 6,
             }
+            Function(FunctionSpec) in functions: Plain {
+                plural: "functions",
+                short: &["fn"],
+                description: "signed package of a network function",
+                since: 6,
+                deletion_order: 45,
+            }
+            Chain(ChainSpec) in chains: Plain {
+                plural: "chains",
+                short: &["ch"],
+                description: "functions and appliances in the path of endpoints",
+                since: 6,
+                deletion_order: 9,
+            }
         }
     };
 }

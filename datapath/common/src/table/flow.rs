@@ -48,7 +48,7 @@ layouts! {
         seal: [u32; 2],
         /// Zero.
         zero: u32,
-        /// Read and sealed only with `FLOW_EDGE`.
+        /// Read and sealed only with `FLOW_EDGE` or `FLOW_STEPS`.
         actions: Actions,
     }
 
@@ -62,6 +62,8 @@ layouts! {
         ports: u32,
         /// An `EXIT_*` of [`crate::gateway`], or 0 to deliver or encapsulate it.
         exit: u32,
+        /// With `FLOW_STEPS`: the [legs](crate::step) of the receiving and of the sending endpoint.
+        legs: [u32; 2],
     }
 }
 
@@ -79,6 +81,8 @@ pub const FLOW_REPLY: u32 = 8;
 pub const FLOW_GENEVE: u32 = 16;
 /// The program `emit` applies `Flow::actions`. Such a flow takes the slow path once per tick, which revalidates its translation.
 pub const FLOW_EDGE: u32 = 32;
+/// The packet passes the steps of chains, and leaves through `emit`.
+pub const FLOW_STEPS: u32 = 128;
 /// From this bit of `Flow::flags` on: `Domain::chain_packet`, whose functions every packet passes.
 pub const FLOW_CHAIN_SHIFT: u32 = 8;
 const _: () = assert!((crate::CHAIN_SLOTS << 8 | crate::CHAIN_LENGTH).leading_zeros() >= FLOW_CHAIN_SHIFT);

@@ -144,6 +144,10 @@ pub const PORT_STANDBY: u32 = 2;
 pub const PORT_MOVED: u32 = 4;
 /// The port may use additional MAC addresses.
 pub const PORT_MORE_MACS: u32 = 8;
+/// The port belongs to an appliance and carries only steered packets.
+pub const PORT_APPLIANCE: u32 = 64;
+/// The port receives mirrored packets.
+pub const PORT_MIRROR: u32 = 128;
 /// `Station::flags`: it shares addresses with other stations.
 pub const STATION_SHARES: u32 = 16;
 /// `Station::flags`: it is an additional MAC address, which another port may take over.

@@ -11,6 +11,7 @@
 use core::ptr::{self, NonNull};
 use datapath_common::gateway::{Gateway, Uplink};
 use datapath_common::nat::{BlockKey, Choice, NatKey, PortBlock, Service};
+use datapath_common::step::Binding;
 
 use aya_ebpf::maps::{HashMap, LruHashMap};
 use datapath_common::punt::{PuntKey, PuntRule};
@@ -21,7 +22,7 @@ use datapath_common::{
 
 use super::maps::{
     BACKENDS, CHOICES, COPIES, DOMAINS, FLOATING, FLOODS, GATEWAYS, HOPS, NEIGHBOURS, PORT_BLOCKS, PORT_OWNERS, PORTS,
-    PUNT_RULES, SEGMENTS, SERVICES, STATIONS, UPLINKS, VTEPS,
+    PUNT_RULES, SEGMENTS, SERVICES, STATIONS, STEP_BINDINGS, UPLINKS, VTEPS,
 };
 
 /// How often a value that is replaced meanwhile is copied; then it counts as not there.
@@ -49,6 +50,7 @@ pub struct Copies {
     port_owner: StationKey,
     service: Service,
     choice: Choice,
+    binding: Binding,
 }
 
 /// A map that gives its elements away.
@@ -145,6 +147,8 @@ copies! {
     service(key: &NatKey => *key) in SERVICES: service, Service;
     /// An earlier choice of a backend or port.
     choice(key: &ConnectionKey => *key) in CHOICES: choice, Choice;
+    /// The steps of an endpoint.
+    binding(endpoint: u32 => endpoint) in STEP_BINDINGS: binding, Binding;
 }
 
 /// What an interface's entry says that the generations of a decision are found by: the slot of its endpoint, and its domain.

@@ -6,10 +6,12 @@ use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::lpm_trie::LpmTrie;
 use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray, PerCpuHashMap, ProgramArray, RingBuf};
+use datapath_common::abi::Context;
 use datapath_common::gateway::{External, Gateway, HostRoute, ReadinessKey, Uplink};
 use datapath_common::nat::{BlockKey, Choice, Chunk, NatKey, PoolKey, PortBlock, Service, Translation};
 use datapath_common::probe::{PROBES_MAX, Probed};
 use datapath_common::punt::{PUNT_BYTES, PUNTS_BYTES, PuntHeader, PuntKey, PuntRule};
+use datapath_common::step::{Binding, STEP_SLOTS, Steered, Step, StepCounts, StepFlow, StepKey, StepList};
 use datapath_common::{
     Address, Bucket, CHAIN_SLOTS, CONNECTIONS_MAX, Connection, ConnectionKey, Count, DOMAIN_SLOTS, Domain, DropKey,
     Factors, FloodTarget, Flow, FlowKey, FragmentKey, FragmentState, Function, Hop, LimitKey, MemberKey, Neighbour,
@@ -117,6 +119,31 @@ pub static CHAIN: ProgramArray = ProgramArray::with_max_entries(CHAIN_SLOTS, 0);
 /// What they are: slot of `CHAIN` → function. Programs count failures in it.
 #[map]
 pub static FUNCTIONS: HashMap<u32, Function> = HashMap::with_max_entries(CHAIN_SLOTS, BPF_F_NO_PREALLOC);
+
+/// Endpoint → the steps of its chains.
+#[map]
+pub static STEP_BINDINGS: HashMap<u32, Binding> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
+/// A list does not change while it is in use.
+#[map]
+pub static STEP_LISTS: Array<StepList> = Array::with_max_entries(STEP_SLOTS, 0);
+#[map]
+pub static STEPS: Array<Step> = Array::with_max_entries(STEP_SLOTS, 0);
+#[map]
+pub static STEP_PROGRAMS: ProgramArray = ProgramArray::with_max_entries(STEP_SLOTS, 0);
+#[map]
+pub static STEP_COUNTS: PerCpuArray<StepCounts> = PerCpuArray::with_max_entries(STEP_SLOTS, 0);
+/// The only map that functions share with the datapath.
+#[map]
+pub static STEP_CONTEXT: PerCpuArray<Context> = PerCpuArray::with_max_entries(1, 0);
+/// The steps' state of the connections in `CONNECTIONS`.
+#[map]
+pub static STEP_FLOWS: HashMap<StepKey, StepFlow> = HashMap::with_max_entries(CONNECTIONS_MAX, BPF_F_NO_PREALLOC);
+/// Their state of all other connections.
+#[map]
+pub static STEP_HALF_OPEN: LruHashMap<StepKey, StepFlow> = LruHashMap::with_max_entries(16_384, 0);
+/// What appliances may return. Each steered packet restores its entry, so eviction is harmless.
+#[map]
+pub static STEERED: LruHashMap<StepKey, Steered> = LruHashMap::with_max_entries(16_384, 0);
 
 /// Connections whose both ends took part.
 #[map]

@@ -5,6 +5,7 @@ pub(crate) mod audit;
 pub(crate) mod entry;
 pub(crate) mod fields;
 pub(crate) mod headers;
+pub(crate) mod leg;
 pub(crate) mod maps;
 pub(crate) mod nat;
 pub(crate) mod owner;

@@ -1,7 +1,7 @@
 //! Tail calls through `PROGRAMS`.
 
 use aya_ebpf::programs::TcContext;
-use datapath_common::Reason;
+use datapath_common::{Reason, banked};
 
 use super::maps::PROGRAMS;
 use super::packet::Packet;
@@ -23,7 +23,7 @@ pub fn enter(ctx: &TcContext, slot: u32) {
 pub fn call(ctx: &TcContext, slot: u32) {
     // SAFETY: it is set before the programs are loaded and never after.
     let bank = unsafe { core::ptr::read_volatile(&raw const BANK) };
-    enter(ctx, bank + slot);
+    enter(ctx, banked(bank, slot));
 }
 
 /// Continues in another pipeline stage. `slot` must be a constant, so that the kernel emits a direct jump.

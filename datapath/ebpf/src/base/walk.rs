@@ -9,7 +9,8 @@ use datapath_common::connection::FLAGS;
 use datapath_common::{Address, ConnectionKey, Flow, FlowKey, FragmentKey, Groups, TICK_SHIFT};
 
 use super::fields::{Arrival, Evaluation, Owner, Pending, Tracked};
-use super::headers::{MacWords, protocol};
+use super::headers::{Ipv4, Ipv6, MacWords, protocol};
+use super::leg::{self, Detour, Leg};
 use super::maps::{GENERATIONS, SCRATCH};
 use super::nat::{self, Nat};
 use super::words;
@@ -37,6 +38,9 @@ pub struct Walk {
     pub tracked: Tracked,
     /// The state of translation.
     pub nat: Nat,
+    /// The state of chains.
+    pub leg: Leg,
+    pub detour: Detour,
     /// The tunnel that the packet arrived in.
     pub arrival: Arrival,
     /// The packet belongs to a fragmented one.
@@ -190,6 +194,7 @@ impl Walk {
             walk.nat.stateful,
         ) = (false, false, false, false);
         walk.to_sharer = false;
+        walk.leg.then = leg::DELIVER;
         walk.flow.flags = 0;
         walk.flow.told = tick();
         const { assert!(offset_of!(Self, flow.outer) % 4 == 0 && offset_of!(Self, gateway) % 4 == 0) };
@@ -223,6 +228,17 @@ impl Walk {
             }
             None => self.cache = false,
         }
+    }
+
+    /// Fills in `ip` for a packet from the fast path, which has no options and is no fragment.
+    #[inline(always)]
+    pub fn assume_plain_ip(&mut self) {
+        let (flags, header) = if self.pending.load.v4 {
+            (IP_V4, size_of::<Ipv4>())
+        } else {
+            (0, size_of::<Ipv6>())
+        };
+        (self.ip.flags, self.ip.start, self.ip.upper, self.ip.icmp) = (flags, 0, header as u32, NO_ICMP);
     }
 
     /// Whether it is a TCP packet that opens a connection.
@@ -269,4 +285,11 @@ pub enum On {
 pub fn tick() -> u32 {
     // SAFETY: no arguments.
     (unsafe { bpf_jiffies64() } >> TICK_SHIFT) as u32
+}
+
+/// Seconds of the coarse monotonic clock, for programs that the fast path may call.
+#[inline(always)]
+pub fn seconds() -> u32 {
+    // SAFETY: no arguments.
+    (unsafe { bpf_ktime_get_coarse_ns() } / NANOSECONDS) as u32
 }

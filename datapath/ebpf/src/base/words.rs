@@ -53,3 +53,24 @@ pub fn equal<T: Copy>(a: &T, b: &T) -> bool {
     // SAFETY: as in `copy`.
     (0..size_of::<T>() / 4).all(|index| unsafe { ptr::read_volatile(a.add(index)) == ptr::read_volatile(b.add(index)) })
 }
+
+/// As [`copy`], for values at multiples of eight bytes.
+#[inline(always)]
+pub fn copy_long<T: Copy>(to: &mut T, from: &T) {
+    const { assert!(size_of::<T>() % 8 == 0) };
+    let (to, from) = (ptr::from_mut(to).cast::<u64>(), ptr::from_ref(from).cast::<u64>());
+    for index in 0..size_of::<T>() / 8 {
+        // SAFETY: as in `copy`.
+        unsafe { ptr::write_volatile(to.add(index), ptr::read_volatile(from.add(index))) };
+    }
+}
+
+/// Zeroes such a value.
+#[inline(always)]
+pub fn clear<T: Copy>(value: &mut T) {
+    const { assert!(size_of::<T>() % 8 == 0) };
+    for index in 0..size_of::<T>() / 8 {
+        // SAFETY: the word is within the value, which consists of integers.
+        unsafe { ptr::write_volatile(ptr::from_mut(value).cast::<u64>().add(index), 0) };
+    }
+}

@@ -101,8 +101,9 @@ fn turn_round(key: &mut FlowKey) {
     core::mem::swap(&mut key.source, &mut key.destination);
 }
 
+/// Sends the next packet with this key through the pipeline.
 #[inline(always)]
-fn forget(key: &FlowKey) {
+pub fn forget(key: &FlowKey) {
     if FLOWS.get_ptr(key).is_some() {
         let _ = FLOWS.remove(key);
     }

@@ -5,6 +5,7 @@ use core::ptr;
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
+use datapath_common::step::{MARK_KIND, MARK_MIRROR, MARK_PROBE};
 use datapath_common::{FLOW_ROUTED, Reason, SLOT_SLOW_ENDPOINT};
 
 use super::stub;
@@ -12,9 +13,10 @@ use crate::base::fields::{Load, Owner};
 use crate::base::headers::{ETHERNET, Ethernet};
 use crate::base::maps::{PORTS, SETTINGS};
 use crate::base::packet::Packet;
-use crate::base::tail_call;
 use crate::base::walk::Walk;
+use crate::base::{leg, tail_call};
 use crate::conntrack::flow;
+use crate::function::transit;
 use crate::output::drop::action;
 use crate::output::send;
 use crate::parse::quick;
@@ -24,6 +26,12 @@ use crate::pipeline::chain;
 #[classifier]
 pub fn from_endpoint(ctx: TcContext) -> i32 {
     let mut packet = Packet::new(&ctx);
+    if matches!(packet.mark() & MARK_KIND, MARK_MIRROR | MARK_PROBE)
+        && let Some(walk) = Walk::resume()
+    {
+        let _ = transit::enter(&mut packet, walk, leg::MARK);
+        return stub::no_program(&ctx);
+    }
     // What the entry says is only a hint: whose the interface was when the decision was made is in its seal.
     if let Some(port) = PORTS.get_ptr(packet.ifindex())
         // SAFETY: one word of the kernel's entry; volatile, so that it is read once.

@@ -4,6 +4,7 @@ use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::Reason;
 use datapath_common::punt::replay_mark;
+use datapath_common::step::{MARK_KIND, MARK_PROBE};
 
 use crate::base::fields::Owner;
 use crate::base::maps::{PORTS, SETTINGS};
@@ -36,7 +37,10 @@ fn try_to_endpoint(packet: &mut Packet) -> Result<Verdict, Reason> {
     }
     // Zero is what every packet carries that nobody marked.
     if settings.mark == 0 || packet.mark() != settings.mark {
-        return Err(Reason::NotForwarded);
+        return match packet.mark() & MARK_KIND {
+            MARK_PROBE => kernel::receive(packet.ifindex()),
+            _ => Err(Reason::NotForwarded),
+        };
     }
     packet.set_mark(0);
     Ok(Verdict::Pass)

@@ -14,6 +14,7 @@ use crate::base::entry;
 use crate::base::headers::{Ethernet, protocol};
 use crate::base::owner::{self, group, mac_bytes, mac_words, neighbour, prefix, same, station};
 use crate::base::packet::Packet;
+use crate::base::verdict::Verdict;
 use crate::base::walk::{IP_FRAGMENT, On, Walk};
 use crate::conntrack::limit;
 use crate::parse::icmp;
@@ -53,11 +54,11 @@ pub fn check_mac(
     Err(Reason::SourceMac)
 }
 
-/// Punts a DHCP or DNS request or a reply to a health check, and returns whether the packet was one.
+/// The `KIND_*` of a DHCP or DNS request or of a reply to a health check.
 #[inline(always)]
-pub fn take(packet: &Packet, walk: &Walk, port: &Port, segment: &Segment) -> Result<bool, Reason> {
+pub fn kind(walk: &Walk, port: &Port, segment: &Segment) -> Result<Option<u32>, Reason> {
     if segment.flags & (SEGMENT_DHCP | SEGMENT_DNS | SEGMENT_NAT) == 0 || walk.ip.is(IP_FRAGMENT) {
-        return Ok(false);
+        return Ok(None);
     }
     let (udp, to) = (walk.key.protocol == protocol::UDP.into(), walk.key.ports & 0xffff);
     let dns = (udp || walk.key.protocol == protocol::TCP.into()) && to == DNS_PORT;
@@ -81,10 +82,16 @@ pub fn take(packet: &Packet, walk: &Walk, port: &Port, segment: &Segment) -> Res
     {
         KIND_HEALTH
     } else {
-        return Ok(false);
+        return Ok(None);
     };
-    send(packet, walk, port.endpoint, kind)
-        .then_some(true)
+    Ok(Some(kind))
+}
+
+/// Punts such a packet.
+#[inline(always)]
+pub fn take(packet: &Packet, walk: &Walk, kind: u32) -> Result<Verdict, Reason> {
+    send(packet, walk, walk.owner.endpoint, kind)
+        .then_some(Verdict::Taken)
         .ok_or(Reason::RateLimit)
 }
 

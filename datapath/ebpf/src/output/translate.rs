@@ -155,7 +155,7 @@ fn address_difference(old: &Address, new: &Address) -> u64 {
 
 /// Updates a transport checksum through the kernel, which knows whether it is offloaded.
 #[inline(always)]
-fn adjust(packet: &mut Packet, offset: usize, change: u64, flags: u32) -> Result<(), Reason> {
+pub fn adjust(packet: &mut Packet, offset: usize, change: u64, flags: u32) -> Result<(), Reason> {
     // SAFETY: the context is the program's own, and the helper checks the offset.
     checked(unsafe {
         bpf_l4_csum_replace(

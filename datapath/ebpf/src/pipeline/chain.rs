@@ -3,24 +3,23 @@
 //! of stack together. A function is called by a tail call inside a subprogram of ours, so that it comes back with what it
 //! returned; it says no or nothing. What it changed of the kernel's context is undone.
 
-use core::arch::asm;
-use core::ptr;
-
 use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::{
-    CHAIN_LENGTH, FLOW_CHAIN_SHIFT, FLOW_EDGE, FLOW_ENCAPSULATE, FUNCTION_OPEN, Reason, SLOT_CHAIN, SLOT_COMMIT,
-    SLOT_EMIT, SLOT_FLOOD,
+    CHAIN_LENGTH, FLOW_CHAIN_SHIFT, FLOW_EDGE, FLOW_ENCAPSULATE, FLOW_STEPS, FUNCTION_OPEN, Reason, SLOT_CHAIN,
+    SLOT_COMMIT, SLOT_EMIT, SLOT_FLOOD,
 };
 use fabric_function::abi;
 
-use crate::base::fields::{Inner, Load, Owner, WORDS};
+use crate::base::fields::{Inner, Load, Owner};
 use crate::base::maps::{CHAIN, FUNCTIONS};
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::{ANSWER_NONE, Walk};
 use crate::base::{entry, tail_call};
+use crate::function::call::{call, restore, save, set_words, word};
+use crate::function::legs;
 use crate::output::drop::action;
 use crate::output::encap::Tunnel;
 use crate::parse::quick::Quick;
@@ -53,7 +52,7 @@ pub fn spreads(walk: &mut Walk) -> Result<bool, Reason> {
 }
 
 /// Flags of cached flows that the hook cannot output itself.
-pub const INDIRECT: u32 = FLOW_EDGE | u32::MAX << FLOW_CHAIN_SHIFT;
+pub const INDIRECT: u32 = FLOW_EDGE | FLOW_STEPS | u32::MAX << FLOW_CHAIN_SHIFT;
 
 /// The rest of the fast path for a workload's packet; nothing where the slow path has to say why it cannot leave.
 #[inline(always)]
@@ -67,7 +66,7 @@ pub fn leave_fast(packet: &mut Packet, walk: &mut Walk, load: &Load, owner: Owne
     walk.ifindex = packet.ifindex();
     walk.pending.load = *load;
     if walk.pending.packet == 0 {
-        return Some(tail_call::next(packet, SLOT_EMIT));
+        return Some(legs::send(packet, walk));
     }
     describe(walk, load.entropy.hash());
     Some(tail_call::next(packet, SLOT_CHAIN))
@@ -139,9 +138,7 @@ pub fn chain(ctx: TcContext) -> i32 {
 #[inline(always)]
 fn pass(packet: &mut Packet, walk: &mut Walk) {
     let skb = packet.skb();
-    walk.pending.words = [word(skb, 0), word(skb, 1), word(skb, 2), word(skb, 3), word(skb, 4)];
-    // SAFETY: the kernel's context is valid for the whole run.
-    (walk.pending.mark, walk.pending.priority) = unsafe { ((*skb).mark, (*skb).priority) };
+    save(skb, &mut walk.pending);
     let mut verdict = NEXT;
     if walk.pending.flow != 0 {
         verdict = each(skb, walk, walk.pending.flow, abi::HOOK_FLOW);
@@ -149,10 +146,7 @@ fn pass(packet: &mut Packet, walk: &mut Walk) {
     if verdict == NEXT && walk.pending.packet != 0 {
         verdict = each(skb, walk, walk.pending.packet, abi::HOOK_PACKET);
     }
-    // SAFETY: as above; these may be written.
-    unsafe { ((*skb).mark, (*skb).priority) = (walk.pending.mark, walk.pending.priority) };
-    let [a, b, c, d, e] = walk.pending.words;
-    set_words(skb, [a, b, c, d, e]);
+    restore(skb, &walk.pending);
     walk.pending.verdict = verdict;
 }
 
@@ -200,56 +194,9 @@ fn each(skb: *mut __sk_buff, walk: &Walk, chain: u32, hook: u32) -> u32 {
 /// only returns where the tail call fails, is not to know what: it would take the answers above for impossible.
 #[inline(never)]
 fn ask(skb: *mut __sk_buff, slot: u32) -> u32 {
-    call(&TcContext::new(skb), slot);
+    call(&TcContext::new(skb), &CHAIN, slot);
     // The word has the version in it.
     word(skb, 0)
-}
-
-/// Calls one function. Where slot and map are constants, the kernel makes a direct jump of a tail call, which it patches
-/// with the map; any other goes through a retpoline where the machine needs those, at some 15 ns. So the first slots
-/// have a call each: those the chains get that each packet passes.
-#[inline(always)]
-fn call(ctx: &TcContext, slot: u32) {
-    macro_rules! near {
-        ($($near:literal)*) => {
-            match slot {
-                $($near => {
-                    // SAFETY: programs and map are of the same type.
-                    unsafe { CHAIN.tail_call(ctx, $near) };
-                    // Keeps the compiler from making one call of all again, whose slot is no constant.
-                    // SAFETY: a register gets a number.
-                    unsafe { asm!("{} = {}", out(reg) _, const $near, options(nomem, nostack)) };
-                })*
-                // SAFETY: as above.
-                _ => unsafe { CHAIN.tail_call(ctx, slot) },
-            }
-        };
-    }
-    near!(
-        0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31
-        32 33 34 35 36 37 38 39 40 41 42 43 44 45 46 47 48 49 50 51 52 53 54 55 56 57 58 59 60 61 62 63
-    );
-}
-
-/// A word of the kernel's context. Word by word: the kernel knows no other way to it.
-#[inline(always)]
-fn word(skb: *mut __sk_buff, index: usize) -> u32 {
-    // SAFETY: the kernel's context is valid for the whole run; callers' indexes are below `WORDS`.
-    unsafe { ptr::read_volatile((&raw const (*skb).cb).cast::<u32>().add(index)) }
-}
-
-/// As [`word`], to write all.
-#[inline(always)]
-fn set_words(skb: *mut __sk_buff, words: [u32; WORDS]) {
-    let at = |index: usize| {
-        // SAFETY: as in `word`.
-        unsafe { (&raw mut (*skb).cb).cast::<u32>().add(index) }
-    };
-    let [a, b, c, d, e] = words;
-    for (index, word) in [(0, a), (1, b), (2, c), (3, d), (4, e)] {
-        // SAFETY: as above.
-        unsafe { ptr::write_volatile(at(index), word) };
-    }
 }
 
 /// Counts a failure; whether the packet goes on all the same.

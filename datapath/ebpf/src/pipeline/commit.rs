@@ -2,7 +2,7 @@
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use datapath_common::{FLOW_EDGE, FLOW_ENCAPSULATE, Reason, SLOT_EMIT};
+use datapath_common::{FLOW_EDGE, FLOW_ENCAPSULATE, FLOW_STEPS, Reason};
 
 use super::chain;
 use super::finish::finish;
@@ -11,9 +11,11 @@ use crate::base::maps::SETTINGS;
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::Walk;
-use crate::base::{tail_call, words};
+use crate::base::words;
 use crate::conntrack::{flow, fragment, tracking};
+use crate::function::legs;
 use crate::nat::entries;
+use crate::output::encap::Tunnel;
 use crate::output::{decap, encap, send};
 use crate::parse::icmp::{self, Kind};
 use crate::stage::answer;
@@ -55,14 +57,24 @@ fn try_commit(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     // A packet that a function drops still updates its connection, as it does on the fast path.
     chain::verdict(walk)?;
     if !cached {
+        if icmp::kind(&walk.ip) != Kind::Error {
+            legs::bind(packet, walk);
+        }
+        if walk.flow.flags & (FLOW_STEPS | FLOW_ENCAPSULATE | FLOW_EDGE) == FLOW_STEPS | FLOW_ENCAPSULATE
+            && let Err(Reason::Mtu) = Tunnel::of(&walk.flow, packet, &walk.pending.load)
+        {
+            // `emit` cannot send ICMP errors.
+            answer::too_big(walk, encap::room(&walk.flow));
+            return Err(Reason::Mtu);
+        }
         if !walk.tunnelled() && walk.pending.load.longest > walk.flow.mtu as usize {
             answer::too_big(walk, walk.flow.mtu);
             return Err(Reason::Mtu);
         }
         flow::remember(walk);
     }
-    if walk.flow.flags & FLOW_EDGE != 0 {
-        return tail_call::next(packet, SLOT_EMIT);
+    if walk.flow.flags & (FLOW_EDGE | FLOW_STEPS) != 0 {
+        return legs::send(packet, walk);
     }
     let settings = SETTINGS.get(0).ok_or(Reason::NoProgram)?;
     if walk.tunnelled() {

@@ -2,7 +2,10 @@
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use datapath_common::{LIMIT_SLOW, PORT_MOVED, Port, Reason, SLOT_FORWARD, Segment, slot};
+use datapath_common::punt::KIND_DNS;
+use datapath_common::{
+    LIMIT_SLOW, PORT_APPLIANCE, PORT_MOVED, PORT_STANDBY, Port, Reason, SLOT_FORWARD, Segment, slot,
+};
 
 use super::finish::finish;
 use crate::base::fields::Owner;
@@ -12,8 +15,9 @@ use crate::base::owner::{mac_words, owns, same};
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::{On, Walk};
-use crate::base::{entry, tail_call};
+use crate::base::{entry, leg, tail_call};
 use crate::conntrack::limit;
+use crate::function::{legs, transit};
 use crate::local::{arp, nd, punt, service};
 use crate::parse::icmp;
 use crate::parse::{ip, transport};
@@ -38,6 +42,9 @@ pub fn egress(ctx: TcContext) -> i32 {
 #[inline(always)]
 fn try_egress(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     let port = sender(packet.ifindex(), walk)?;
+    if port.flags & (PORT_APPLIANCE | PORT_STANDBY) == PORT_APPLIANCE {
+        return transit::enter(packet, walk, leg::APPLIANCE);
+    }
     if !limit::take(port.endpoint, LIMIT_SLOW, walk.nanoseconds) {
         return Err(Reason::RateLimit);
     }
@@ -72,8 +79,11 @@ fn try_egress(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
         return other(packet, walk, port, segment, &frame);
     }
     transport::read(packet, walk)?;
-    if service::take(packet, walk, port, segment)? {
-        return Ok(Verdict::Taken);
+    if let Some(kind) = service::kind(walk, port, segment)? {
+        if kind == KIND_DNS {
+            legs::untracked(packet, walk, leg::RESOLVE)?;
+        }
+        return service::take(packet, walk, kind);
     }
     if let Some(verdict) = punt::ask(packet, walk, port, &frame)? {
         return Ok(verdict);

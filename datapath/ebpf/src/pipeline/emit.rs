@@ -1,16 +1,19 @@
-//! Outputs flows with `FLOW_EDGE`, cached or not: removes the tunnel, rewrites the packet and sends it on.
+//! Outputs flows with `FLOW_EDGE` or `FLOW_STEPS`, cached or not: removes the tunnel, rewrites the packet and sends it on.
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::gateway::{EXIT_HAIRPIN, EXIT_ROUTE};
-use datapath_common::{FLOW_ENCAPSULATE, FLOW_GENEVE, KERNEL_DECAP_L3, Reason, Settings, ecn};
+use datapath_common::step::{LEG_NEEDS_DEVICE, LEG_PENDING};
+use datapath_common::{FLOW_EDGE, FLOW_ENCAPSULATE, FLOW_GENEVE, FLOW_STEPS, KERNEL_DECAP_L3, Reason, Settings, ecn};
 
 use crate::base::fields::{FRAME_OFFSET_MAX, Inner, Load};
-use crate::base::headers::{ETHERNET, Ethernet, Ipv4, Ipv6, ether, protocol};
+use crate::base::headers::{ETHERNET, Ethernet, ether, protocol};
+use crate::base::leg;
 use crate::base::maps::SETTINGS;
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
-use crate::base::walk::{IP_V4, NO_ICMP, Walk};
+use crate::base::walk::Walk;
+use crate::function::legs;
 use crate::output::drop::action;
 use crate::output::encap::{self, Tunnel};
 use crate::output::{decap, deliver, kernel, rewrite, trace, translate};
@@ -48,15 +51,12 @@ fn try_emit(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Result
         (load.v4, load.ecn, load.fast) = (inner.v4, congestion, inner.fast);
     }
     if walk.pending.load.fast {
-        let (flags, header) = if walk.pending.load.v4 {
-            (IP_V4, size_of::<Ipv4>())
-        } else {
-            (0, size_of::<Ipv6>())
-        };
-        (walk.ip.flags, walk.ip.start, walk.ip.upper, walk.ip.icmp) = (flags, 0, header as u32, NO_ICMP);
+        walk.assume_plain_ip();
     }
     rewrite::apply(packet, &walk.flow, walk.ip.v4())?;
-    translate::apply(packet, walk)?;
+    if walk.flow.flags & FLOW_EDGE != 0 {
+        translate::apply(packet, walk)?;
+    }
     send(packet, walk, settings, protocol_agrees)
 }
 
@@ -72,13 +72,24 @@ fn needs_device(packet: &Packet, walk: &Walk, settings: &Settings) -> bool {
     let (inner, gso) = (&walk.pending.inner, packet.segment() != 0);
     device != 0
         && match walk.flow.flags & FLOW_ENCAPSULATE {
+            0 if receiving_leg(walk) & LEG_NEEDS_DEVICE != 0 => true,
             0 => gso && walk.key.protocol == protocol::UDP.into(),
             _ => gso || inner.v4 != inner.outer_v4 && settings.kernel & KERNEL_DECAP_L3 == 0,
         }
 }
 
 #[inline(always)]
-fn send(packet: &mut Packet, walk: &Walk, settings: &Settings, protocol_agrees: bool) -> Result<Verdict, Reason> {
+fn receiving_leg(walk: &Walk) -> u32 {
+    let leg = walk.flow.actions.legs[0];
+    if walk.flow.flags & FLOW_STEPS != 0 && leg & LEG_PENDING != 0 {
+        leg
+    } else {
+        0
+    }
+}
+
+#[inline(always)]
+fn send(packet: &mut Packet, walk: &mut Walk, settings: &Settings, protocol_agrees: bool) -> Result<Verdict, Reason> {
     let (flow, fast) = (&walk.flow, walk.pending.load.fast);
     let leaves = Ethernet::with(flow.leaves, if walk.ip.v4() { ether::IPV4 } else { ether::IPV6 });
     if flow.flags & FLOW_ENCAPSULATE != 0 && flow.actions.exit == 0 {
@@ -93,6 +104,10 @@ fn send(packet: &mut Packet, walk: &Walk, settings: &Settings, protocol_agrees: 
     *packet.at_mut::<Ethernet>(0)? = leaves;
     trace::delivers(settings, flow, fast);
     match flow.actions.exit {
+        0 if receiving_leg(walk) != 0 => {
+            (walk.owner.endpoint, walk.leg.protocol_agrees) = (flow.endpoint, protocol_agrees);
+            legs::enter(packet, walk, (receiving_leg(walk), 0), leg::DELIVER)
+        }
         0 => deliver::to(packet, flow, settings, protocol_agrees),
         EXIT_HAIRPIN => kernel::receive(flow.target),
         EXIT_ROUTE if protocol_agrees => kernel::redirect_routed(flow.target),

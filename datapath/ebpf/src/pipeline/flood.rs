@@ -20,8 +20,9 @@ use crate::base::maps::{PEERS, SETTINGS};
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::Walk;
-use crate::base::{address, entry};
+use crate::base::{address, entry, leg};
 use crate::conntrack::policy::{self, Ends, Opinion};
+use crate::function::legs;
 use crate::output::drop::{self, action};
 use crate::output::encap::{self, FIXED_GSO, Tunnel};
 use crate::output::{decap, kernel, send, trace};
@@ -47,6 +48,9 @@ pub fn flood(ctx: TcContext) -> i32 {
 
 #[inline(always)]
 fn try_flood(packet: &mut Packet, walk: &mut Walk, settings: &Settings, length: u32) -> Result<Verdict, Reason> {
+    if !walk.tunnelled() && walk.leg.then != leg::FLOOD {
+        legs::untracked(packet, walk, leg::FLOOD)?;
+    }
     if walk.flood.start != 0 {
         open(packet, walk, settings)?;
     }

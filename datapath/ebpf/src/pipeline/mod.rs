@@ -2,6 +2,7 @@
 
 pub(crate) mod chain;
 pub(crate) mod commit;
+pub(crate) mod detour;
 pub(crate) mod egress;
 pub(crate) mod emit;
 pub(crate) mod finish;
@@ -9,5 +10,6 @@ pub(crate) mod flood;
 pub(crate) mod forward;
 pub(crate) mod ingress;
 pub(crate) mod router;
+pub(crate) mod steps;
 pub(crate) mod translate;
 pub(crate) mod vtep;

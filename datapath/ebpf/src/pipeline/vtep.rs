@@ -4,16 +4,18 @@ use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::gateway::{TRANSIT_IN, TRANSIT_OUT};
 use datapath_common::probe::PROBE_VNI;
+use datapath_common::step::TRANSIT_STEP;
 use datapath_common::{Reason, SLOT_INGRESS, SLOT_SLOW_UNDERLAY, SLOT_TRANSLATE, Settings};
 
 use super::finish::finish;
 use crate::base::fields::Owner;
 use crate::base::maps::SETTINGS;
-use crate::base::nat;
+use crate::function::transit;
+
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::Walk;
-use crate::base::{address, entry, tail_call, words};
+use crate::base::{address, entry, leg, nat, tail_call, words};
 use crate::local::probe;
 use crate::output::device;
 use crate::output::drop::action;
@@ -102,6 +104,9 @@ fn inner_frame(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> 
     if matches!(walk.arrival.vni, TRANSIT_IN | TRANSIT_OUT) {
         walk.nat.phase = nat::STEER;
         return tail_call::next(packet, SLOT_TRANSLATE);
+    }
+    if walk.arrival.vni == TRANSIT_STEP {
+        return transit::enter(packet, walk, leg::TUNNEL);
     }
     tail_call::next(packet, SLOT_INGRESS)
 }

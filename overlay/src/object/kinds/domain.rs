@@ -5,6 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::object::bounded::Bounded;
+use crate::function::Signer;
 use crate::object::SpecError;
 use crate::object::definition::{Cell, Column, Definition, Field};
 
@@ -41,13 +43,17 @@ pub struct DomainSpec {
     pub default_policy: DefaultPolicy,
     /// VXLAN unless it says otherwise.
     pub encapsulation: Encapsulation,
+/// The keys whose function packages it may run.
+#[serde(skip_serializing_if = "<[_]>::is_empty")]
+#[schema(value_type = Vec<String>)]
+pub trusted_signers: Bounded<Signer, 32>,
 }
 
 impl Definition for DomainSpec {
     const FIELDS: &[Field] = &[
         Field::new(1, "description"),
         Field::new(2, "defaultPolicy"),
-        Field::new(3, "encapsulation"),
+        Field::new(3, "encapsulation"), Field::new(4, "trustedSigners").since(6),
     ];
     const COLUMNS: &[Column] = &[
         ("POLICY", Cell::Spec("defaultPolicy")),

@@ -11,3 +11,5 @@ pub mod network;
 pub mod policy;
 pub mod router;
 pub mod services;
+pub mod chain;
+pub(crate) mod function;

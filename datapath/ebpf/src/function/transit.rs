@@ -1,0 +1,115 @@
+//! The frames that carry packets to and from appliances and mirror targets. Their MAC addresses hold all that is needed for the way
+//! back, so the target's host keeps no state and the packet does not grow.
+//!
+//! ```text
+//!                  destination                     source
+//! in the tunnel    the port's MAC                  flags, the port's VNI (3), slot (2)
+//! at the port      the source with `OUT` flipped   flags, 0xfa, peer (2), slot (2)
+//! ```
+
+use datapath_common::step::TRANSIT_STEP;
+use datapath_common::{HERE, PORT_APPLIANCE, PORT_MIRROR, Reason, SLOT_DETOUR, Settings};
+
+use crate::base::fields::Owner;
+use crate::base::headers::Ethernet;
+use crate::base::leg::Detour;
+use crate::base::owner::{mac_bytes, mac_words, same};
+use crate::base::packet::Packet;
+use crate::base::verdict::Verdict;
+use crate::base::walk::Walk;
+use crate::base::{entry, tail_call};
+use crate::output::encap::{self, Tunnel};
+use crate::output::{kernel, send};
+use crate::stage::switch::segment_of;
+
+/// Makes the MAC address a locally administered one.
+const LOCAL: u8 = 2;
+/// The selected endpoint opened the connection.
+pub const INITIATES: u8 = 4;
+/// The packet is a health probe.
+pub const PROBE: u8 = 8;
+/// It enters the port `out`. A learning bridge thus sees each address on one port only.
+pub const OUT: u8 = 16;
+/// It has passed the appliance.
+pub const RETURN: u8 = 32;
+/// It is a mirrored copy.
+pub const COPY: u8 = 64;
+const MAGIC: u8 = 0xfa;
+
+/// Continues in `detour`.
+#[inline(always)]
+pub fn enter(packet: &mut Packet, walk: &mut Walk, from: u32) -> Result<Verdict, Reason> {
+    walk.detour.from = from;
+    tail_call::next(packet, SLOT_DETOUR)
+}
+
+/// Sends the packet to a peer.
+#[inline(always)]
+pub fn to_tunnel(packet: &mut Packet, walk: &mut Walk, peer: u32, settings: &Settings) -> Result<Verdict, Reason> {
+    walk.flow.flags = 0;
+    segment_of(walk, entry::segment(walk.detour.port.vni).ok_or(Reason::UnknownVni)?);
+    (walk.flow.vni, walk.flow.target) = (TRANSIT_STEP, peer);
+    let (detour, load) = (&walk.detour, send::load(packet, walk)?);
+    let [_, a, b, c] = detour.port.vni.to_be_bytes();
+    let frame = Ethernet {
+        destination: mac_words(&detour.port.mac),
+        source: [
+            u16::from_ne_bytes([detour.flags | LOCAL, a]),
+            u16::from_ne_bytes([b, c]),
+            detour.slot,
+        ],
+        ether_type: packet.at::<Ethernet>(0)?.ether_type,
+    };
+    let tunnel = Tunnel::of(&walk.flow, packet, &load)?;
+    encap::send(packet, &frame, &load, &tunnel, settings)
+}
+
+#[inline(always)]
+pub fn from_tunnel(detour: &mut Detour, frame: &Ethernet) {
+    let [flags, a, b, c, ..] = mac_bytes(frame.source);
+    (detour.port.vni, detour.port.mac) = (u32::from_be_bytes([0, a, b, c]), mac_bytes(frame.destination));
+    (detour.flags, detour.slot) = (flags, frame.source[2]);
+}
+
+/// Delivers the packet to a local port, if a chain names that port.
+#[inline(always)]
+pub fn to_port(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Result<Verdict, Reason> {
+    let detour = &walk.detour;
+    let ifindex = entry::station(detour.port)
+        .filter(|it| it.peer == HERE)
+        .ok_or(Reason::NotHere)?
+        .ifindex;
+    let role = if detour.flags & COPY != 0 {
+        PORT_MIRROR
+    } else {
+        PORT_APPLIANCE
+    };
+    let port = entry::port(ifindex).filter(|it| it.vni == detour.port.vni && it.flags & role != 0);
+    walk.owner = Owner::of(port.ok_or(Reason::ChainTransit)?);
+    let frame = packet.at_mut::<Ethernet>(0)?;
+    (frame.source, frame.destination) = (address(detour, 0), address(detour, OUT));
+    packet.set_mark(settings.mark);
+    kernel::redirect(ifindex)
+}
+
+/// Reads a frame from an appliance. The selected endpoint's host checks all that it claims.
+#[inline(always)]
+pub fn from_port(detour: &mut Detour, frame: &Ethernet) -> Result<(), Reason> {
+    let (port, _) = entry::source().ok_or(Reason::NoProgram)?;
+    (detour.port.vni, detour.port.mac) = (port.vni, port.mac);
+    (detour.flags, detour.peer, detour.slot) = (mac_bytes(frame.source)[0], frame.source[1].into(), frame.source[2]);
+    if !same(frame.destination, address(detour, OUT)) {
+        return Err(Reason::ChainTransit);
+    }
+    detour.flags |= RETURN;
+    Ok(())
+}
+
+#[inline(always)]
+fn address(detour: &Detour, flip: u8) -> [u16; 3] {
+    [
+        u16::from_ne_bytes([(detour.flags | LOCAL) ^ flip, MAGIC]),
+        detour.peer as u16,
+        detour.slot,
+    ]
+}

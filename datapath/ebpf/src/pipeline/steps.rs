@@ -1,0 +1,191 @@
+//! Runs one leg of a chain on the frame as its endpoint sends or receives it.
+
+use aya_ebpf::bindings::{__sk_buff, BPF_F_INGRESS};
+use aya_ebpf::helpers::generated::bpf_clone_redirect;
+use aya_ebpf::macros::classifier;
+use aya_ebpf::programs::TcContext;
+use datapath_common::abi::{Context, DONE, DROP, MIRROR, NEXT, REPLY};
+use datapath_common::punt::KIND_DNS;
+use datapath_common::step::{
+    LEG_PENDING, MARK_MIRROR, MARK_RESUME, STEP_APPLIANCE, STEP_OPEN, STEP_STATEFUL, STEPS_MAX, Step, StepCounts,
+};
+use datapath_common::{Reason, SLOT_EMIT, SLOT_FLOOD};
+
+use crate::base::leg::{DELIVER, EMIT, FLOOD, STEP};
+use crate::base::maps::{SETTINGS, STEP_COUNTS, STEP_PROGRAMS};
+use crate::base::packet::Packet;
+use crate::base::tail_call;
+use crate::base::verdict::{TC_ACT_SHOT, Verdict};
+use crate::base::walk::Walk;
+use crate::base::words::{copy_long, equal};
+use crate::conntrack::flow;
+use crate::function::{appliance, budget, call, context, edit, legs, reply, state, transit};
+use crate::local::service;
+use crate::output::drop::{self, action};
+use crate::output::{deliver, kernel};
+
+/// Outcomes of a step besides the verdicts.
+const FAILED: u32 = 5;
+const STEER: u32 = 6;
+
+/// Called through [`legs::enter`].
+#[classifier]
+pub fn steps(ctx: TcContext) -> i32 {
+    let mut packet = Packet::new(&ctx);
+    let length = packet.len();
+    let Some(walk) = Walk::resume() else { return TC_ACT_SHOT };
+    let result = try_steps(&mut packet, walk);
+    action(result, walk.owner, length)
+}
+
+#[inline(always)]
+fn try_steps(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
+    if walk.leg.then == EMIT && walk.pending.load.fast {
+        walk.assume_plain_ip();
+    }
+    state::name(walk, walk.leg.outgoing());
+    context::describe(packet, walk)?;
+    let context = context::take(walk).ok_or(Reason::NoProgram)?;
+    if walk.leg.slot != 0 {
+        legs::resume(&mut walk.leg);
+    }
+    call::save(packet.skb(), &mut walk.pending);
+    let outcome = run(packet, walk, context);
+    call::restore(packet.skb(), &walk.pending);
+    let settings = SETTINGS.get(0).ok_or(Reason::NoProgram)?;
+    match (outcome, walk.leg.then) {
+        (NEXT, EMIT) => tail_call::next(packet, SLOT_EMIT),
+        (NEXT, DELIVER) => deliver::to(packet, &walk.flow, settings, walk.leg.protocol_agrees),
+        (NEXT, FLOOD) => tail_call::next(packet, SLOT_FLOOD),
+        (NEXT, _) => service::take(packet, walk, KIND_DNS),
+        (STEER, _) => transit::enter(packet, walk, STEP),
+        (REPLY, then) => {
+            reply::build(packet, walk, context).map_err(|_| Reason::Function)?;
+            drop::count(walk.owner, Reason::Function, walk.leg.headers.length);
+            if then != DELIVER {
+                return deliver::back(packet, settings);
+            }
+            // As a packet of the endpoint, it passes anti-spoofing, policy and NAT.
+            packet.set_mark(MARK_RESUME | walk.leg.slot);
+            kernel::receive(walk.flow.target)
+        }
+        (DROP, _) => Err(Reason::Function),
+        _ => Err(Reason::FunctionFailed),
+    }
+}
+
+/// Runs the pending steps until one has another outcome than `NEXT`.
+#[inline(always)]
+fn run(packet: &mut Packet, walk: &mut Walk, context: &mut Context) -> u32 {
+    for _ in 0..STEPS_MAX {
+        if walk.leg.word & LEG_PENDING == 0 {
+            break;
+        }
+        let step = legs::next(&mut walk.leg).filter(|step| step.domain == walk.owner.domain);
+        let (Some(step), Some(counts)) = (step, STEP_COUNTS.get_ptr_mut(walk.leg.slot)) else {
+            return FAILED;
+        };
+        // SAFETY: this CPU's value.
+        let counts = unsafe { &mut *counts };
+        if step.flags & STEP_STATEFUL != 0 && is_skipped(walk, step, context) {
+            continue;
+        }
+        counts.packets += 1;
+        let outcome = match step.flags & STEP_APPLIANCE {
+            0 => function(packet, walk, context, step, counts),
+            _ if appliance::choose(walk, step) => return STEER,
+            _ => FAILED,
+        };
+        if outcome != NEXT {
+            counts.failures += u64::from(outcome == FAILED);
+            if outcome != FAILED || step.flags & STEP_OPEN == 0 {
+                counts.drops += 1;
+                return outcome;
+            }
+        }
+    }
+    NEXT
+}
+
+/// Loads the flow state. A step is skipped if it is done, or if it is an appliance and the frame has no connection.
+#[inline(never)]
+fn is_skipped(walk: &mut Walk, step: &Step, context: &mut Context) -> bool {
+    state::load(&mut walk.leg, step);
+    copy_long(&mut context.state, &walk.leg.state.data);
+    if walk.leg.state.done == step.revision {
+        // The pipeline caches the flow again, without this step.
+        flow::forget(&walk.key);
+        return true;
+    }
+    step.flags & STEP_APPLIANCE != 0 && !matches!(walk.leg.then, DELIVER | EMIT)
+}
+
+#[inline(always)]
+fn function(
+    packet: &mut Packet,
+    walk: &mut Walk,
+    context: &mut Context,
+    step: &mut Step,
+    counts: &mut StepCounts,
+) -> u32 {
+    if budget::is_suspended(step) {
+        return FAILED;
+    }
+    copy_long(&mut context.headers, &walk.leg.headers);
+    (context.set_dscp, context.edit_count, context.reply_length) = (0, 0, 0);
+    walk.leg.started = budget::start(counts);
+    let verdict = invoke(packet.skb(), walk.leg.slot, context);
+    if walk.leg.started != 0 {
+        budget::stop(step, counts, walk.leg.started);
+    }
+    if verdict | u32::from(context.set_dscp | context.edit_count) | step.flags & STEP_STATEFUL == 0 {
+        return NEXT;
+    }
+    obey(packet, walk, context, step, verdict)
+}
+
+/// A tail call in a subprogram returns to the subprogram's caller. If the slot is empty, the result is the packet's length: that is
+/// no verdict, and the verifier cannot predict it.
+#[inline(never)]
+fn invoke(skb: *mut __sk_buff, slot: u32, context: *mut Context) -> u32 {
+    // SAFETY: it does nothing, but tells the compiler that the function reads and writes the context.
+    unsafe { core::arch::asm!("/* {} */", in(reg) context, options(nostack)) };
+    let ctx = TcContext::new(skb);
+    call::call(&ctx, &STEP_PROGRAMS, slot);
+    ctx.len()
+}
+
+/// Validates and carries out a function's verdict and requests.
+#[inline(never)]
+fn obey(packet: &mut Packet, walk: &mut Walk, context: &mut Context, step: &Step, verdict: u32) -> u32 {
+    let leg = &mut walk.leg;
+    if !context.is_valid(&leg.headers, verdict, step.flags) {
+        return FAILED;
+    }
+    if step.flags & STEP_STATEFUL != 0 && (verdict == DONE || !equal(&leg.state.data, &context.state)) {
+        copy_long(&mut leg.state.data, &context.state);
+        leg.state.done = if verdict == DONE { step.revision } else { 0 };
+        state::store(leg);
+    }
+    if matches!(verdict, DROP | REPLY) {
+        return verdict;
+    }
+    if context.set_dscp | context.edit_count != 0 && edit::apply(packet, &mut leg.headers, context).is_err() {
+        return FAILED;
+    }
+    if verdict == MIRROR && leg.headers.ip_version != 0 {
+        mirror(packet, walk);
+    }
+    NEXT
+}
+
+/// Queues a copy on the endpoint's interface, from where `detour` takes it.
+#[inline(always)]
+fn mirror(packet: &mut Packet, walk: &Walk) {
+    call::restore(packet.skb(), &walk.pending);
+    packet.set_mark(MARK_MIRROR | walk.leg.slot);
+    // SAFETY: the context is the program's own.
+    if unsafe { bpf_clone_redirect(packet.skb(), legs::interface(walk), BPF_F_INGRESS.into()) } != 0 {
+        drop::count(walk.owner, Reason::Kernel, packet.len());
+    }
+}

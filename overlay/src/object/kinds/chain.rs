@@ -1,0 +1,217 @@
+//! Chain: functions and appliances in the path of selected endpoints.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use membership::id::Label;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::domain::Description;
+use super::function::FunctionSpec;
+use super::policy::Selector;
+use crate::function::{BUILTIN, FunctionManifest, Settings};
+use crate::object::Kind;
+use crate::object::bounded::Bounded;
+use crate::object::definition::{Cell, Column, Definition, Field};
+
+/// Most steps of an endpoint in one direction.
+pub const STEPS_MAX: usize = 8;
+
+/// The content of a Chain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct ChainSpec {
+    /// The endpoints whose traffic passes it.
+    pub applies_to: Selector,
+    /// Which of their connections.
+    #[serde(default)]
+    pub direction: ChainDirection,
+    /// In the order in which the initiator's packets pass them.
+    #[schema(value_type = Vec<ChainStep>)]
+    pub steps: Bounded<ChainStep, STEPS_MAX>,
+    /// For people.
+    #[serde(default, skip_serializing_if = "Description::is_empty")]
+    #[schema(value_type = String)]
+    pub description: Description,
+}
+
+/// The connections that a chain applies to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum ChainDirection {
+    /// Those that the endpoint accepts.
+    Ingress,
+    /// Those that it opens.
+    Egress,
+    /// All.
+    #[default]
+    Both,
+}
+
+/// A function or an appliance.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct ChainStep {
+    /// A Function of the domain, or `builtin/NAME`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub function: Option<FunctionName>,
+    /// The function's configuration.
+    #[serde(default, skip_serializing_if = "Settings::is_empty")]
+    #[schema(value_type = Object)]
+    pub config: Settings,
+    /// The endpoint that receives what the function mirrors.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub mirror_to: Option<Label>,
+    /// The function's time per packet; 100us if unset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub time_budget: Option<TimeBudget>,
+    /// A transparent L2 device.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub appliance: Option<Appliance>,
+    /// What happens to packets while the step cannot run.
+    #[serde(default)]
+    pub fail_mode: StepFailMode,
+}
+
+/// What happens to packets while a step cannot run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum StepFailMode {
+    /// They are dropped.
+    #[default]
+    Closed,
+    /// They skip the step.
+    Open,
+}
+
+/// Workloads that bridge two endpoints each.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Appliance {
+    /// Connections are spread over these.
+    #[schema(value_type = Vec<ApplianceInstance>)]
+    pub instances: Bounded<ApplianceInstance, 8>,
+    /// Whether instances are probed; true if unset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health_check: Option<bool>,
+}
+
+/// One instance of an appliance.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ApplianceInstance {
+    /// The endpoint that faces initiators.
+    #[serde(rename = "in")]
+    #[schema(value_type = String)]
+    pub input: Label,
+    /// The endpoint that faces responders.
+    #[schema(value_type = String)]
+    pub out: Label,
+}
+
+/// A step's `function`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum FunctionName {
+    /// A bundled function.
+    Builtin(&'static FunctionManifest),
+    /// A Function object.
+    Pushed(Label),
+}
+
+/// Nanoseconds per packet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct TimeBudget(pub(crate) u32);
+
+impl Definition for ChainSpec {
+    const FIELDS: &[Field] = &[Field::new(1, "appliesTo"), Field::new(2, "direction"), Field::new(3, "steps"), Field::new(4, "description")];
+    const COLUMNS: &[Column] = &[("APPLIES TO", Cell::Selector("appliesTo")), ("DIRECTION", Cell::Spec("direction")), ("STEPS", Cell::Count("steps"))];
+
+    fn references(&self) -> Vec<(Kind, &Label)> {
+        let functions = self.steps.iter().filter_map(|step| match &step.function {
+            Some(FunctionName::Pushed(name)) => Some((Kind::Function, name)),
+            _ => None,
+        });
+        functions.chain(self.targets().map(|name| (Kind::Endpoint, name))).collect()
+    }
+}
+
+impl ChainSpec {
+    /// The endpoints that it sends packets to.
+    pub(crate) fn targets(&self) -> impl Iterator<Item = &Label> {
+        self.steps.iter().flat_map(|step| step.appliance_ports().chain(&step.mirror_to))
+    }
+}
+
+impl ChainStep {
+    /// The function's name, or `appliance`.
+    #[must_use]
+    pub fn name(&self) -> String {
+        self.function.as_ref().map_or_else(|| "appliance".into(), ToString::to_string)
+    }
+
+    pub(crate) fn appliance_ports(&self) -> impl Iterator<Item = &Label> {
+        self.appliance.iter().flat_map(|it| it.instances.iter()).flat_map(|it| [&it.input, &it.out])
+    }
+}
+
+impl FunctionName {
+    /// Its manifest, and its object unless it is bundled.
+    pub(crate) fn resolve<'a>(&self, functions: &'a BTreeMap<Label, FunctionSpec>) -> Option<(&'a FunctionManifest, Option<&'a FunctionSpec>)> {
+        match self {
+            Self::Builtin(manifest) => Some((manifest, None)),
+            Self::Pushed(name) => functions.get(name).map(|spec| (&spec.manifest, Some(spec))),
+        }
+    }
+}
+
+impl fmt::Display for FunctionName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Builtin(manifest) => write!(f, "builtin/{}", manifest.name),
+            Self::Pushed(name) => name.fmt(f),
+        }
+    }
+}
+
+impl TryFrom<String> for FunctionName {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let Some(name) = text.strip_prefix("builtin/") else {
+            return text.parse().map(Self::Pushed).map_err(|error| error.to_string());
+        };
+        BUILTIN.iter().find(|it| it.name.as_str() == name).map(Self::Builtin).ok_or_else(|| {
+            format!("there is no bundled function {name:?}; there are {}", BUILTIN.each_ref().map(|it| it.name.as_str()).join(", "))
+        })
+    }
+}
+
+impl From<FunctionName> for String {
+    fn from(name: FunctionName) -> Self {
+        name.to_string()
+    }
+}
+
+impl TryFrom<String> for TimeBudget {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        match humantime::parse_duration(&text).map(|time| time.as_nanos()) {
+            Ok(time @ 100..=10_000_000) => Ok(Self(time as u32)),
+            _ => Err(format!("expected a time from 100ns to 10ms, not {text:?}")),
+        }
+    }
+}
+
+impl From<TimeBudget> for String {
+    fn from(budget: TimeBudget) -> Self {
+        humantime::format_duration(Duration::from_nanos(budget.0.into())).to_string()
+    }
+}

@@ -1,0 +1,34 @@
+//! Function: a package that a domain's chains may use.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::function::{Digest, FunctionManifest, Package, PackageError, Signer};
+use crate::object::definition::{Cell, Column, Definition, Field};
+
+/// The content of a Function. It repeats the signer and manifest, so that chains can be checked without the package.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FunctionSpec {
+    /// The SHA-256 of the package.
+    #[schema(value_type = String)]
+    pub digest: Digest,
+    /// The key that signed it.
+    #[schema(value_type = String)]
+    pub signer: Signer,
+    /// What it declares.
+    pub manifest: FunctionManifest,
+}
+
+impl FunctionSpec {
+    /// The spec and the eBPF object of a signed package.
+    pub fn of_package(bytes: &[u8]) -> Result<(Self, Vec<u8>), PackageError> {
+        let Package { manifest, object, signer } = Package::parse(bytes)?;
+        Ok((Self { digest: Digest::of(bytes), signer: signer.ok_or(PackageError::Unsigned)?, manifest }, object))
+    }
+}
+
+impl Definition for FunctionSpec {
+    const FIELDS: &[Field] = &[Field::new(1, "digest"), Field::new(2, "signer"), Field::new(3, "manifest")];
+    const COLUMNS: &[Column] = &[("PACKAGE", Cell::Spec("manifest/name")), ("VERSION", Cell::Spec("manifest/version"))];
+}
