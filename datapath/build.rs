@@ -15,7 +15,12 @@ const NIGHTLY: &str = "nightly";
 const DEBIAN: &str = "debian-rustc";
 /// The binaries of `ebpf/Cargo.toml`.
 const OBJECTS_IN_RUST: [&str; 6] = ["fabric", "minimal", "pass", "count", "drop", "garbage"];
-const FUNCTIONS_IN_C: [&str; 8] = [
+const FUNCTIONS_IN_C: [&str; 13] = [
+    "builtin/dns-filter",
+    "builtin/dscp-mark",
+    "builtin/mirror",
+    "builtin/rate-limit",
+    "builtin/tls-sni-filter",
     "pass",
     "count",
     "refused/write",
@@ -124,6 +129,8 @@ fn in_c(manifest: &Path, output: &Path, names: impl Iterator<Item = PathBuf>) ->
         let status = Command::new("clang")
             .args(["-O2", "-g", "-Wall", "-Wextra", "-Werror", "-target", "bpf", "-c", "-I"])
             .arg(manifest.join("sdk/include"))
+            .arg("-I")
+            .arg(manifest.join("sdk/abi2"))
             .arg(&source)
             .arg("-o")
             .arg(object)

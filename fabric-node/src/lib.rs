@@ -14,11 +14,13 @@ mod discovery;
 mod display;
 mod endpoint;
 pub mod exit;
+mod function;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod gateway;
 mod metrics;
 mod objects;
+mod packages;
 mod reconcile;
 mod services;
 #[cfg(test)]

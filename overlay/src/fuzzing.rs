@@ -3,6 +3,7 @@
 
 use membership::record::Body;
 
+use crate::function::{Config, Package, Settings};
 use crate::manifest;
 use crate::object::{Kind, Spec};
 use crate::view::fact::{AddressClaim, Attachment, Content, Detachment, TunnelClaim, Vtep};
@@ -15,6 +16,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("overlay-manifest", manifest),
     ("overlay-object", object),
     ("overlay-fact", fact),
+    ("overlay-package", package),
 ];
 
 /// Manifests as operators write them.
@@ -47,6 +49,22 @@ pub fn object(bytes: &[u8]) {
         if let Ok(spec) = Spec::decode(kind, &body) {
             assert_eq!(Spec::decode(kind, &spec.encode()), Ok(spec));
         }
+    }
+}
+
+/// Function packages, and their default configuration.
+pub fn package(bytes: &[u8]) {
+    if let Ok(package) = Package::parse(bytes) {
+        if let Ok(config) = Config::new(&package.manifest, &Settings::new()) {
+            assert_eq!(config.values.len(), Config::blank(&package.manifest).values.len());
+        }
+        assert_eq!(
+            Package::parse(&package.encode(None)),
+            Ok(Package {
+                signer: None,
+                ..package
+            })
+        );
     }
 }
 
@@ -104,6 +122,16 @@ mod tests {
         bodies
     }
 
+    fn packages() -> Vec<Vec<u8>> {
+        let key = ed25519_dalek::SigningKey::from_bytes(&[7; 32]);
+        let package = Package {
+            manifest: crate::function::BUILTIN[4].clone(),
+            object: b"code".into(),
+            signer: None,
+        };
+        vec![package.encode(None), package.encode(Some(&key))]
+    }
+
     fn facts() -> Vec<Vec<u8>> {
         let vtep = Vtep {
             ipv4: Some([192, 0, 2, 1].into()),
@@ -121,6 +149,7 @@ mod tests {
                 "overlay-manifest" => manifests(),
                 "overlay-object" => objects(),
                 "overlay-fact" => facts(),
+                "overlay-package" => packages(),
                 other => panic!("no inputs for {other}"),
             };
             replay::replay(name, *target, made);

@@ -117,6 +117,11 @@ impl Context {
                 && u64::from(edit.offset) + u64::from(edit.length) <= headers.length.into()
         };
         let count = usize::from(self.edit_count);
-        count <= self.edits.len() && self.edits.iter().enumerate().all(|(index, edit)| index >= count || fits(edit))
+        count <= self.edits.len()
+            && self
+                .edits
+                .iter()
+                .enumerate()
+                .all(|(index, edit)| index >= count || fits(edit))
     }
 }

@@ -64,7 +64,9 @@ pub const fn banked(bank: u32, slot: u32) -> u32 {
 pub const SLOT_PROGRAMS: [(u32, &str); 18] = [
     (SLOT_ROUTER, "router"),
     (SLOT_FLOOD, "flood"),
-    (SLOT_EMIT, "emit"), (SLOT_DETOUR, "detour"), (SLOT_STEPS, "steps"),
+    (SLOT_EMIT, "emit"),
+    (SLOT_DETOUR, "detour"),
+    (SLOT_STEPS, "steps"),
     (SLOT_COMMIT, "commit"),
     (SLOT_CHAIN, "chain"),
     (SLOT_FORWARD, "forward"),

@@ -31,6 +31,22 @@ pub static FUNCTIONS: &[(&str, &[u8])] = functions![
     "large.o",
 ];
 
+/// The object file of a bundled function.
+#[must_use]
+pub fn builtin(name: &str) -> Option<&'static [u8]> {
+    static BUILTIN: &[(&str, &[u8])] = functions![
+        "dns-filter.o",
+        "dscp-mark.o",
+        "mirror.o",
+        "rate-limit.o",
+        "tls-sni-filter.o"
+    ];
+    BUILTIN
+        .iter()
+        .find(|(file, _)| file.strip_suffix(".o") == Some(name))
+        .map(|(_, object)| *object)
+}
+
 /// How often the kernel is asked to take a program.
 const ATTEMPTS: usize = 5;
 

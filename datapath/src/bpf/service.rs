@@ -9,6 +9,7 @@ use aya::Ebpf;
 use aya::maps::{MapData, RingBuf};
 use datapath_common::punt::replay_mark;
 use datapath_common::{Count, DropKey, Port, Reason};
+use nix::errno::Errno;
 use nix::libc;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socket, sockopt};
 use tokio::io::Interest;
@@ -69,7 +70,7 @@ pub(crate) fn open(ebpf: &Ebpf, mark: u32, drops: ServiceDrops) -> Result<(Servi
     Ok((ServiceReceiver(ring), sender))
 }
 
-fn packet_socket(mark: u32) -> io::Result<OwnedFd> {
+pub(crate) fn packet_socket(mark: u32) -> io::Result<OwnedFd> {
     let socket = socket(
         AddressFamily::Packet,
         SockType::Raw,
@@ -134,29 +135,33 @@ impl ServiceSender {
         if !matches!(self.ports.get(&port.ifindex), Ok(Some(now)) if now.endpoint == port.endpoint) {
             return self.count_drop(port, Reason::ServiceRefused, frame.len());
         }
-        let to = libc::sockaddr_ll {
-            sll_family: libc::AF_PACKET as u16,
-            sll_protocol: 0,
-            sll_ifindex: port.ifindex.cast_signed(),
-            sll_hatype: 0,
-            sll_pkttype: 0,
-            sll_halen: 0,
-            sll_addr: [0; 8],
-        };
-        // SAFETY: both pointers are valid for the lengths given, and the call only reads them.
-        let sent = unsafe {
-            libc::sendto(
-                socket.as_raw_fd(),
-                frame.as_ptr().cast(),
-                frame.len(),
-                0,
-                (&raw const to).cast(),
-                size_of_val(&to) as u32,
-            )
-        };
         // The interface counts ENOBUFS itself, as `device_transmit`.
-        if sent < 0 && nix::errno::Errno::last_raw() != libc::ENOBUFS {
+        if send_frame(socket, port.ifindex, frame).is_err_and(|error| error != Errno::ENOBUFS) {
             self.count_drop(port, Reason::ServiceBusy, frame.len());
         }
     }
+}
+
+pub(crate) fn send_frame(socket: &OwnedFd, ifindex: u32, frame: &[u8]) -> nix::Result<()> {
+    let to = libc::sockaddr_ll {
+        sll_family: libc::AF_PACKET as u16,
+        sll_protocol: 0,
+        sll_ifindex: ifindex.cast_signed(),
+        sll_hatype: 0,
+        sll_pkttype: 0,
+        sll_halen: 0,
+        sll_addr: [0; 8],
+    };
+    // SAFETY: both pointers are valid for the lengths given, and the call only reads them.
+    let sent = unsafe {
+        libc::sendto(
+            socket.as_raw_fd(),
+            frame.as_ptr().cast(),
+            frame.len(),
+            0,
+            (&raw const to).cast(),
+            size_of_val(&to) as u32,
+        )
+    };
+    Errno::result(sent).map(drop)
 }

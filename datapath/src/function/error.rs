@@ -67,9 +67,7 @@ pub enum FunctionError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// It calls the kernel.
-    #[error(
-        "it calls the kernel's helper {0}, which is not one that functions may call (datapath/sdk/README.md lists them)"
-    )]
+    #[error("it calls the kernel's helper {0}, which is not one that functions may call (the SDK's README lists them)")]
     Helper(i32),
     /// It calls a kernel function.
     #[error("it calls a function inside the kernel: functions call helpers only")]

@@ -27,6 +27,16 @@ const HELPERS: [i32; 16] = [
     195, // map_lookup_percpu_elem
 ];
 
+const LOOP: i32 = 181;
+const LOOKUP_PERCPU: i32 = 195;
+
+/// A version of the function ABI.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Abi {
+    One,
+    Two,
+}
+
 /// Classes and codes of instructions (RFC 9669).
 const CLASS: u8 = 0x07;
 const CLASS_LD: u8 = 0x00;
@@ -39,13 +49,14 @@ const LD_IMM64: u8 = 0x18;
 const IMMEDIATE: u8 = 0;
 const MAP: u8 = 1;
 const MAP_VALUE: u8 = 2;
+const CALLBACK: u8 = 4;
 /// Sources of a call: a helper; a function in the same file; one in the kernel.
 const HELPER: u8 = 0;
 const LOCAL: u8 = 1;
 const KERNEL: u8 = 2;
 
 /// Checks a linked program, whose maps have these descriptors.
-pub(super) fn check(instructions: &[bpf_insn], maps: &BTreeSet<i32>) -> Result<(), Refusal> {
+pub(super) fn check(instructions: &[bpf_insn], maps: &BTreeSet<i32>, abi: Abi) -> Result<(), Refusal> {
     let mut left = instructions.iter();
     while let Some(instruction) = left.next() {
         match instruction.code & CLASS {
@@ -55,21 +66,36 @@ pub(super) fn check(instructions: &[bpf_insn], maps: &BTreeSet<i32>) -> Result<(
                 }
                 match instruction.src_reg() {
                     IMMEDIATE => {}
+                    CALLBACK if abi == Abi::Two => {}
                     MAP | MAP_VALUE if maps.contains(&instruction.imm) => {}
                     _ => return Err(Refusal::Foreign),
                 }
                 // Its second slot is no instruction.
                 left.next();
             }
-            CLASS_JMP if instruction.code & OPERATION == CALL => call(instruction)?,
+            CLASS_JMP if instruction.code & OPERATION == CALL => call(instruction, abi)?,
             _ => {}
         }
     }
     Ok(())
 }
 
-fn call(instruction: &bpf_insn) -> Result<(), Refusal> {
+/// The first instruction of each subprogram, including the entry.
+pub(super) fn subprograms(instructions: &[bpf_insn]) -> BTreeSet<u32> {
+    let calls = (1_u32..)
+        .zip(instructions)
+        .filter(|(_, it)| [(LD_IMM64, CALLBACK), (CLASS_JMP | CALL, LOCAL)].contains(&(it.code, it.src_reg())));
+    calls
+        .map(|(next, it)| next.wrapping_add_signed(it.imm))
+        .chain([0])
+        .collect()
+}
+
+fn call(instruction: &bpf_insn, abi: Abi) -> Result<(), Refusal> {
     match instruction.src_reg() {
+        // The context of another CPU may belong to another domain.
+        HELPER if abi == Abi::Two && instruction.imm == LOOKUP_PERCPU => Err(Refusal::Helper(LOOKUP_PERCPU)),
+        HELPER if abi == Abi::Two && instruction.imm == LOOP => Ok(()),
         HELPER if HELPERS.contains(&instruction.imm) => Ok(()),
         HELPER => Err(Refusal::Helper(instruction.imm)),
         LOCAL => Ok(()),
@@ -90,6 +116,12 @@ mod tests {
             off: 0,
             imm,
         }
+    }
+
+    #[test]
+    fn abi_2_may_loop_but_not_read_other_cpus() {
+        let allowed = |helper| [Abi::One, Abi::Two].map(|abi| call(&instruction(0x85, 0, helper), abi).is_ok());
+        assert_eq!([LOOP, LOOKUP_PERCPU].map(allowed), [[false, true], [true, false]]);
     }
 
     #[test]
@@ -117,7 +149,7 @@ mod tests {
         ] {
             let next = if code == LD_IMM64 { second } else { exit };
             assert_eq!(
-                check(&[instruction(code, source, imm), next], &maps),
+                check(&[instruction(code, source, imm), next], &maps, Abi::One),
                 expected,
                 "{what}"
             );

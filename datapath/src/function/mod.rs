@@ -7,9 +7,12 @@
 mod check;
 mod error;
 mod grace;
+mod instance;
 mod instructions;
 mod placed;
 mod slots;
+pub(crate) mod steps;
+pub(crate) mod tester;
 mod verifier;
 
 use std::path::Path;
@@ -18,6 +21,7 @@ use datapath_common::{Domain, FUNCTION_OPEN, FUNCTION_PACKET, Function, slot};
 use membership::id::Label;
 use overlay::name::DomainName;
 
+pub use check::Unfit;
 pub use error::FunctionError;
 
 use self::placed::Placed;

@@ -9,6 +9,7 @@ use aya::maps::MapError;
 use aya_obj::generated::bpf_insn;
 use nix::libc;
 
+use super::instructions;
 use crate::bpf::object;
 use crate::error::Error;
 use crate::sys::bpf_syscall::Elements;
@@ -16,11 +17,15 @@ use crate::sys::bpf_syscall::Elements;
 /// Commands of bpf(2) (`enum bpf_cmd`).
 const UPDATE: libc::c_long = 2;
 const PROGRAM_LOAD: libc::c_long = 5;
+const TEST_RUN: libc::c_long = 10;
+const BTF_LOAD: libc::c_long = 18;
 const PROGRAM_BY_ID: libc::c_long = 13;
 /// Room for what the verifier has to say; its end is what matters.
 const LOG: usize = 1 << 20;
 /// Lines of it that are shown.
 const LINES: usize = 4;
+/// The type in [`static_function_btf`].
+const STATIC_FUNCTION: u32 = 3;
 
 /// Kinds of program (`enum bpf_prog_type`).
 #[derive(Debug, Clone, Copy)]
@@ -63,6 +68,13 @@ struct Load {
     kernel_version: u32,
     flags: u32,
     name: [u8; 16],
+    ifindex: u32,
+    attach_type: u32,
+    btf: u32,
+    function_size: u32,
+    functions: u64,
+    function_count: u32,
+    zero: u32,
 }
 
 /// Has the kernel verify a program; what the verifier said if it refuses.
@@ -81,6 +93,11 @@ fn load_with(kind: Kind, instructions: &[bpf_insn], licence: &CStr, log: &mut [u
     name.iter_mut()
         .zip(b"fabric_function")
         .for_each(|(to, byte)| *to = *byte);
+    let btf = static_function_btf()?;
+    let functions: Vec<[u32; 2]> = instructions::subprograms(instructions)
+        .into_iter()
+        .map(|start| [start, STATIC_FUNCTION])
+        .collect();
     let mut load = Load {
         kind: kind as u32,
         count: u32::try_from(instructions.len()).unwrap_or(u32::MAX),
@@ -92,12 +109,72 @@ fn load_with(kind: Kind, instructions: &[bpf_insn], licence: &CStr, log: &mut [u
         kernel_version: 0,
         flags: 0,
         name,
+        ifindex: 0,
+        attach_type: 0,
+        btf: btf.as_raw_fd().cast_unsigned(),
+        function_size: size_of::<[u32; 2]>() as u32,
+        functions: functions.as_ptr() as u64,
+        function_count: functions.len() as u32,
+        zero: 0,
     };
     // SAFETY: all that it points to outlives the call: so many instructions, a string, and room for the log.
     let ask = || unsafe { bpf(PROGRAM_LOAD, &mut load) };
     let descriptor = object::verified(ask, |error| error.raw_os_error() == Some(libc::EAGAIN))?;
     // SAFETY: the kernel made it for this call.
     Ok(unsafe { OwnedFd::from_raw_fd(descriptor) })
+}
+
+/// BTF with the one type `static int f(void)`. Callbacks need BTF, and the object's own could declare global functions, which the
+/// verifier checks apart from their callers.
+fn static_function_btf() -> io::Result<OwnedFd> {
+    // `struct btf_header` after its magic number and version, then the kinds INT, FUNC_PROTO and FUNC.
+    let words: [&[u32]; 4] = [
+        &[24, 0, 40, 40, 3],
+        &[1, 1 << 24, 4, 32],
+        &[0, 13 << 24, 1],
+        &[1, 12 << 24, 2],
+    ];
+    let mut bytes = [0xeb9f_u16.to_ne_bytes(), [1, 0]].concat();
+    bytes.extend(words.concat().into_iter().flat_map(u32::to_ne_bytes).chain(*b"\0f\0"));
+    #[repr(C)]
+    struct Btf {
+        data: u64,
+        log: u64,
+        size: u32,
+        log_size: u32,
+    }
+    let mut btf = Btf {
+        data: bytes.as_ptr() as u64,
+        log: 0,
+        size: bytes.len() as u32,
+        log_size: 0,
+    };
+    // SAFETY: it points to so many bytes.
+    let descriptor = unsafe { bpf(BTF_LOAD, &mut btf) }?;
+    // SAFETY: the kernel made it for this call.
+    Ok(unsafe { OwnedFd::from_raw_fd(descriptor) })
+}
+
+/// Runs a program on a frame and returns its result.
+pub(super) fn run(program: &Program, frame: &[u8]) -> io::Result<u32> {
+    #[repr(C)]
+    #[derive(Default)]
+    struct Run {
+        program: u32,
+        result: u32,
+        size: u32,
+        size_out: u32,
+        data: u64,
+        rest: [u64; 7],
+    }
+    let mut run = Run {
+        program: program.number(),
+        size: frame.len() as u32,
+        data: frame.as_ptr() as u64,
+        ..Run::default()
+    };
+    // SAFETY: it points to so many bytes, and has room for all fields that the kernel writes.
+    unsafe { bpf(TEST_RUN, &mut run) }.map(|_| run.result)
 }
 
 /// The end of the log.

@@ -69,6 +69,7 @@ impl Datapath {
             .await;
         let operations = change(&self.state.installed, &mine, &mut tables);
         self.here.remove(&wanted.domain);
+        self.steps.apply(&mut self.state, wanted, &numbers, &interfaces)?;
         let done = self.state.obey(&operations);
         self.shut(wanted, &operations).await?;
         self.links = self.netlink.links().await?;

@@ -29,6 +29,7 @@ use crate::config::Config;
 use crate::diff::diff;
 use crate::error::Error;
 use crate::function::Functions;
+use crate::function::steps::Steps;
 use crate::lower::Local;
 use crate::monitor::audits::AuditCount;
 use crate::monitor::drops::{self, DropCount};
@@ -52,6 +53,7 @@ pub struct Datapath {
     /// The hitless upgrade from another build.
     pub(crate) succession: Succession,
     pub(crate) functions: Functions,
+    pub(crate) steps: Steps,
     pub(crate) ports: Ports,
     pub(crate) edges: Edges,
     /// The stations of this host, of every domain that is as it was applied last.
@@ -91,6 +93,7 @@ impl Datapath {
         let mut datapath = Self {
             node: config.node,
             local,
+            steps: Steps::open(&ebpf, &maps)?,
             stubs: Stubs {
                 ebpf,
                 node: config.node,

@@ -27,6 +27,7 @@ impl Datapath {
             return Ok(Vec::new());
         }
         let mut found = self.state.maps.read()?.differing(self.state.installed.tables());
+        found.extend(self.steps.drifted(&self.state.maps)?.then_some("STEP_BINDINGS"));
         if !found.is_empty() {
             self.state.unknown = true;
             self.refresh.changed = true;

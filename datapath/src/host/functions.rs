@@ -1,4 +1,4 @@
-//! The public methods for loading, listing and removing functions.
+//! The public methods for loading, listing and removing functions, and for chains.
 
 use std::path::Path;
 
@@ -7,7 +7,10 @@ use overlay::name::DomainName;
 
 use super::datapath::Datapath;
 use crate::error::Error;
+use crate::function::steps::PackageSource;
+use crate::function::steps::status::{StepProblem, StepReport};
 use crate::function::{FailMode, FunctionError, FunctionHook, LoadedFunction};
+use crate::monitor::conntrack_gc::seconds;
 
 impl Datapath {
     /// The functions of all domains, by domain and hook, in the order in which they run.
@@ -34,6 +37,36 @@ impl Datapath {
     pub fn remove_function(&mut self, domain: &DomainName, name: &Label) -> Result<(), FunctionError> {
         self.may_change()?;
         self.functions.remove_function(&mut self.state, domain, name)
+    }
+
+    /// Sets where chains get their packages from. Call it before applying any domain.
+    pub fn set_packages(&mut self, source: PackageSource) {
+        self.steps.packages = source;
+    }
+
+    /// Makes [`Self::changed`] resolve, so that steps without a package are tried again.
+    pub fn retry_packages(&mut self) -> Result<(), Error> {
+        self.refresh.changed |= self
+            .steps()?
+            .iter()
+            .any(|it| it.problem == Some(StepProblem::PackageMissing));
+        Ok(())
+    }
+
+    /// The steps that run on this host.
+    pub fn steps(&self) -> Result<Vec<StepReport>, Error> {
+        self.steps.reports(&self.state.maps, seconds())
+    }
+
+    /// Whether [`Self::probe_appliances`] has anything to do.
+    #[must_use]
+    pub fn has_appliances(&self) -> bool {
+        self.steps.has_probes()
+    }
+
+    /// Sends one health probe through each appliance instance.
+    pub fn probe_appliances(&mut self) -> Result<(), Error> {
+        self.steps.probe().map_err(Error::file("use", "a packet socket"))
     }
 
     /// Reads the loaded functions back from the kernel.

@@ -66,6 +66,7 @@ impl Datapath {
         let edge = self
             .apply_edge(domain, LocalEdge::new(&wanted, &numbers, &tunnels))
             .await;
+        self.steps.apply(&mut self.state, &wanted, &numbers, &interfaces)?;
         self.state.obey(&operations)?;
         let peers = self.state.installed.tables().peers.clone();
         let ports = if is_untouched {

@@ -5,11 +5,13 @@ use std::net::IpAddr;
 
 use datapath_common::connection::{State, elapsed};
 use datapath_common::nat::{TRANSLATION_INBOUND, TRANSLATION_REPLY, Translation};
+use datapath_common::step::{StepFlow, StepKey};
 use datapath_common::{
     CONNECTIONS_MAX, Connection, ConnectionKey, ESTABLISHED_DOMAIN, ESTABLISHED_MAX, LIMIT_REMOTE, shares,
 };
 use ipnet::IpNet;
 use overlay::forwarding::TrackedConnection;
+use overlay::forwarding::chain::TrackedStep;
 use overlay::forwarding::edge::TrackedTranslation;
 use overlay::name::{DomainName, EndpointName};
 
@@ -106,6 +108,59 @@ impl Datapath {
                 flags: entry.flags,
             })
             .collect())
+    }
+
+    /// The steps' flow state of the endpoint with these addresses.
+    pub fn export_steps(&self, domain: &DomainName, prefixes: &[IpNet]) -> Result<Vec<TrackedStep>, Error> {
+        let (domain, maps) = (
+            self.state.numbers.number(&Name {
+                domain: domain.clone(),
+                endpoint: None,
+            }),
+            &self.state.maps,
+        );
+        let all: HashMap<_, _> = maps
+            .step_half_open
+            .read_all()?
+            .into_iter()
+            .chain(maps.step_flows.read_all()?)
+            .collect();
+        let own = all
+            .into_iter()
+            .filter(|(key, _)| Some(key.tuple.domain) == domain && covers(prefixes, key.tuple.source));
+        Ok(own
+            .map(|(key, it)| TrackedStep {
+                key: (tuple(&key.tuple), key.step),
+                connection: tuple(&it.connection),
+                done: it.done,
+                data: it.data,
+            })
+            .collect())
+    }
+
+    /// Installs flow state. Its connections must have been imported before.
+    pub fn import_steps(&mut self, domain: &DomainName, steps: &[TrackedStep]) -> Result<(), Error> {
+        let (domain, maps) = (self.assign_names(domain, [].into_iter())?.domain, &self.state.maps);
+        let entries = steps.iter().map(|it| {
+            (
+                StepKey {
+                    tuple: key(domain, it.key.0),
+                    step: it.key.1,
+                },
+                StepFlow {
+                    data: it.data,
+                    done: it.done,
+                    connection: key(domain, it.connection),
+                },
+            )
+        });
+        let (permanent, others): (Vec<_>, Vec<_>) =
+            entries.partition(|(_, it)| matches!(maps.connections.get(&it.connection), Ok(Some(_))));
+        maps.step_flows
+            .remove(&Vec::from_iter(others.iter().map(|(key, _)| *key)))
+            .and_then(|()| maps.step_half_open.put(&others))
+            .and_then(|()| maps.step_flows.put(&permanent))
+            .map_err(|stopped| stopped.error)
     }
 
     /// Installs translations. Their connections must have been imported before.

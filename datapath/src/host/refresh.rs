@@ -146,6 +146,7 @@ impl Datapath {
         }
         if happened & LOOKS != 0 {
             self.look().await;
+            self.steps.collect(&self.state)?;
         }
         if happened & (LINKS | ROUTES | NEIGHBOURS) == 0 {
             return Ok(());

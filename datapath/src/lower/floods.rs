@@ -41,7 +41,7 @@ fn ports(wanted: &Forwarding, segment: &Segment, ground: &Ground<'_>, bits: &Bit
     let here = wanted
         .ports
         .iter()
-        .filter(|(_, port)| port.vni == segment.vni && !port.options.standby);
+        .filter(|(_, port)| port.vni == segment.vni && !port.options.standby && !port.options.chains.appliance);
     let targets = here.filter_map(|(name, port)| {
         let station = wanted.stations.get(&(port.vni, port.mac));
         Some(FloodTarget {

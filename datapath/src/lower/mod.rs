@@ -12,6 +12,7 @@ mod rules;
 #[cfg(test)]
 pub(crate) mod sim;
 mod stations;
+pub(crate) mod steps;
 #[cfg(test)]
 mod tests;
 mod tunnels;
@@ -155,6 +156,8 @@ fn lower_ports(wanted: &Forwarding, ground: &Ground<'_>, tables: &mut Tables) {
                 vni,
                 flags: port_flags(*interface)
                     | flag(port.options.standby, map::PORT_STANDBY)
+                    | flag(port.options.chains.appliance, map::PORT_APPLIANCE)
+                    | flag(port.options.chains.mirror, map::PORT_MIRROR)
                     | flag(port.options.moved, map::PORT_MOVED)
                     | flag(port.options.has_more_macs(), map::PORT_MORE_MACS),
                 slot: map::slot::station(vni, mac),

@@ -74,6 +74,12 @@ macro_rules! map_table {
                 choices "CHOICES": abi::ConnectionKey => abi::nat::Choice, Persistent;
                 pools "POOLS": abi::nat::PoolKey => abi::nat::Chunk, Layout;
                 uplinks "UPLINKS": u64 => abi::gateway::Uplink, Persistent;
+                step_bindings "STEP_BINDINGS": u32 => abi::step::Binding, Layout;
+                step_lists "STEP_LISTS": u32 => abi::step::StepList, Layout;
+                steps "STEPS": u32 => abi::step::Step, Layout;
+                step_programs "STEP_PROGRAMS": u32 => u32, Layout;
+                step_flows "STEP_FLOWS": abi::step::StepKey => abi::step::StepFlow, Persistent;
+                step_half_open "STEP_HALF_OPEN": abi::step::StepKey => abi::step::StepFlow, Persistent;
             }
             // Only pinned; whoever needs one opens it.
             pinned {
@@ -85,6 +91,9 @@ macro_rules! map_table {
                 "NUMBERS": u32 => Encoded, Persistent;
                 "LOADS": u32 => u32, Persistent;
                 "READINESS": abi::gateway::ReadinessKey => u32, Persistent;
+                "STEP_COUNTS": u32 => abi::step::StepCounts, Layout;
+                "STEP_CONTEXT": u32 => abi::abi::Context, Layout;
+                "STEERED": abi::step::StepKey => abi::step::Steered, Persistent;
             }
         }
     };

@@ -8,6 +8,7 @@ use overlay::object::Kind;
 
 use super::types::anchors::Anchors;
 use super::types::ca::{Ca, CaRotate};
+use super::types::chain::Push;
 use super::types::changes::{Conflicts, Diff, History, Resolved, RolledBack};
 use super::types::error::ApiError;
 use super::types::moment::Moment;
@@ -136,6 +137,10 @@ pub trait Backend: Send + Sync + 'static {
     /// Hands a node's gateways over to other nodes, or takes them back.
     async fn drain(&self, _author: &Author, _node: &str, _drained: bool) -> Result<NodeDrained, ApiError> {
         Err(ApiError::refused("this server cannot drain nodes"))
+    }
+    /// Distributes a package and writes its Function.
+    async fn push(&self, _author: &Author, _push: Push) -> Result<Applied, ApiError> {
+        Err(ApiError::refused("this server cannot store packages"))
     }
     /// Makes a join token.
     async fn token(&self, author: &Author, request: TokenRequest) -> Result<Token, ApiError>;

@@ -5,6 +5,7 @@
 //! {"fabric_backup":1,"cluster":"…","cluster_name":"fabric","node_name":"h1","taken":"…","software":"…"}
 //! {"domain":"red","kind":"Network","name":"lan","versions":[{"millis":…,"logical":0,"author":"alice@h1","spec":{…}}]}
 //! …
+//! {"package":"…"}
 //! {"objects":1,"sha256":"…"}
 //! ```
 //!
@@ -68,6 +69,13 @@ struct Version {
     /// The same where the writer could not read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     body: Option<Body>,
+}
+
+/// A function package, in base64.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PackageLine {
+    package: String,
 }
 
 /// The last line.

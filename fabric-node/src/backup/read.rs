@@ -9,7 +9,7 @@ use overlay::manifest;
 use overlay::object::Kind;
 use sha2::{Digest as _, Sha256};
 
-use super::{FORMAT, Head, Line, Tail, Version};
+use super::{FORMAT, Head, Line, PackageLine, Tail, Version};
 
 /// Longest line, in bytes: an object with as many versions as anybody makes.
 const LINE_MAX: u64 = 16 * 1024 * 1024;
@@ -23,6 +23,8 @@ pub struct Backup {
     pub versions: Vec<Saved>,
     /// How many objects they are of.
     pub objects: u64,
+    /// The packages of its Functions.
+    pub packages: Vec<Vec<u8>>,
 }
 
 /// A version of an object.
@@ -85,11 +87,11 @@ pub fn read(mut from: impl BufRead) -> Result<Backup, BackupError> {
     let head = head(&first)?;
     let mut digest = Sha256::new();
     digest.update(&first);
-    let mut lines = Vec::new();
+    let (mut lines, mut packages) = (Vec::new(), Vec::new());
     loop {
         let next = line(&mut from)?;
         if next.last() != Some(&b'\n') {
-            return Err(BackupError::Truncated(lines.len() + 1));
+            return Err(BackupError::Truncated(lines.len() + packages.len() + 1));
         }
         if let Ok(tail) = serde_json::from_slice::<Tail>(&next) {
             check(&tail, digest, lines.len(), &mut from)?;
@@ -98,10 +100,18 @@ pub fn read(mut from: impl BufRead) -> Result<Backup, BackupError> {
                 head,
                 versions,
                 objects: tail.objects,
+                packages,
             });
         }
         digest.update(&next);
-        lines.push(next);
+        match serde_json::from_slice(&next) {
+            Ok(PackageLine { package }) => packages.push(
+                data_encoding::BASE64
+                    .decode(package.as_bytes())
+                    .map_err(|_| BackupError::Damaged)?,
+            ),
+            Err(_) => lines.push(next),
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use overlay::object::{Kind, Spec};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
-use super::{Head, Line, Tail, Version};
+use super::{Head, Line, PackageLine, Tail, Version};
 
 /// Makes the lines of one backup.
 #[derive(Debug, Clone, Default)]
@@ -37,6 +37,13 @@ impl Writer {
         };
         self.objects += 1;
         self.line(&line).map(Some)
+    }
+
+    /// The line of a function package.
+    pub fn package(&mut self, bytes: &[u8]) -> serde_json::Result<Vec<u8>> {
+        self.line(&PackageLine {
+            package: data_encoding::BASE64.encode(bytes),
+        })
     }
 
     /// The last line.

@@ -11,6 +11,7 @@ use overlay::object::Kind;
 use crate::api::backend::{Author, Backend, Chunks};
 use crate::api::types::anchors::Anchors;
 use crate::api::types::ca::{Ca, CaRotate};
+use crate::api::types::chain::Push;
 use crate::api::types::changes::{Conflicts, Diff, History, Resolved, RolledBack};
 use crate::api::types::error::ApiError;
 use crate::api::types::moment::Moment;
@@ -26,6 +27,7 @@ use crate::cluster::{anchors, ca, upgrade, users};
 use crate::display::called;
 use crate::endpoint::local::LocalEndpoints;
 use crate::endpoint::{attach, detach};
+use crate::function;
 use crate::gateway;
 use crate::metrics::{Said, Work};
 use crate::objects::store::ObjectStore;
@@ -77,6 +79,7 @@ impl Backend for Node {
             drops,
             peers: report::all_peers(&self.status),
             records: self.sight.records(),
+            steps: self.reconcile.with_datapath(|it| it.steps()).await?,
             gateways: reports(&self.reconcile.directory),
             edges: self
                 .reconcile
@@ -89,6 +92,10 @@ impl Backend for Node {
         };
         said.text(&self.work)
             .map_err(|error| ApiError::internal(error.to_string()))
+    }
+
+    async fn push(&self, author: &Author, push: Push) -> Result<Applied, ApiError> {
+        function::push::push(&self.objects, author, push).await
     }
 
     async fn functions(&self) -> Result<Vec<Function>, ApiError> {
@@ -113,12 +120,14 @@ impl Backend for Node {
     async fn list(&self, kind: Kind, domain: Option<&Label>) -> Result<Vec<Object>, ApiError> {
         let mut objects = read::list(&self.objects, kind, domain)?;
         gateway::status::complete(&self.objects.waiter, kind, &mut objects).await;
+        function::status::complete(&self.objects.waiter, kind, &mut objects).await;
         Ok(objects)
     }
 
     async fn describe(&self, kind: Kind, domain: &Label, name: &Label, programmed: bool) -> Result<Object, ApiError> {
         let mut object = read::describe(&self.objects, kind, domain, name, programmed).await?;
         gateway::status::complete(&self.objects.waiter, kind, std::slice::from_mut(&mut object)).await;
+        function::status::complete(&self.objects.waiter, kind, std::slice::from_mut(&mut object)).await;
         Ok(object)
     }
 
@@ -168,7 +177,7 @@ impl Backend for Node {
     }
 
     async fn backup(&self) -> Result<Chunks, ApiError> {
-        backup::backup(&self.sight)
+        backup::backup(&self.sight, &self.objects.waiter.packages)
     }
 
     async fn conflicts(&self, domain: Option<&Label>) -> Result<Conflicts, ApiError> {

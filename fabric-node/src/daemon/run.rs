@@ -28,9 +28,11 @@ use crate::discovery;
 use crate::endpoint::address_release;
 use crate::endpoint::local::LocalEndpoints;
 use crate::exit::Exit;
+use crate::function::fetch;
 use crate::gateway;
 use crate::metrics::Work;
 use crate::objects::store::ObjectStore;
+use crate::packages::Packages;
 use crate::reconcile::arp_refresh::ArpRefresh;
 use crate::reconcile::programmed::Waiter;
 use crate::reconcile::quarantine::Quarantine;
@@ -109,7 +111,10 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         geneve_port: config.underlay.geneve_port,
         strict_vxlan: config.underlay.strict_vxlan,
     };
-    let datapath = Datapath::open(kernel.clone()).await.map_err(Failure::datapath)?;
+    let mut datapath = Datapath::open(kernel.clone()).await.map_err(Failure::datapath)?;
+    let packages = Packages::in_data_directory(&config.node.data);
+    let source = packages.clone();
+    datapath.set_packages(Box::new(move |digest| source.get(digest)));
     let (punts, sender) = datapath.services().map_err(Failure::datapath)?;
     let sender = Arc::new(sender);
     let monitor = datapath.gateway_monitor().map_err(Failure::datapath)?;
@@ -135,7 +140,13 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         membership: membership.clone(),
         sight: sight.clone(),
         reconcile: reconcile.clone(),
+        packages,
     });
+    tokio::spawn(
+        stop_reconciler
+            .clone()
+            .run_until_cancelled_owned(fetch::run(waiter.clone())),
+    );
     let writes = Arc::new(Turns::default());
     let node = Node {
         objects: ObjectStore {

@@ -13,6 +13,7 @@ use super::{Failure, Told, host};
 use crate::backup::{self, Backup, Head, Saved};
 use crate::config::{Config, DEFAULT_FILE, Etcd, Kept};
 use crate::exit::Exit;
+use crate::packages::Packages;
 use crate::reconcile::quarantine;
 use crate::{ctl, discovery};
 
@@ -49,6 +50,12 @@ pub(super) async fn init(
     };
     tell(out, &outcome, "made cluster")?;
     if let Some(backup) = &backup {
+        let packages = Packages::in_data_directory(&told.config.node.data);
+        backup
+            .packages
+            .iter()
+            .try_for_each(|it| packages.put(it))
+            .map_err(|error| Failure::io(&error, format!("cannot restore the function packages: {error}")))?;
         let Head {
             cluster,
             cluster_name,

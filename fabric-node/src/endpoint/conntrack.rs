@@ -48,6 +48,7 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
     };
     let translator =
         source.filter(|_| from_source.is_some() && !(view.edge.gateways.is_empty() && view.edge.balancers.is_empty()));
+    let chained = source.filter(|_| from_source.is_some() && !view.chains.is_empty());
     let connections = match from_source {
         Some(connections) => connections,
         None => {
@@ -78,6 +79,11 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
         && let Err(error) = translations(local, host, domain, seen).await
     {
         tracing::warn!(%domain, endpoint = %name, error, "cannot import translations");
+    }
+    if let Some(host) = chained
+        && let Err(error) = step_flows(local, host, domain, seen).await
+    {
+        tracing::warn!(%domain, endpoint = %name, error, "cannot import the flow state of chains");
     }
     true
 }
@@ -143,4 +149,30 @@ async fn translations(local: &LocalEndpoints, host: NodeId, domain: &Label, seen
         }
     }
     Ok(())
+}
+
+/// Imports the flow state of the endpoint's chains.
+async fn step_flows(local: &LocalEndpoints, host: NodeId, domain: &Label, seen: &SeenEndpoint) -> Result<(), String> {
+    let mut after = None;
+    loop {
+        let domain = domain.clone();
+        let request = Request::StepFlows {
+            domain: domain.clone(),
+            prefixes: prefixes(seen),
+            after,
+        };
+        let Response::StepFlows(page) = local.waiter.call(host, request, CALL_MAX).await? else {
+            return Ok(());
+        };
+        after = page.get(wire::STEP_FLOWS_PAGE - 1).copied().map(Box::new);
+        local
+            .waiter
+            .reconcile
+            .with_datapath(move |it| it.import_steps(&domain, &page))
+            .await
+            .map_err(|error| error.to_string())?;
+        if after.is_none() {
+            return Ok(());
+        }
+    }
 }

@@ -108,12 +108,16 @@ pub(crate) async fn drain(local: &LocalEndpoints, node: &str, drained: bool) -> 
     else {
         return Err(ApiError::internal(format!("node {name} sent an unexpected reply")));
     };
-    let kept = reports.iter().filter(|it| drained && it.announces);
+    let kept = reports.iter().filter(|it| {
+        drained && it.nodes.iter().any(|it| it.name == name.as_str()) && it.nodes.iter().all(|it| it.state != "ready")
+    });
     let warnings = kept
         .map(|it| {
             format!(
-                "{name} stays active for Gateway {}/{}: no other node is ready",
-                it.domain, it.gateway
+                "{} stays active for Gateway {}/{}: no other node is ready",
+                it.active.as_deref().unwrap_or("no node"),
+                it.domain,
+                it.gateway
             )
         })
         .collect();

@@ -66,6 +66,13 @@ fn gateway(status: &mut ObjectStatus, reports: &[(String, Report)]) {
     if status.active.is_none() && !status.nodes.is_empty() {
         add(status, "NoActiveNode", "no gateway node reaches a next hop");
     }
+    if status.active.is_some() && status.nodes.iter().all(|it| it.state != "ready") {
+        add(
+            status,
+            "DrainedNodeActive",
+            "the active node is drained, because no other node is ready",
+        );
+    }
     for (host, report) in reports {
         status.ports.extend_from_slice(&report.ports);
         if let Some(problem) = &report.problem {
@@ -93,7 +100,8 @@ fn gateway(status: &mut ObjectStatus, reports: &[(String, Report)]) {
 
 fn from_replica(waiter: &Waiter, kind: Kind, objects: &mut [Object]) -> Option<()> {
     let domain: Label = objects.first()?.domain.parse().ok()?;
-    let edge = overlay::compile::edge(&waiter.sight.read(&domain).view?, waiter.membership.id());
+    let view = waiter.sight.read(&domain).view?;
+    let edge = overlay::compile::edge(&view, waiter.membership.id());
     let unreachable = waiter
         .reconcile
         .directory
@@ -106,6 +114,17 @@ fn from_replica(waiter: &Waiter, kind: Kind, objects: &mut [Object]) -> Option<(
         .backends(&edge);
     for object in objects {
         if kind == Kind::LoadBalancer {
+            let draining = object.spec["backends"]["draining"].as_array().into_iter().flatten();
+            for name in draining
+                .filter_map(|it| it.as_str()?.parse::<Label>().ok())
+                .filter(|it| !view.endpoints.contains_key(it))
+            {
+                add(
+                    &mut object.status,
+                    "UnknownEndpoint",
+                    &format!("backends.draining names {name}, which does not exist"),
+                );
+            }
             balancer(
                 &mut object.status,
                 backends

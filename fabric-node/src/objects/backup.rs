@@ -1,19 +1,23 @@
 //! Streams a consistent backup of all objects.
 
+use std::collections::BTreeSet;
+
 use membership::id::{Label, Scope};
 use membership::replica::Siblings;
+use overlay::function::Digest;
 
 use crate::api::backend::Chunks;
 use crate::api::types::error::ApiError;
 use crate::backup::{FORMAT, Head, Writer};
 use crate::display::rfc3339;
+use crate::packages::{self, Packages};
 use crate::reconcile::views::Sight;
 
 /// Bytes that are gathered before they are sent.
 const CHUNK: usize = 64 * 1024;
 
 /// The backup, piece by piece. What it holds is what this node held when it was called.
-pub(crate) fn backup(sight: &Sight) -> Result<Chunks, ApiError> {
+pub(crate) fn backup(sight: &Sight, packages: &Packages) -> Result<Chunks, ApiError> {
     // What a removed node holds is old, and would take the place of the last good backup.
     sight.membership.check_member()?;
     let objects: Vec<(Label, Siblings)> = sight.membership.read(|replica| {
@@ -44,6 +48,12 @@ pub(crate) fn backup(sight: &Sight) -> Result<Chunks, ApiError> {
     tracing::info!(objects = objects.len(), "a backup is sent");
     Ok(Box::new(Lines {
         first: Some(first),
+        digests: objects
+            .iter()
+            .flat_map(|(_, versions)| versions.all())
+            .filter_map(packages::digest)
+            .collect(),
+        packages: packages.clone(),
         objects: objects.into_iter(),
         writer: Some(writer),
     }))
@@ -54,6 +64,8 @@ struct Lines {
     first: Option<Vec<u8>>,
     objects: std::vec::IntoIter<(Label, Siblings)>,
     writer: Option<Writer>,
+    digests: BTreeSet<Digest>,
+    packages: Packages,
 }
 
 impl Iterator for Lines {
@@ -68,6 +80,14 @@ impl Iterator for Lines {
                 self.writer = Some(writer);
                 return Some(chunk);
             }
+        }
+        while let Some(digest) = self.digests.pop_first() {
+            if let Some(package) = self.packages.get(&digest) {
+                chunk.extend(writer.package(&package).ok()?);
+                self.writer = Some(writer);
+                return Some(chunk);
+            }
+            tracing::warn!(%digest, "the backup lacks a package that this node does not have");
         }
         chunk.extend(writer.tail().ok()?);
         Some(chunk)

@@ -42,7 +42,17 @@ pub(crate) fn reports(directory: &Directory) -> Vec<Report> {
             gateway: name.clone(),
             announces: active.and(status).is_some_and(|it| it.uplink.announces != 0),
             active: active.map(|it| it.name.clone()),
-            problem: status.and_then(|it| it.problem.clone()),
+            problem: status.and_then(|it| it.problem.clone()).or_else(|| {
+                // In mode `host`, no monitor watches the interface.
+                let name = gateway
+                    .spec
+                    .interface
+                    .as_deref()
+                    .filter(|_| gateway.spec.nodes.is_empty())?;
+                nix::net::if_::if_nametoindex(name)
+                    .is_err()
+                    .then(|| format!("interface {name} does not exist"))
+            }),
             ports: local
                 .filter_map(|it| content.ports.get(&it.id.endpoint).cloned())
                 .collect(),

@@ -13,7 +13,7 @@ use membership::service::Membership;
 use overlay::cluster::Cluster;
 use overlay::name::{DomainName, EndpointName};
 use tokio::sync::{Semaphore, broadcast, mpsc, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use self::applied::{Force, InForce};
@@ -33,6 +33,7 @@ use crate::metrics::Work;
 
 pub(crate) mod applied;
 pub(crate) mod arp_refresh;
+mod calls;
 pub(crate) mod directory;
 pub(crate) mod gateways;
 mod handle;
@@ -58,6 +59,7 @@ const WAITING_AGAIN: Duration = Duration::from_secs(2);
 const QUESTIONS: usize = 64;
 /// Workloads that are looked at at the same time, beside the task.
 const CHECKS: usize = 8;
+const APPLIANCE_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Why the datapath did not bring a domain into force.
 #[derive(Debug, thiserror::Error)]
@@ -165,6 +167,8 @@ impl Reconciler {
         self.mark_everything();
         self.first = First::of(self.known_domains());
         let quarantine = self.quarantine.clone();
+        let mut probes = tokio::time::interval(APPLIANCE_PROBE_INTERVAL);
+        probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let next = self.agenda.next();
             tokio::select! {
@@ -179,6 +183,11 @@ impl Reconciler {
                 () = self.datapath.noticed() => {
                     if self.datapath.follow_up().await {
                         self.mark_everything();
+                    }
+                }
+                _ = probes.tick(), if self.datapath.has_appliances() => {
+                    if let Err(error) = self.datapath.probe_appliances() {
+                        tracing::warn!(%error, "cannot probe appliances");
                     }
                 }
                 released = quarantine.released() => for domain in released {

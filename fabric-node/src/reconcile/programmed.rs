@@ -11,14 +11,12 @@ use tokio::time::Instant;
 
 use super::Handle;
 use super::applied::{Force, Target};
-use super::gateways;
-use super::views::Sight;
-use super::wire::{self, CONNECTIONS_PAGE, Request, Response};
-use crate::api::types::Programmed;
-use crate::api::types::error::ApiError;
 
-/// Longest wait that another node grants.
-const WAIT_MAX: Duration = Duration::from_secs(30);
+use super::views::Sight;
+use super::wire::{self, Request, Response};
+use crate::api::types::Programmed;
+use crate::packages::Packages;
+
 /// Part of the wait that is kept for question and answer to travel.
 const TRAVEL: Duration = Duration::from_millis(50);
 
@@ -28,6 +26,7 @@ pub(crate) struct Waiter {
     pub(crate) membership: Membership,
     pub(crate) sight: Sight,
     pub(crate) reconcile: Handle,
+    pub(crate) packages: Packages,
 }
 
 /// The scope a mark is of.
@@ -154,52 +153,6 @@ impl Waiter {
         }
     }
 
-    /// Answers another node.
-    pub(crate) async fn answer(&self, request: Request) -> Result<Response, ApiError> {
-        match request {
-            Request::AwaitProgrammed { marks, millis } => {
-                let deadline = Instant::now() + Duration::from_millis(millis.into()).min(WAIT_MAX);
-                let done = self.here(&marks, deadline).await;
-                Ok(if done { Response::Programmed } else { Response::NotYet })
-            }
-            Request::Connections {
-                domain,
-                prefixes,
-                after,
-            } => {
-                let mut page = self
-                    .reconcile
-                    .with_datapath(move |datapath| datapath.export_connections(&domain, &prefixes))
-                    .await?;
-                page.retain(|it| after.is_none_or(|last| it.tuple > last.tuple));
-                if page.len() >= CONNECTIONS_PAGE {
-                    page.sort_by_key(|it| it.tuple);
-                    page.truncate(CONNECTIONS_PAGE);
-                }
-                Ok(Response::Connections(page))
-            }
-            Request::Translations {
-                domain,
-                prefixes,
-                after,
-            } => {
-                let mut page = self
-                    .reconcile
-                    .with_datapath(move |datapath| datapath.export_translations(&domain, &prefixes))
-                    .await?;
-                page.retain(|it| Some(*it) > after);
-                page.sort_unstable();
-                page.truncate(wire::TRANSLATIONS_PAGE);
-                Ok(Response::Translations(page))
-            }
-            Request::Gateways => Ok(Response::Gateways(gateways::reports(&self.reconcile.directory))),
-            Request::Drain(drained) => {
-                gateways::set_drained(&self.membership, drained).await?;
-                Ok(Response::Gateways(gateways::reports(&self.reconcile.directory)))
-            }
-        }
-    }
-
     /// Hosts that a domain concerns: those with one of its endpoints, and this one.
     pub(crate) fn hosts(&self, domain: &Label) -> BTreeSet<NodeId> {
         let view = self.sight.read(domain).view;
@@ -216,6 +169,15 @@ impl Waiter {
         );
         hosts.insert(self.membership.id());
         hosts
+    }
+
+    /// The other nodes that may answer.
+    pub(crate) fn live_peers(&self) -> Vec<NodeId> {
+        let members = self.membership.members().into_iter();
+        members
+            .filter(|it| it.liveness != Liveness::Dead && it.id != self.membership.id())
+            .map(|it| it.id)
+            .collect()
     }
 
     /// Asks any host, including this one.

@@ -1,11 +1,14 @@
 //! The encoding of calls between daemons: a version byte, then postcard.
 
 use bytes::Bytes;
+use datapath::StepReport;
 use ipnet::IpNet;
 use membership::id::Label;
 use membership::service::Mark;
 use overlay::forwarding::TrackedConnection;
+use overlay::forwarding::chain::TrackedStep;
 use overlay::forwarding::edge::TrackedTranslation;
+use overlay::function::Digest;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +20,7 @@ const VERSION: u8 = 1;
 pub(crate) const CONNECTIONS_PAGE: usize = 16_384;
 /// A translation has two tuples.
 pub(crate) const TRANSLATIONS_PAGE: usize = CONNECTIONS_PAGE / 2;
+pub(crate) const STEP_FLOWS_PAGE: usize = CONNECTIONS_PAGE / 4;
 
 /// A question.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +49,17 @@ pub(crate) enum Request {
     Gateways,
     /// Sets the drain flag, and reports after the handover.
     Drain(bool),
+    /// Stores a package. This and the following need cluster version 6.
+    StorePackage(Vec<u8>),
+    Package(Digest),
+    /// Reports on a domain's steps.
+    Steps(Label),
+    /// A page of the steps' flow state of these addresses.
+    StepFlows {
+        domain: Label,
+        prefixes: Vec<IpNet>,
+        after: Option<Box<TrackedStep>>,
+    },
 }
 
 /// An answer.
@@ -58,6 +73,9 @@ pub(crate) enum Response {
     Connections(Vec<TrackedConnection>),
     Translations(Vec<TrackedTranslation>),
     Gateways(Vec<Report>),
+    Package(Option<Vec<u8>>),
+    Steps(Vec<StepReport>),
+    StepFlows(Vec<TrackedStep>),
 }
 
 /// Why bytes are no question or answer.

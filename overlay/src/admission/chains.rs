@@ -35,10 +35,15 @@ pub(super) fn check(before: &Contents, after: &Contents, part: &[(usize, &Object
             Spec::Function(spec) if before.functions.get(&object.name) != Some(spec) => {
                 (String::new(), function(after, &object.name, spec).err()?)
             }
-            Spec::Chain(spec) if spec.steps.is_empty() => ("spec.steps".into(), ChainFault::Field("a chain needs at least one step")),
-            Spec::Chain(spec) => {
-                spec.steps.iter().enumerate().find_map(|(at, it)| Some((format!("spec.steps[{at}]"), step(after, it).err()?)))?
-            }
+            Spec::Chain(spec) if spec.steps.is_empty() => (
+                "spec.steps".into(),
+                ChainFault::Field("a chain needs at least one step"),
+            ),
+            Spec::Chain(spec) => spec
+                .steps
+                .iter()
+                .enumerate()
+                .find_map(|(at, it)| Some((format!("spec.steps[{at}]"), step(after, it).err()?)))?,
             _ => return None,
         };
         Some(Refusal::new(*index, path, Rule::Chain(fault)))
@@ -47,27 +52,38 @@ pub(super) fn check(before: &Contents, after: &Contents, part: &[(usize, &Object
 }
 
 fn function(contents: &Contents, name: &Label, spec: &FunctionSpec) -> Result<(), ChainFault> {
-    if contents.spec.as_ref().is_some_and(|domain| !domain.trusted_signers.contains(&spec.signer)) {
+    if contents
+        .spec
+        .as_ref()
+        .is_some_and(|domain| !domain.trusted_signers.contains(&spec.signer))
+    {
         return Err(ChainFault::Untrusted(spec.signer));
     }
     let name = Some(FunctionName::Pushed(name.clone()));
     contents.chains.iter().try_for_each(|(chain, spec)| {
         let mut users = spec.steps.iter().filter(|it| it.function == name);
-        users.try_for_each(|it| step(contents, it)).map_err(|fault| ChainFault::Breaks(chain.clone(), fault.into()))
+        users
+            .try_for_each(|it| step(contents, it))
+            .map_err(|fault| ChainFault::Breaks(chain.clone(), fault.into()))
     })
 }
 
 fn step(contents: &Contents, step: &ChainStep) -> Result<(), ChainFault> {
     let mut seen = BTreeSet::new();
     for name in step.appliance_ports().chain(&step.mirror_to) {
-        contents.endpoints.get(name).ok_or_else(|| ChainFault::NoEndpoint(name.clone()))?;
+        contents
+            .endpoints
+            .get(name)
+            .ok_or_else(|| ChainFault::NoEndpoint(name.clone()))?;
         if !seen.insert(name) {
             return Err(ChainFault::Repeated(name.clone()));
         }
     }
     Err(ChainFault::Field(match (&step.function, &step.appliance) {
         (Some(name), None) => {
-            let (manifest, _) = name.resolve(&contents.functions).ok_or_else(|| ChainFault::NoFunction(name.clone()))?;
+            let (manifest, _) = name
+                .resolve(&contents.functions)
+                .ok_or_else(|| ChainFault::NoFunction(name.clone()))?;
             Config::new(manifest, &step.config)?;
             match (manifest.capabilities.contains(&Capability::Mirror), &step.mirror_to) {
                 (true, None) => "the function mirrors packets, so the step needs mirrorTo",
@@ -76,7 +92,9 @@ fn step(contents: &Contents, step: &ChainStep) -> Result<(), ChainFault> {
             }
         }
         (None, Some(appliance)) if appliance.instances.is_empty() => "an appliance needs at least one instance",
-        (None, Some(_)) if step.config.is_empty() && step.mirror_to.is_none() && step.time_budget.is_none() => return Ok(()),
+        (None, Some(_)) if step.config.is_empty() && step.mirror_to.is_none() && step.time_budget.is_none() => {
+            return Ok(());
+        }
         (None, Some(_)) => "config, mirrorTo and timeBudget apply only to functions",
         _ => "a step needs either function or appliance",
     }))

@@ -71,7 +71,12 @@ fn dependants(contents: &Contents, kind: Kind, name: &Label) -> Vec<(Kind, Label
     // References lead to earlier kinds, so one pass finds all.
     for later in Kind::ALL.into_iter().filter(|later| *later > kind) {
         for other in contents.names(later) {
-            let needs = |spec: Spec| spec.references().into_iter().chain(pools(contents, &spec)).any(|needed| gone.contains(&needed));
+            let needs = |spec: Spec| {
+                spec.references()
+                    .into_iter()
+                    .chain(pools(contents, &spec))
+                    .any(|needed| gone.contains(&needed))
+            };
             if kind == Kind::Domain || contents.get(later, other).is_some_and(needs) {
                 gone.insert((later, other));
             }
@@ -85,7 +90,14 @@ fn dependants(contents: &Contents, kind: Kind, name: &Label) -> Vec<(Kind, Label
 
 /// The gateways that a load balancer has addresses from.
 fn pools<'a>(contents: &'a Contents, spec: &'a Spec) -> impl Iterator<Item = (Kind, &'a Label)> {
-    let addresses = if let Spec::LoadBalancer(it) = spec { &it.addresses[..] } else { &[] };
-    let used = contents.gateways.iter().filter(|(_, gateway)| addresses.iter().any(|it| gateway.has_in_pool(*it)));
+    let addresses = if let Spec::LoadBalancer(it) = spec {
+        &it.addresses[..]
+    } else {
+        &[]
+    };
+    let used = contents
+        .gateways
+        .iter()
+        .filter(|(_, gateway)| addresses.iter().any(|it| gateway.pools(*it)));
     used.map(|(name, _)| (Kind::Gateway, name))
 }

@@ -7,9 +7,9 @@
 //! `fill` chooses values, `rules` and `routing` check, [`delete()`] says what goes with an object and what stands in its way.
 
 pub mod catalogue;
+mod chains;
 pub(crate) mod contents;
 pub mod delete;
-mod chains;
 mod edge;
 mod edge_fault;
 mod fill;
@@ -28,8 +28,9 @@ use crate::object::{Object, Spec};
 use crate::types::name::DomainName;
 use crate::view::vni::{Owner, Owners};
 
+pub use chains::ChainFault;
 pub use delete::{DeleteError, delete};
-pub use edge_fault::EdgeFault; pub use chains::ChainFault;
+pub use edge_fault::EdgeFault;
 pub use refusal::{Refusal, Rule};
 
 /// Largest body of an object, in bytes: what else a record holds is under a kilobyte, but for the causal context.
@@ -138,7 +139,8 @@ fn admit_domain(
     }
     let after = fill::fill(domain, before, part, vnis);
     let mut refusals = rules::check(domain, before, &after, part, vnis, exclusive_sources);
-    refusals.extend(edge::check(domain, before, &after, part, outside)); refusals.extend(chains::check(before, &after, part));
+    refusals.extend(edge::check(domain, before, &after, part, outside));
+    refusals.extend(chains::check(before, &after, part));
     let changes: Vec<Change> = part
         .iter()
         .filter_map(|(index, given)| change(*index, given, before, &after))

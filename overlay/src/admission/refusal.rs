@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use membership::id::Label;
 use membership::record::BATCH_RECORDS_MAX;
 
-use super::chains::ChainFault;
 use super::BODY_MAX;
+use super::chains::ChainFault;
 use super::edge_fault::EdgeFault;
 use crate::forwarding::{GROUPS_MAX, RULES_MAX};
 use crate::object::Kind;
@@ -249,9 +249,9 @@ pub enum Rule {
     /// The change would make one invalid.
     #[error("this change conflicts with {0} {1}: {2}")]
     BreaksEdge(Kind, Label, EdgeFault),
-/// A function or chain is invalid.
-#[error(transparent)]
-Chain(ChainFault),
+    /// A function or chain is invalid.
+    #[error(transparent)]
+    Chain(ChainFault),
 }
 
 /// Names in a message, not too many of them.

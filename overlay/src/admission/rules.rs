@@ -58,7 +58,12 @@ pub(super) fn check(
             Spec::Network(given) => check.network(index, &object.name, given),
             Spec::Endpoint(given) => check.endpoint(index, &object.name, given),
             Spec::Router(given) => check.router(index, &object.name, given),
-            Spec::SecurityPolicy(_) | Spec::Gateway(_) | Spec::FloatingIP(_) | Spec::LoadBalancer(_) | Spec::Function(_) | Spec::Chain(_) => {}
+            Spec::SecurityPolicy(_)
+            | Spec::Gateway(_)
+            | Spec::FloatingIP(_)
+            | Spec::LoadBalancer(_)
+            | Spec::Function(_)
+            | Spec::Chain(_) => {}
         }
     }
     check.policies();

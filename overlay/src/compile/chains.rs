@@ -37,9 +37,16 @@ pub(super) fn resolve(view: &View, endpoints: &Endpoints<'_>, report: &mut Repor
 }
 
 fn step(chain: &Label, earlier: &[ChainStep], spec: &ChainStep, action: StepAction) -> Step {
-    let occurrence = earlier.iter().filter(|it| it.function == spec.function).count().to_string();
+    let occurrence = earlier
+        .iter()
+        .filter(|it| it.function == spec.function)
+        .count()
+        .to_string();
     let code = match &action {
-        StepAction::Function(call) => call.package.as_ref().map_or_else(|| call.manifest.version.clone(), |it| it.digest.into()),
+        StepAction::Function(call) => call
+            .package
+            .as_ref()
+            .map_or_else(|| call.manifest.version.clone(), |it| it.digest.into()),
         StepAction::Appliance { .. } | StepAction::Unavailable => String::new(),
     };
     Step {
@@ -53,14 +60,27 @@ fn step(chain: &Label, earlier: &[ChainStep], spec: &ChainStep, action: StepActi
 
 fn action(view: &View, endpoints: &Endpoints<'_>, step: &ChainStep) -> Result<StepAction, Cause> {
     let Some(name) = &step.function else {
-        let instances = step.appliance.iter().flat_map(|it| it.instances.iter()).filter_map(|it| {
-            let ports = [station(endpoints, &it.input)?, station(endpoints, &it.out)?];
-            Some(Instance { name: it.input.clone(), id: hash(&[it.input.as_str()]), ports })
-        });
+        let instances = step
+            .appliance
+            .iter()
+            .flat_map(|it| it.instances.iter())
+            .filter_map(|it| {
+                let ports = [station(endpoints, &it.input)?, station(endpoints, &it.out)?];
+                Some(Instance {
+                    name: it.input.clone(),
+                    id: hash(&[it.input.as_str()]),
+                    ports,
+                })
+            });
         let checked = step.appliance.as_ref().and_then(|it| it.health_check).unwrap_or(true);
-        return Ok(StepAction::Appliance { instances: instances.collect(), checked });
+        return Ok(StepAction::Appliance {
+            instances: instances.collect(),
+            checked,
+        });
     };
-    let (manifest, package) = name.resolve(&view.functions).ok_or_else(|| Cause::NoFunction(name.clone()))?;
+    let (manifest, package) = name
+        .resolve(&view.functions)
+        .ok_or_else(|| Cause::NoFunction(name.clone()))?;
     if package.is_some_and(|it| !view.spec.trusted_signers.contains(&it.signer)) {
         return Err(Cause::UntrustedSigner(name.clone()));
     }
@@ -74,12 +94,20 @@ fn action(view: &View, endpoints: &Endpoints<'_>, step: &ChainStep) -> Result<St
 }
 
 /// Gives each port its chains.
-pub(super) fn select(view: &View, endpoints: &Endpoints<'_>, ports: &mut BTreeMap<EndpointName, Port>, report: &mut Report) {
+pub(super) fn select(
+    view: &View,
+    endpoints: &Endpoints<'_>,
+    ports: &mut BTreeMap<EndpointName, Port>,
+    report: &mut Report,
+) {
     let steps = || view.chains.values().flat_map(|it| it.steps.iter());
     for (name, endpoint) in endpoints.iter().take_while(|_| !view.chains.is_empty()) {
         let appliance = steps().flat_map(ChainStep::appliance_ports).any(|it| it == name);
         let selected_by = [ChainDirection::Egress, ChainDirection::Ingress].map(|opposite| {
-            let chains = view.chains.iter().filter(|(_, it)| !appliance && it.direction != opposite && it.applies_to.selects(endpoint.labels));
+            let chains = view
+                .chains
+                .iter()
+                .filter(|(_, it)| !appliance && it.direction != opposite && it.applies_to.selects(endpoint.labels));
             if chains.clone().map(|(_, it)| it.steps.len()).sum::<usize>() > STEPS_MAX {
                 report.endpoint(name, &Cause::TooManySteps);
             }
@@ -87,13 +115,20 @@ pub(super) fn select(view: &View, endpoints: &Endpoints<'_>, ports: &mut BTreeMa
         });
         if let Some(port) = ports.get_mut(name) {
             let mirror = steps().any(|it| it.mirror_to.as_ref() == Some(name));
-            port.options.chains = PortChains { selected_by, appliance, mirror };
+            port.options.chains = PortChains {
+                selected_by,
+                appliance,
+                mirror,
+            };
         }
     }
 }
 
 fn station(endpoints: &Endpoints<'_>, name: &Label) -> Option<(Vni, Mac)> {
-    endpoints.get(name).filter(|it| it.attachment.is_some()).map(|it| (it.vni, it.mac))
+    endpoints
+        .get(name)
+        .filter(|it| it.attachment.is_some())
+        .map(|it| (it.vni, it.mac))
 }
 
 fn hash(parts: &[&str]) -> u32 {

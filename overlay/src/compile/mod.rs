@@ -58,7 +58,7 @@ pub(crate) fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<Netwo
     edge::add_routes(view, &edge, &mut routers, &mut report);
     let (default_policy, ruleset) = policies::in_force(view, &mut report);
     let mut ports = ports(&admitted, &segments, &routers, here);
-chains::select(view, &admitted, &mut ports, &mut report);
+    chains::select(view, &admitted, &mut ports, &mut report);
     let steered = edge
         .gateways
         .values()
@@ -71,8 +71,10 @@ chains::select(view, &admitted, &mut ports, &mut report);
         .chain(steered)
         .collect();
     // Appliances and mirror targets exchange packets with hosts of any network.
-if !local.is_empty() && view.chains.values().any(|it| it.targets().next().is_some()) { local.extend(segments.in_force.keys()); }
-let mut networks = needed(&segments, &local);
+    if !local.is_empty() && view.chains.values().any(|it| it.targets().next().is_some()) {
+        local.extend(segments.in_force.keys());
+    }
+    let mut networks = needed(&segments, &local);
     routers.retain(|name, _| networks.values().any(|segment| segment.router.as_ref() == Some(name)));
     edge.gateways.retain(|_, it| routers.contains_key(&it.spec.router));
     edge.members.retain(|_, it| networks.contains_key(&it.network));
@@ -87,7 +89,8 @@ let mut networks = needed(&segments, &local);
         rules: if networks.is_empty() { Vec::new() } else { ruleset.rules },
         hosts: hosts(view, &stations, &edge),
         edge,
-        chains: chains::resolve(view, &admitted, &mut report), names: services::names(&networks, &admitted),
+        chains: chains::resolve(view, &admitted, &mut report),
+        names: services::names(&networks, &admitted),
         networks,
         ports,
         stations,

@@ -8,10 +8,10 @@ use std::net::IpAddr;
 
 use membership::id::{Label, NodeId};
 
-use crate::object::chain::{FunctionName, STEPS_MAX};
-use crate::function::ConfigError;
 use super::{Condition, GROUPS_MAX, RULES_MAX};
+use crate::function::ConfigError;
 use crate::object::Kind;
+use crate::object::chain::{FunctionName, STEPS_MAX};
 use crate::object::kinds::endpoint::Source;
 use crate::types::name::{Mac, Mtu, Vni};
 use crate::types::prefix::Prefix;
@@ -141,16 +141,16 @@ pub(crate) enum Cause {
     DefaultRouteTaken(ipnet::IpNet),
     #[error("{0} is in no subnet and in no pool of a working gateway")]
     NoSubnetOrPool(IpAddr),
-#[error("there is no Function {0}, so its step applies its fail mode")]
-NoFunction(FunctionName),
-#[error("the signer of {0} is not in the Domain's trustedSigners, so its steps apply their fail mode")]
-UntrustedSigner(FunctionName),
-#[error("the step with {0} applies its fail mode: {1}")]
-InvalidConfig(FunctionName, ConfigError),
-#[error("endpoint {0} is not attached, so it gets no packets")]
-TargetDetached(Label),
-#[error("its chains have more than {STEPS_MAX} steps in one direction, so those connections are dropped")]
-TooManySteps,
+    #[error("there is no Function {0}, so its step applies its fail mode")]
+    NoFunction(FunctionName),
+    #[error("the signer of {0} is not in the Domain's trustedSigners, so its steps apply their fail mode")]
+    UntrustedSigner(FunctionName),
+    #[error("the step with {0} applies its fail mode: {1}")]
+    InvalidConfig(FunctionName, ConfigError),
+    #[error("endpoint {0} is not attached, so it gets no packets")]
+    TargetDetached(Label),
+    #[error("its chains have more than {STEPS_MAX} steps in one direction, so those connections are dropped")]
+    TooManySteps,
 }
 
 impl Cause {
@@ -164,7 +164,11 @@ impl Cause {
     fn reason(&self) -> &'static str {
         match self {
             Self::Unreadable(_) => "Unreadable",
-            Self::NoVni => "NoVni", Self::NoFunction(_) => "NoFunction", Self::UntrustedSigner(_) => "UntrustedSigner", Self::InvalidConfig(..) => "InvalidConfig", Self::TooManySteps => "TooManySteps",
+            Self::NoVni => "NoVni",
+            Self::NoFunction(_) => "NoFunction",
+            Self::UntrustedSigner(_) => "UntrustedSigner",
+            Self::InvalidConfig(..) => "InvalidConfig",
+            Self::TooManySteps => "TooManySteps",
             Self::AddressConflict(..) => "AddressConflict",
             Self::NoRouter(_) => "NoRouter",
             Self::UnknownNode(_) => "UnknownNode",

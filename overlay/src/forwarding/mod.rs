@@ -56,8 +56,8 @@ pub struct Forwarding {
     pub names: BTreeMap<EndpointName, Box<[IpAddr]>>,
     /// Gateways, floating IPs and load balancers. It is complete in a [`Change`] too.
     pub edge: Edge,
-/// All chains, in a [`Change`] too.
-pub chains: chain::Chains,
+    /// All chains, in a [`Change`] too.
+    pub chains: chain::Chains,
 }
 
 /// What changes of a domain on a host where only endpoints did.

@@ -42,8 +42,8 @@ pub struct PortOptions {
     pub allowed_macs: Vec<Mac>,
     /// It may take any unused MAC address.
     pub any_mac: bool,
-/// Its part in chains.
-pub chains: PortChains,
+    /// Its part in chains.
+    pub chains: PortChains,
 }
 
 impl PortOptions {

@@ -48,7 +48,11 @@ impl Config {
         let mut config = Self::default();
         for (id, parameter) in (0..=u8::MAX).zip(&manifest.config) {
             let value = settings.get(&parameter.name).or(parameter.default.as_ref());
-            config.push(id, parameter, value.ok_or_else(|| ConfigError::Missing(parameter.name.clone()))?)?;
+            config.push(
+                id,
+                parameter,
+                value.ok_or_else(|| ConfigError::Missing(parameter.name.clone()))?,
+            )?;
         }
         Ok(config)
     }
@@ -56,12 +60,17 @@ impl Config {
     /// All zeros, for verifying a function that no step uses yet.
     #[must_use]
     pub fn blank(manifest: &FunctionManifest) -> Self {
-        Self { values: vec![0; manifest.config.iter().map(Parameter::size).sum()], lists: BTreeSet::new() }
+        Self {
+            values: vec![0; manifest.config.iter().map(Parameter::size).sum()],
+            lists: BTreeSet::new(),
+        }
     }
 
     pub(super) fn push(&mut self, id: u8, parameter: &Parameter, value: &Value) -> Result<(), ConfigError> {
         let encode = |value: &Value| {
-            parameter.encode(value).ok_or_else(|| ConfigError::Value(parameter.name.clone(), parameter.expected(), value.to_string()))
+            parameter
+                .encode(value)
+                .ok_or_else(|| ConfigError::Value(parameter.name.clone(), parameter.expected(), value.to_string()))
         };
         let end = self.values.len() + parameter.size();
         if matches!(parameter.kind, Type::Integers | Type::Prefixes | Type::Names) {
@@ -70,7 +79,8 @@ impl Config {
                 let (bits, data) = encode(item)?;
                 self.lists.insert((8 + bits, [&[id], &data[..]].concat()));
             }
-            self.values.extend([id.into(), items.len() as u32].into_iter().flat_map(u32::to_ne_bytes));
+            self.values
+                .extend([id.into(), items.len() as u32].into_iter().flat_map(u32::to_ne_bytes));
         } else {
             self.values.extend(encode(value)?.1);
         }
@@ -90,7 +100,11 @@ impl Parameter {
 
     /// The significant bits and the bytes of a value or list item.
     fn encode(&self, value: &Value) -> Option<(usize, Vec<u8>)> {
-        let integer = || value.as_u64().filter(|it| (self.min.unwrap_or(0)..=self.max.unwrap_or(u64::MAX)).contains(it));
+        let integer = || {
+            value
+                .as_u64()
+                .filter(|it| (self.min.unwrap_or(0)..=self.max.unwrap_or(u64::MAX)).contains(it))
+        };
         let bytes: Vec<u8> = match self.kind {
             Type::Integer => integer()?.to_ne_bytes().into(),
             Type::Integers => integer()?.to_be_bytes().into(),
@@ -100,8 +114,14 @@ impl Parameter {
             Type::Names => name(value.as_str()?)?,
             Type::Prefixes => {
                 let text = value.as_str()?;
-                let net = text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))?;
-                return Some((usize::from(128 - net.max_prefix_len() + net.prefix_len()), mapped(net.network())));
+                let net = text
+                    .parse()
+                    .ok()
+                    .or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))?;
+                return Some((
+                    usize::from(128 - net.max_prefix_len() + net.prefix_len()),
+                    mapped(net.network()),
+                ));
             }
         };
         Some((bytes.len() * 8, bytes))
@@ -137,6 +157,9 @@ fn name(text: &str) -> Option<Vec<u8>> {
     }
     let text = text.strip_suffix('.').unwrap_or(text);
     let (name, end) = text.strip_prefix("*.").map_or((text, 0), |parent| (parent, b'.'));
-    let is_label = |it: &str| (1..=63).contains(&it.len()) && it.bytes().all(|it| it.is_ascii_alphanumeric() || b"_-".contains(&it));
-    (name.len() <= 253 && name.split('.').all(is_label)).then(|| name.to_ascii_lowercase().bytes().rev().chain([end]).collect())
+    let is_label = |it: &str| {
+        (1..=63).contains(&it.len()) && it.bytes().all(|it| it.is_ascii_alphanumeric() || b"_-".contains(&it))
+    };
+    (name.len() <= 253 && name.split('.').all(is_label))
+        .then(|| name.to_ascii_lowercase().bytes().rev().chain([end]).collect())
 }

@@ -109,22 +109,30 @@ impl FunctionManifest {
             return Err(format!("abi is {}, but this release runs packages of ABI 2", self.abi));
         }
         let descriptions = self.config.iter().map(|it| &it.description);
-        if descriptions.chain([&self.version, &self.description]).any(|it| it.len() > 256 || it.trim_end().contains(char::is_control)) {
+        if descriptions
+            .chain([&self.version, &self.description])
+            .any(|it| it.len() > 256 || it.trim_end().contains(char::is_control))
+        {
             return Err("the version and each description must be one line of at most 256 bytes".into());
         }
         identifiers("config", self.config.iter().map(|it| &it.name))?;
         identifiers("counters", self.counters.iter())?;
         let mut defaults = self.config.iter().filter_map(|it| Some((it, it.default.as_ref()?)));
-        defaults.try_for_each(|(it, value)| Config::default().push(0, it, value)).map_err(|error| format!("default of {error}"))
+        defaults
+            .try_for_each(|(it, value)| Config::default().push(0, it, value))
+            .map_err(|error| format!("default of {error}"))
     }
 }
 
 fn identifiers<'a>(field: &str, names: impl Iterator<Item = &'a String>) -> Result<(), String> {
     let mut seen = BTreeSet::new();
     for name in names {
-        let valid = (1..=63).contains(&name.len()) && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"_-".contains(&it));
+        let valid =
+            (1..=63).contains(&name.len()) && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"_-".contains(&it));
         if !valid || !seen.insert(name) || seen.len() > ITEMS_MAX {
-            return Err(format!("{field}: {name:?}: expected at most {ITEMS_MAX} different names of letters, digits, _ and -"));
+            return Err(format!(
+                "{field}: {name:?}: expected at most {ITEMS_MAX} different names of letters, digits, _ and -"
+            ));
         }
     }
     Ok(())

@@ -59,11 +59,17 @@ impl Package {
         }
         let (manifest, rest) = section(bytes.strip_prefix(MAGIC).ok_or(PackageError::Format)?)?;
         let (object, trailer) = section(rest)?;
-        let signer = (!trailer.is_empty()).then(|| verify(&bytes[..bytes.len() - trailer.len()], trailer)).transpose()?;
-        let manifest: FunctionManifest =
-            serde_json::from_slice(manifest).map_err(|error| PackageError::Manifest(error.to_string().escape_debug().to_string()))?;
+        let signer = (!trailer.is_empty())
+            .then(|| verify(&bytes[..bytes.len() - trailer.len()], trailer))
+            .transpose()?;
+        let manifest: FunctionManifest = serde_json::from_slice(manifest)
+            .map_err(|error| PackageError::Manifest(error.to_string().escape_debug().to_string()))?;
         manifest.check().map_err(PackageError::Manifest)?;
-        Ok(Self { manifest, object: object.to_vec(), signer })
+        Ok(Self {
+            manifest,
+            object: object.to_vec(),
+            signer,
+        })
     }
 
     /// The file, signed if there is a key.
@@ -85,13 +91,16 @@ impl Package {
 
 fn section(bytes: &[u8]) -> Result<(&[u8], &[u8]), PackageError> {
     let (length, rest) = bytes.split_first_chunk().ok_or(PackageError::Truncated)?;
-    rest.split_at_checked(u32::from_be_bytes(*length) as usize).ok_or(PackageError::Truncated)
+    rest.split_at_checked(u32::from_be_bytes(*length) as usize)
+        .ok_or(PackageError::Truncated)
 }
 
 fn verify(content: &[u8], trailer: &[u8]) -> Result<Signer, PackageError> {
     let (key, signature) = trailer.split_first_chunk().ok_or(PackageError::Truncated)?;
     let signature = Signature::from_slice(signature).map_err(|_| PackageError::Truncated)?;
-    VerifyingKey::from_bytes(key).and_then(|key| key.verify_strict(content, &signature)).map_err(|_| PackageError::Signature)?;
+    VerifyingKey::from_bytes(key)
+        .and_then(|key| key.verify_strict(content, &signature))
+        .map_err(|_| PackageError::Signature)?;
     Ok(Signer(*key))
 }
 

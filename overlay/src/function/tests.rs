@@ -7,14 +7,22 @@ use super::*;
 fn no_altered_or_truncated_package_counts_as_signed() {
     let key = SigningKey::from_bytes(&[7; 32]);
     let signer = Some(Signer(key.verifying_key().to_bytes()));
-    let package = Package { manifest: BUILTIN[1].clone(), object: b"code".into(), signer };
+    let package = Package {
+        manifest: BUILTIN[1].clone(),
+        object: b"code".into(),
+        signer,
+    };
     let bytes = package.encode(Some(&key));
     assert_eq!(Package::parse(&bytes), Ok(package));
     for index in 0..bytes.len() {
         let mut altered = bytes.clone();
         altered[index] ^= 1;
         assert!(Package::parse(&altered).is_err(), "byte {index}");
-        assert_eq!(Package::parse(&bytes[..index]).ok().and_then(|it| it.signer), None, "{index} bytes");
+        assert_eq!(
+            Package::parse(&bytes[..index]).ok().and_then(|it| it.signer),
+            None,
+            "{index} bytes"
+        );
     }
 }
 
@@ -28,7 +36,11 @@ fn bundled_manifests_are_valid() {
 fn configure(kind: &str, settings: Value) -> Result<Config, String> {
     let config = json!([{"name": "key", "type": kind, "max": 9}]);
     let manifest = json!({"name": "f", "version": "1", "abi": 2, "hook": "flow", "config": config});
-    Config::new(&serde_json::from_value(manifest).unwrap(), &serde_json::from_value(settings).unwrap()).map_err(|it| it.to_string())
+    Config::new(
+        &serde_json::from_value(manifest).unwrap(),
+        &serde_json::from_value(settings).unwrap(),
+    )
+    .map_err(|it| it.to_string())
 }
 
 #[test]
@@ -38,9 +50,17 @@ fn lists_become_trie_keys() {
         ("names", json!("*.org"), 40, b"\0gro."),
         ("names", json!("*"), 8, b"\0"),
         ("integers", json!(9), 72, &[0, 0, 0, 0, 0, 0, 0, 0, 9]),
-        ("prefixes", json!("10.0.0.0/8"), 112, &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 255, 255, 10, 0, 0, 0]),
+        (
+            "prefixes",
+            json!("10.0.0.0/8"),
+            112,
+            &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 255, 255, 10, 0, 0, 0],
+        ),
     ] {
-        assert_eq!(configure(kind, json!({"key": [item]})).unwrap().lists, [(bits, data.to_vec())].into());
+        assert_eq!(
+            configure(kind, json!({"key": [item]})).unwrap().lists,
+            [(bits, data.to_vec())].into()
+        );
     }
 }
 
@@ -48,12 +68,24 @@ fn lists_become_trie_keys() {
 fn bad_settings_name_the_key_and_the_cause() {
     for (kind, settings, message) in [
         ("integer", json!({}), "key is required"),
-        ("integer", json!({"kee": 1}), "unknown key \"kee\"; the function's keys are [key]"),
-        ("integer", json!({"key": 10}), "key: expected an integer from 0 to 9, not 10"),
+        (
+            "integer",
+            json!({"kee": 1}),
+            "unknown key \"kee\"; the function's keys are [key]",
+        ),
+        (
+            "integer",
+            json!({"key": 10}),
+            "key: expected an integer from 0 to 9, not 10",
+        ),
         ("boolean", json!({"key": 1}), "key: expected true or false"),
         ("names", json!({"key": ["a*.org"]}), "key: expected an ASCII name"),
         ("names", json!({"key": null}), "key: expected an ASCII name"),
-        ("string", json!({"key": "x".repeat(128)}), "key: expected a string of at most 127"),
+        (
+            "string",
+            json!({"key": "x".repeat(128)}),
+            "key: expected a string of at most 127",
+        ),
     ] {
         let error = configure(kind, settings).unwrap_err();
         assert!(error.starts_with(message), "{error}");

@@ -26,7 +26,9 @@ use self::fact::{ATTACHMENT_KIND, Attachment, Binding, Content, Detachment, Vtep
 use self::workload::Learned;
 use crate::object::age::since;
 use crate::object::kinds::domain::DefaultPolicy;
-use crate::object::{ChainSpec, FunctionSpec, DomainSpec, EndpointSpec, Kind, NetworkSpec, RouterSpec, SecurityPolicySpec, Spec};
+use crate::object::{
+    ChainSpec, DomainSpec, EndpointSpec, FunctionSpec, Kind, NetworkSpec, RouterSpec, SecurityPolicySpec, Spec,
+};
 use crate::types::address;
 use crate::types::name::{DomainName, EndpointName, NetworkName, PolicyName, RouterName, Vni};
 
@@ -53,10 +55,10 @@ pub struct View {
     pub unreadable: BTreeMap<(Kind, String), String>,
     /// Gateways, floating IPs and load balancers.
     pub edge: SeenEdge,
-/// Its functions.
-pub functions: BTreeMap<Label, FunctionSpec>,
-/// Its chains.
-pub chains: BTreeMap<Label, ChainSpec>,
+    /// Its functions.
+    pub functions: BTreeMap<Label, FunctionSpec>,
+    /// Its chains.
+    pub chains: BTreeMap<Label, ChainSpec>,
 }
 
 /// A network as seen.
@@ -192,7 +194,9 @@ impl View {
             routers: BTreeMap::new(),
             policies: BTreeMap::new(),
             hosts: cluster.hosts.clone(),
-            unreadable: BTreeMap::new(), functions: BTreeMap::new(), chains: BTreeMap::new(),
+            unreadable: BTreeMap::new(),
+            functions: BTreeMap::new(),
+            chains: BTreeMap::new(),
             edge: SeenEdge {
                 node_addresses: cluster.addresses.clone(),
                 ..SeenEdge::default()
@@ -268,8 +272,9 @@ impl View {
             }
             Some(Spec::FloatingIP(spec)) => drop(self.edge.floating_ips.insert((stamp, name), spec)),
             Some(Spec::LoadBalancer(spec)) => drop(self.edge.balancers.insert((stamp, name), spec.into())),
-            Some(Spec::Function(spec)) => drop(self.functions.insert(name, spec)), Some(Spec::Chain(spec)) => drop(self.chains.insert(name, spec)),
-Some(Spec::Domain(_) | Spec::SecurityPolicy(_)) | None => {}
+            Some(Spec::Function(spec)) => drop(self.functions.insert(name, spec)),
+            Some(Spec::Chain(spec)) => drop(self.chains.insert(name, spec)),
+            Some(Spec::Domain(_) | Spec::SecurityPolicy(_)) | None => {}
         }
     }
 

@@ -149,7 +149,7 @@ fn function(
 #[inline(never)]
 fn invoke(skb: *mut __sk_buff, slot: u32, context: *mut Context) -> u32 {
     // SAFETY: it does nothing, but tells the compiler that the function reads and writes the context.
-    unsafe { core::arch::asm!("/* {} */", in(reg) context, options(nostack)) };
+    unsafe { core::arch::asm!("{0} = {0}", in(reg) context, options(nostack)) };
     let ctx = TcContext::new(skb);
     call::call(&ctx, &STEP_PROGRAMS, slot);
     ctx.len()

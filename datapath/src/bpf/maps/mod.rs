@@ -262,8 +262,8 @@ pub(crate) fn elements<K: Pod, V: Pod>(ebpf: &Ebpf, name: &'static str) -> Resul
 }
 
 /// A map that the object keeps, too.
-fn shared<T: TryFrom<Map, Error = MapError>>(ebpf: &Ebpf, name: &'static str) -> Result<T, Error> {
-    let (Some(Map::PerCpuHashMap(data)) | Some(Map::ProgramArray(data))) = ebpf.map(name) else {
+pub(crate) fn shared<T: TryFrom<Map, Error = MapError>>(ebpf: &Ebpf, name: &'static str) -> Result<T, Error> {
+    let Some(Map::PerCpuHashMap(data) | Map::PerCpuArray(data) | Map::ProgramArray(data)) = ebpf.map(name) else {
         return Err(Error::Part(name));
     };
     let fd = data.fd().as_fd().try_clone_to_owned();

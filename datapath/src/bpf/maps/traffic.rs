@@ -19,6 +19,8 @@ impl Maps {
     pub(crate) fn forget_traffic(&self, is_gone: impl Fn(u32) -> bool) -> Result<(), Error> {
         forget(&self.translations, |_, entry| is_gone(entry.domain))?;
         forget(&self.nat_half_open, |_, entry| is_gone(entry.domain))?;
+        forget(&self.step_flows, |key, _| is_gone(key.tuple.domain))?;
+        forget(&self.step_half_open, |key, _| is_gone(key.tuple.domain))?;
         forget(&self.choices, |key, _| is_gone(key.domain))?;
         forget(&self.connections, |key, _| is_gone(key.domain))?;
         forget(&self.half_open, |key, _| is_gone(key.domain))?;

@@ -15,7 +15,7 @@ use object::{Object as _, ObjectSection as _};
 use sha2::{Digest as _, Sha256};
 
 use super::error::{FunctionError, Refusal};
-use super::instructions;
+use super::instructions::{self, Abi};
 use super::verifier::{self, Kind, Program};
 use crate::sys::file;
 
@@ -49,45 +49,56 @@ const KINDS: [(kinds, bool); 7] = [
 
 /// Loads the function in a file into the kernel, if it is one.
 pub(super) fn load(path: &Path) -> Result<Program, FunctionError> {
-    let bytes = read(path)?;
-    let object = |why: String| FunctionError::Object {
-        path: path.to_owned(),
-        why,
-    };
-    let refused = |what: Refusal| FunctionError::Refused {
-        path: path.to_owned(),
-        what,
+    let (bytes, path) = (read(path)?, path.to_owned());
+    load_object(&bytes, None)
+        .map(|(program, _)| program)
+        .map_err(|unfit| match unfit {
+            Unfit::Object(why) => FunctionError::Object { path, why },
+            Unfit::Refused(what) => FunctionError::Refused { path, what },
+        })
+}
+
+/// Loads an object file and returns its maps too. With a context map, it is a function of ABI 2.
+pub(super) fn load_object(
+    bytes: &[u8],
+    context: Option<&MapData>,
+) -> Result<(Program, BTreeMap<String, MapData>), Unfit> {
+    let (abi, most) = if context.is_some() {
+        (Abi::Two, 4 * INSTRUCTIONS_MAX)
+    } else {
+        (Abi::One, INSTRUCTIONS_MAX)
     };
     // Parser and linker are made for files that a compiler wrote.
-    let built = panic::catch_unwind(|| build(&bytes)).unwrap_or_else(|_| Err(Unfit::Object("it is damaged".into())));
-    let (parsed, maps) = built.map_err(|unfit| match unfit {
-        Unfit::Object(why) => object(why),
-        Unfit::Refused(what) => refused(what),
-    })?;
-
+    let built = panic::catch_unwind(|| build(bytes, context));
+    let (parsed, maps) = built.unwrap_or_else(|_| Err(Unfit::Object("it is damaged".into())))?;
     let entry = parsed.programs.values().next().map(aya_obj::Program::function_key);
     let function = entry.and_then(|key| parsed.functions.get(&key));
-    let function = function.ok_or_else(|| object("its entry is not there".into()))?;
+    let function = function.ok_or_else(|| Unfit::Object("its entry is not there".into()))?;
     let own: BTreeSet<i32> = maps.values().map(|map| map.fd().as_fd().as_raw_fd()).collect();
-    if function.instructions.len() > INSTRUCTIONS_MAX {
-        return Err(refused(Refusal::Size {
+    if function.instructions.len() > most {
+        return Err(Refusal::Size {
             what: "its number of instructions",
-            most: INSTRUCTIONS_MAX,
-        }));
+            most,
+        }
+        .into());
     }
-    instructions::check(&function.instructions, &own).map_err(refused)?;
+    instructions::check(&function.instructions, &own, abi)?;
     let verify = |kind| verifier::load(kind, &function.instructions, &parsed.license);
-    let program = verify(Kind::Classifier).map_err(|said| refused(Refusal::Verifier(said)))?;
-    verify(Kind::ReadOnly).map_err(|said| refused(Refusal::Writes(said)))?;
+    let program = verify(Kind::Classifier).map_err(Refusal::Verifier)?;
+    verify(Kind::ReadOnly).map_err(Refusal::Writes)?;
     let mut digest = [0; 16];
-    digest.copy_from_slice(&Sha256::digest(&bytes)[..16]);
-    Ok(Program::new(program, digest))
+    digest.copy_from_slice(&Sha256::digest(bytes)[..16]);
+    Ok((Program::new(program, digest), maps))
 }
 
 /// Why a file is no function, whatever its path.
-#[derive(Debug)]
-enum Unfit {
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum Unfit {
+    /// It cannot be parsed or linked.
+    #[error("{0}")]
     Object(String),
+    /// It breaks a rule.
+    #[error("{0}")]
     Refused(Refusal),
 }
 
@@ -104,14 +115,22 @@ impl From<Refusal> for Unfit {
 }
 
 /// The linked object and its maps. May panic if the file is damaged.
-fn build(bytes: &[u8]) -> Result<(Object, BTreeMap<String, MapData>), Unfit> {
+fn build(bytes: &[u8], context: Option<&MapData>) -> Result<(Object, BTreeMap<String, MapData>), Unfit> {
     let mut object = parse(bytes)?;
     if !declares_licence(bytes) {
         return Err(Refusal::Licence.into());
     }
     check_functions(&object)?;
-    check_maps(&object)?;
-    let maps = make_maps(&object)?;
+    check_maps(&object, if context.is_some() { 2 * MAPS_MAX } else { MAPS_MAX })?;
+    let mut maps = make_maps(&object)?;
+    if let Some((own, shared)) = maps.get_mut("fabric_context").zip(context) {
+        let shared = shared
+            .fd()
+            .as_fd()
+            .try_clone_to_owned()
+            .map_err(|error| error.to_string())?;
+        *own = MapData::from_fd(shared).map_err(|error| error.to_string())?;
+    }
     link(&mut object, &maps)?;
     Ok((object, maps))
 }
@@ -172,11 +191,11 @@ fn check_functions(object: &Object) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_maps(object: &Object) -> Result<(), Refusal> {
-    if object.maps.len() > MAPS_MAX {
+fn check_maps(object: &Object, most: usize) -> Result<(), Refusal> {
+    if object.maps.len() > most {
         return Err(Refusal::Size {
             what: "its number of maps",
-            most: MAPS_MAX,
+            most,
         });
     }
     let mut bytes = 0_u64;

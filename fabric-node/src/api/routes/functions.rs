@@ -1,13 +1,24 @@
-//! `/v1/functions`: third-party functions on this host. Provisional: they will be objects that spread to all hosts. Who
-//! loads a file of this host is to be a user of this host.
+//! `/v1/packages`, and `/v1/functions` for the ABI 1 functions of this host.
 
 use axum::Json;
 use axum::extract::{ConnectInfo, State};
 
 use super::{Answer, Content, Daemon, Parts, label};
 use crate::api::backend::Author;
+use crate::api::types::chain::Push;
 use crate::api::types::error::{ApiError, Code};
-use crate::api::types::{Function, FunctionLoad, FunctionRemoved};
+use crate::api::types::{Applied, Function, FunctionLoad, FunctionRemoved};
+
+/// Distributes a signed package, and creates or replaces its Function. Answers when the reachable hosts have applied that.
+#[utoipa::path(post, path = "/v1/packages", request_body = Push,
+    responses((status = 200, body = Applied), (status = 409, body = ApiError, description = "the package is refused")))]
+pub(super) async fn push(
+    State(daemon): Daemon,
+    ConnectInfo(author): ConnectInfo<Author>,
+    body: Content,
+) -> Answer<Applied> {
+    daemon.push(&author, body.json()?).await.map(Json)
+}
 
 /// The functions on this host. Provisional.
 #[utoipa::path(get, path = "/v1/functions", responses((status = 200, body = [Function])))]

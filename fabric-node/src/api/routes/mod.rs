@@ -76,6 +76,7 @@ pub fn router(backend: Arc<dyn Backend>, changes: TaskTracker) -> Router {
         .route("/metrics", get(metrics))
         .route("/v1/functions", get(functions::list).post(functions::load))
         .route("/v1/functions/{domain}/{name}", delete_of(functions::remove))
+        .route("/v1/packages", post(functions::push))
         .route("/v1/kinds", get(list_kinds))
         .route("/v1/apply", post(apply))
         .route("/v1/objects/{kind}", get(list_all))

@@ -21,6 +21,7 @@ use crate::api::types::kinds;
         routes::metrics,
         functions::list,
         functions::load,
+        functions::push,
         functions::remove,
         routes::list_kinds,
         routes::list_all,

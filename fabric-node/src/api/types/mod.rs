@@ -14,6 +14,7 @@ pub use self::object::*;
 mod access;
 pub mod anchors;
 pub mod ca;
+pub mod chain;
 pub mod changes;
 pub mod edge;
 pub mod error;

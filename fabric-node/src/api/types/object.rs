@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::PeerState;
+use super::chain::StepStatus;
 use super::edge::{BackendStatus, EndpointPorts, GatewayNode};
 use super::version::Version;
 
@@ -68,6 +69,9 @@ pub struct ObjectStatus {
     /// A load balancer's backends.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backends: Vec<BackendStatus>,
+    /// A chain's steps.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<StepStatus>,
 }
 
 /// Why an object is not (wholly) in force.

@@ -6,6 +6,7 @@ mod ca;
 mod changes;
 mod cluster;
 mod node;
+mod package;
 mod quarantine;
 pub mod usage;
 mod user;
@@ -27,6 +28,7 @@ pub use self::changes::{
 };
 pub use self::cluster::ClusterCommand;
 pub use self::node::NodeCommand;
+pub use self::package::{Language, PackageCommand};
 pub use self::quarantine::QuarantineCommand;
 pub use self::user::{TokenCommand, UserArgs, UserCommand};
 use crate::api::types::version::Precondition;
@@ -183,7 +185,7 @@ nothing that hosts say of themselves. `fabric-node init --restore FILE` makes a 
     #[command(after_help = "Examples:\n  fabricctl drops\n  fabricctl drops --watch")]
     Drops(DropsArgs),
 
-    /// Loads third-party functions into the packets' way of a domain on this host (provisional)
+    /// Build, test, sign and distribute network functions
     #[command(subcommand, arg_required_else_help = true)]
     Function(FunctionCommand),
 
@@ -372,6 +374,19 @@ pub struct DropsArgs {
 /// `function …`.
 #[derive(Debug, Subcommand)]
 pub enum FunctionCommand {
+    /// The commands that need no daemon
+    #[command(flatten)]
+    Package(PackageCommand),
+    /// Send a signed package to all nodes, and create or replace its Function
+    #[command(after_help = "Examples:\n  fabricctl function push red/my-filter my-filter.fpk")]
+    Push {
+        /// DOMAIN/NAME of the Function
+        #[arg(value_name = "DOMAIN/NAME")]
+        function: EndpointRef,
+        /// The package
+        file: PathBuf,
+    },
+
     /// Loads a function from an object file, or swaps the one of this name without losing a packet (provisional)
     #[command(after_help = "Examples:
   fabricctl function load red/watch --hook packet watch.o

@@ -6,6 +6,7 @@ pub(crate) mod ca;
 pub(crate) mod cluster;
 pub(crate) mod files;
 pub(crate) mod health;
+mod package;
 pub(crate) mod pages;
 pub(crate) mod run;
 pub(crate) mod user;

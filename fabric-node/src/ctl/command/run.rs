@@ -7,7 +7,8 @@ use membership::id::Label;
 use overlay::object::Kind;
 
 use super::user::{self, Created};
-use super::{anchor, backup, ca, cluster, files, health, pages, watch};
+use super::{anchor, backup, ca, cluster, files, health, package, pages, watch};
+use crate::api::types::chain::Push;
 use crate::api::types::changes::{Conflicts, Diff, History, Resolve, Resolved, Rollback, RolledBack};
 use crate::api::types::nodes::{NodeDrained, NodeRemoved};
 use crate::api::types::quarantine::{Quarantined, Released};
@@ -29,6 +30,7 @@ use crate::ctl::output::{changes, quarantine, tables};
 pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result<(), Problem> {
     match cli.command {
         Command::Completions { shell } => return pages::completions(shell, out),
+        Command::Function(FunctionCommand::Package(command)) => return package::run(command, cli.output, out),
         Command::Man { directory } => return pages::man(&directory),
         _ => {}
     }
@@ -89,6 +91,16 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
         Command::Drops(args) if args.watch => watch::drops(&session.client, session.output, session.out).await,
         Command::Drops(_) => session.drops().await,
         Command::Function(FunctionCommand::Load(args)) => session.load_function(args).await,
+        Command::Function(FunctionCommand::Push { function, file }) => {
+            let package = data_encoding::BASE64.encode(&package::read(&file)?);
+            let push = Push {
+                domain: function.domain.to_string(),
+                name: function.name.to_string(),
+                package,
+            };
+            let answer = session.client.post("/v1/packages", &push).await?;
+            session.applied(answer, 0)
+        }
         Command::Function(FunctionCommand::List) => {
             let answer: Vec<Function> = session.client.get("/v1/functions").await?;
             session.show(&answer, |functions| tables::functions(functions))
@@ -158,7 +170,7 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
             session.show(&created, Created::told)
         }
         // Done above, without a daemon.
-        Command::Completions { .. } | Command::Man { .. } => Ok(()),
+        Command::Completions { .. } | Command::Man { .. } | Command::Function(FunctionCommand::Package(_)) => Ok(()),
     }
 }
 
@@ -211,9 +223,13 @@ impl<O: Write, E: Write> Session<'_, O, E> {
         if args.dry_run {
             return self.show(&answer, |answer| dry_run(&tables::applied(answer)));
         }
+        self.applied(answer, args.replicas)
+    }
+
+    fn applied(&mut self, answer: Applied, replicas: usize) -> Result<(), Problem> {
         self.show(&answer, tables::applied)?;
         self.warn(&answer.warnings)?;
-        enough(args.replicas, answer.replicated)?;
+        enough(replicas, answer.replicated)?;
         match answer.programmed {
             Some(programmed) if !programmed.pending.is_empty() => {
                 Err(Problem::NotInForce(programmed.pending.join(", ")))

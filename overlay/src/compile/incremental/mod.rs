@@ -67,7 +67,8 @@ impl Followed {
                 rules: forwarding.rules.clone(),
                 ports: forwarding.ports.clone(),
                 hosts: forwarding.hosts.clone(),
-                edge: forwarding.edge.clone(), chains: forwarding.chains.clone(),
+                edge: forwarding.edge.clone(),
+                chains: forwarding.chains.clone(),
             },
             placed: BTreeMap::new(),
             secondary: BTreeMap::new(),
@@ -106,7 +107,8 @@ impl Followed {
         }
         self.forwarding.ports.extend(compiled.ports);
         self.forwarding.edge.members.extend(compiled.edge.members);
-        self.forwarding.routers = compiled.routers; self.forwarding.chains = compiled.chains;
+        self.forwarding.routers = compiled.routers;
+        self.forwarding.chains = compiled.chains;
         for (at, station) in compiled.stations {
             self.place(at, &station);
             stations.insert(at, Some(station));

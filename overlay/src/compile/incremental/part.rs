@@ -65,7 +65,8 @@ impl Followed {
         }
         let others = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Endpoint);
         let ground: Vec<&Intent> = others.flat_map(|kind| records.objects(kind.as_str())).collect();
-        reach.routes(&ground); reach.chains();
+        reach.routes(&ground);
+        reach.chains();
         reach.close()?;
         let about = reach.facts();
         let endpoints = reach
@@ -144,13 +145,19 @@ impl Reach<'_> {
     }
 
     /// So are chains, with their appliances and mirror targets.
-fn chains(&mut self) {
- for body in self.records.objects(Kind::Chain.as_str()).filter_map(|it| it.body.as_ref()) {
-   if let Ok(Spec::Chain(chain)) = Spec::decode(Kind::Chain, body) { self.waiting.extend(chain.targets().cloned()); }
- }
-}
+    fn chains(&mut self) {
+        for body in self
+            .records
+            .objects(Kind::Chain.as_str())
+            .filter_map(|it| it.body.as_ref())
+        {
+            if let Ok(Spec::Chain(chain)) = Spec::decode(Kind::Chain, body) {
+                self.waiting.extend(chain.targets().cloned());
+            }
+        }
+    }
 
-/// Follows what the reached ones have or had to all who have or had it too.
+    /// Follows what the reached ones have or had to all who have or had it too.
     fn close(&mut self) -> Option<()> {
         while let Some(name) = self.waiting.pop() {
             if self.holds.contains_key(&name) {

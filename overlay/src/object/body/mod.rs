@@ -212,7 +212,7 @@ impl From<DomainSpec> for DomainV1 {
         let DomainSpec {
             description,
             default_policy,
-            encapsulation: _,
+            ..
         } = spec;
         Self {
             description: description.into(),
@@ -233,7 +233,7 @@ impl TryFrom<DomainV1> for DomainSpec {
         Ok(Self {
             description: wire.description.try_into()?,
             default_policy,
-            encapsulation: Encapsulation::Vxlan,
+            ..Self::default()
         })
     }
 }

@@ -130,22 +130,35 @@ pub enum FunctionName {
 pub struct TimeBudget(pub(crate) u32);
 
 impl Definition for ChainSpec {
-    const FIELDS: &[Field] = &[Field::new(1, "appliesTo"), Field::new(2, "direction"), Field::new(3, "steps"), Field::new(4, "description")];
-    const COLUMNS: &[Column] = &[("APPLIES TO", Cell::Selector("appliesTo")), ("DIRECTION", Cell::Spec("direction")), ("STEPS", Cell::Count("steps"))];
+    const FIELDS: &[Field] = &[
+        Field::new(1, "appliesTo"),
+        Field::new(2, "direction"),
+        Field::new(3, "steps"),
+        Field::new(4, "description"),
+    ];
+    const COLUMNS: &[Column] = &[
+        ("APPLIES TO", Cell::Selector("appliesTo")),
+        ("DIRECTION", Cell::Spec("direction")),
+        ("STEPS", Cell::Count("steps")),
+    ];
 
     fn references(&self) -> Vec<(Kind, &Label)> {
         let functions = self.steps.iter().filter_map(|step| match &step.function {
             Some(FunctionName::Pushed(name)) => Some((Kind::Function, name)),
             _ => None,
         });
-        functions.chain(self.targets().map(|name| (Kind::Endpoint, name))).collect()
+        functions
+            .chain(self.targets().map(|name| (Kind::Endpoint, name)))
+            .collect()
     }
 }
 
 impl ChainSpec {
     /// The endpoints that it sends packets to.
     pub(crate) fn targets(&self) -> impl Iterator<Item = &Label> {
-        self.steps.iter().flat_map(|step| step.appliance_ports().chain(&step.mirror_to))
+        self.steps
+            .iter()
+            .flat_map(|step| step.appliance_ports().chain(&step.mirror_to))
     }
 }
 
@@ -153,17 +166,25 @@ impl ChainStep {
     /// The function's name, or `appliance`.
     #[must_use]
     pub fn name(&self) -> String {
-        self.function.as_ref().map_or_else(|| "appliance".into(), ToString::to_string)
+        self.function
+            .as_ref()
+            .map_or_else(|| "appliance".into(), ToString::to_string)
     }
 
     pub(crate) fn appliance_ports(&self) -> impl Iterator<Item = &Label> {
-        self.appliance.iter().flat_map(|it| it.instances.iter()).flat_map(|it| [&it.input, &it.out])
+        self.appliance
+            .iter()
+            .flat_map(|it| it.instances.iter())
+            .flat_map(|it| [&it.input, &it.out])
     }
 }
 
 impl FunctionName {
     /// Its manifest, and its object unless it is bundled.
-    pub(crate) fn resolve<'a>(&self, functions: &'a BTreeMap<Label, FunctionSpec>) -> Option<(&'a FunctionManifest, Option<&'a FunctionSpec>)> {
+    pub(crate) fn resolve<'a>(
+        &self,
+        functions: &'a BTreeMap<Label, FunctionSpec>,
+    ) -> Option<(&'a FunctionManifest, Option<&'a FunctionSpec>)> {
         match self {
             Self::Builtin(manifest) => Some((manifest, None)),
             Self::Pushed(name) => functions.get(name).map(|spec| (&spec.manifest, Some(spec))),
@@ -187,9 +208,16 @@ impl TryFrom<String> for FunctionName {
         let Some(name) = text.strip_prefix("builtin/") else {
             return text.parse().map(Self::Pushed).map_err(|error| error.to_string());
         };
-        BUILTIN.iter().find(|it| it.name.as_str() == name).map(Self::Builtin).ok_or_else(|| {
-            format!("there is no bundled function {name:?}; there are {}", BUILTIN.each_ref().map(|it| it.name.as_str()).join(", "))
-        })
+        BUILTIN
+            .iter()
+            .find(|it| it.name.as_str() == name)
+            .map(Self::Builtin)
+            .ok_or_else(|| {
+                format!(
+                    "there is no bundled function {name:?}; there are {}",
+                    BUILTIN.each_ref().map(|it| it.name.as_str()).join(", ")
+                )
+            })
     }
 }
 

@@ -5,9 +5,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::object::bounded::Bounded;
 use crate::function::Signer;
 use crate::object::SpecError;
+use crate::object::bounded::Bounded;
 use crate::object::definition::{Cell, Column, Definition, Field};
 
 /// What happens to a packet inside a domain that no policy speaks of.
@@ -43,17 +43,18 @@ pub struct DomainSpec {
     pub default_policy: DefaultPolicy,
     /// VXLAN unless it says otherwise.
     pub encapsulation: Encapsulation,
-/// The keys whose function packages it may run.
-#[serde(skip_serializing_if = "<[_]>::is_empty")]
-#[schema(value_type = Vec<String>)]
-pub trusted_signers: Bounded<Signer, 32>,
+    /// The keys whose function packages it may run.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub trusted_signers: Bounded<Signer, 32>,
 }
 
 impl Definition for DomainSpec {
     const FIELDS: &[Field] = &[
         Field::new(1, "description"),
         Field::new(2, "defaultPolicy"),
-        Field::new(3, "encapsulation"), Field::new(4, "trustedSigners").since(6),
+        Field::new(3, "encapsulation"),
+        Field::new(4, "trustedSigners").since(6),
     ];
     const COLUMNS: &[Column] = &[
         ("POLICY", Cell::Spec("defaultPolicy")),

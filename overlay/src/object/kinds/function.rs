@@ -23,12 +23,30 @@ pub struct FunctionSpec {
 impl FunctionSpec {
     /// The spec and the eBPF object of a signed package.
     pub fn of_package(bytes: &[u8]) -> Result<(Self, Vec<u8>), PackageError> {
-        let Package { manifest, object, signer } = Package::parse(bytes)?;
-        Ok((Self { digest: Digest::of(bytes), signer: signer.ok_or(PackageError::Unsigned)?, manifest }, object))
+        let Package {
+            manifest,
+            object,
+            signer,
+        } = Package::parse(bytes)?;
+        Ok((
+            Self {
+                digest: Digest::of(bytes),
+                signer: signer.ok_or(PackageError::Unsigned)?,
+                manifest,
+            },
+            object,
+        ))
     }
 }
 
 impl Definition for FunctionSpec {
-    const FIELDS: &[Field] = &[Field::new(1, "digest"), Field::new(2, "signer"), Field::new(3, "manifest")];
-    const COLUMNS: &[Column] = &[("PACKAGE", Cell::Spec("manifest/name")), ("VERSION", Cell::Spec("manifest/version"))];
+    const FIELDS: &[Field] = &[
+        Field::new(1, "digest"),
+        Field::new(2, "signer"),
+        Field::new(3, "manifest"),
+    ];
+    const COLUMNS: &[Column] = &[
+        ("PACKAGE", Cell::Spec("manifest/name")),
+        ("VERSION", Cell::Spec("manifest/version")),
+    ];
 }

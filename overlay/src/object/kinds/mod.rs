@@ -1,9 +1,11 @@
 //! One module per kind, and the field types that they share.
 
 pub(crate) mod allowed_addresses;
+pub mod chain;
 pub mod domain;
 pub mod endpoint;
 pub(crate) mod floating_ip;
+pub(crate) mod function;
 pub mod gateway;
 pub(crate) mod labels;
 pub mod load_balancer;
@@ -11,5 +13,3 @@ pub mod network;
 pub mod policy;
 pub mod router;
 pub mod services;
-pub mod chain;
-pub(crate) mod function;

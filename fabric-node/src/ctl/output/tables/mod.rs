@@ -14,6 +14,7 @@ use crate::api::types::{
     LostPeer, Object, Path, Peer, PeerState, Programmed,
 };
 
+mod chain;
 mod edge;
 mod status;
 
@@ -267,7 +268,7 @@ fn number(number: Option<impl ToString>) -> String {
 
 /// A field in one line.
 fn value(fields: &serde_json::Value, key: &str) -> String {
-    match fields.get(key) {
+    match fields.pointer(&format!("/{key}")) {
         None | Some(serde_json::Value::Null) => NONE.to_owned(),
         Some(serde_json::Value::String(text)) => or_none(Some(text)),
         Some(serde_json::Value::Array(items)) => joined(
@@ -319,7 +320,11 @@ pub(crate) fn object(object: &Object) -> String {
         .iter()
         .map(|c| vec![c.reason.clone(), c.message.clone()]);
     let spec = specs::described(&object.kind, &object.spec).unwrap_or_else(|| manifest(&object.spec));
-    fields(&lines) + &spec + &edge::sections(status) + &section("Conditions", &grid(&["REASON", "MESSAGE"], conditions))
+    fields(&lines)
+        + &spec
+        + &edge::sections(status)
+        + &chain::steps(&status.steps)
+        + &section("Conditions", &grid(&["REASON", "MESSAGE"], conditions))
 }
 
 fn manifest(spec: &serde_json::Value) -> String {

@@ -1,0 +1,109 @@
+//! Puts one step into a slot.
+
+use aya::maps::{IterableMap as _, PerCpuValues};
+use datapath_common::step::{self as map, StepCounts};
+use overlay::forwarding::chain::{Call, Step, StepAction};
+use overlay::object::FunctionSpec;
+
+use super::status::StepProblem;
+use super::{Steps, full};
+use crate::bpf::maps::Maps;
+use crate::bpf::object;
+use crate::error::Error;
+use crate::function::instance::{self, Counters};
+use crate::function::verifier::Program;
+use crate::lower::steps::lower;
+
+pub(super) struct Installed {
+    pub(super) step: Step,
+    pub(super) slot: u32,
+    pub(super) flags: u32,
+    /// With a problem, the slot has no program and the datapath applies the fail mode.
+    pub(super) loaded: Result<Counters, StepProblem>,
+}
+
+impl Steps {
+    /// Takes the step from `old` if it is unchanged, so that its maps and counters continue.
+    pub(super) fn install(
+        &mut self,
+        maps: &Maps,
+        domain: u32,
+        step: &Step,
+        old: &mut Vec<Installed>,
+    ) -> Result<Installed, Error> {
+        let mut installed = match old
+            .iter()
+            .position(|it| it.step.id == step.id)
+            .map(|index| old.swap_remove(index))
+        {
+            Some(same) if same.step == *step && !matches!(same.loaded, Err(StepProblem::PackageMissing)) => {
+                return Ok(same);
+            }
+            Some(same) if same.step == *step => same,
+            old => self.allocate(maps, domain, step, old.map(|it| it.slot))?,
+        };
+        if let StepAction::Function(call) = &step.action {
+            installed.loaded = match self.load(call) {
+                Ok((program, counters)) => {
+                    maps.step_programs
+                        .put(&[(installed.slot, program.number())])
+                        .map_err(|stopped| stopped.error)?;
+                    self.slots
+                        .insert(installed.slot, maps.step_programs.get(&installed.slot)?);
+                    Ok(counters)
+                }
+                Err(problem) => Err(problem),
+            };
+        }
+        Ok(installed)
+    }
+
+    fn allocate(&mut self, maps: &Maps, domain: u32, step: &Step, old: Option<u32>) -> Result<Installed, Error> {
+        // After a restart, only the map knows the entry that this one replaces.
+        let candidates = old.into_iter().chain(self.slots.iter().map(|(slot, _)| slot));
+        let previous = candidates
+            .filter_map(|slot| maps.steps.get(&slot).ok()?)
+            .find(|it| (it.domain, it.id) == (domain, step.id));
+        let (slot, entry) = (
+            self.slots.free().ok_or(full("STEPS"))?,
+            lower(step, domain, &previous.unwrap_or(map::Step::ZERO)),
+        );
+        let reset = self.counts.get(&slot, 0).and_then(|cpus| {
+            self.counts
+                .set(slot, PerCpuValues::try_from(vec![StepCounts::ZERO; cpus.len()])?, 0)
+        });
+        reset.map_err(Error::map("write", "STEP_COUNTS"))?;
+        maps.step_programs
+            .remove(&[slot])
+            .and_then(|()| maps.steps.put(&[(slot, entry)]))
+            .map_err(|stopped| stopped.error)?;
+        self.slots.insert(slot, None);
+        Ok(Installed {
+            step: step.clone(),
+            slot,
+            flags: entry.flags,
+            loaded: Ok(Counters::default()),
+        })
+    }
+
+    fn load(&self, call: &Call) -> Result<(Program, Counters), StepProblem> {
+        let object = match &call.package {
+            None => object::builtin(call.manifest.name.as_str())
+                .ok_or(StepProblem::PackageMissing)?
+                .to_vec(),
+            Some(spec) => {
+                match FunctionSpec::of_package(&(self.packages)(&spec.digest).ok_or(StepProblem::PackageMissing)?) {
+                    Ok((found, object)) if found == *spec => object,
+                    Ok(_) => {
+                        return Err(StepProblem::LoadFailed(
+                            "the Function's signer or manifest differs from its package".into(),
+                        ));
+                    }
+                    Err(error) => return Err(StepProblem::LoadFailed(error.to_string())),
+                }
+            }
+        };
+        instance::load(&object, &call.manifest, &call.config, self.context.map())
+            .map_err(|error| StepProblem::LoadFailed(error.to_string()))
+    }
+}

@@ -1,0 +1,173 @@
+//! Programs chains. Steps and lists are written to unused slots, and one update of an endpoint's binding then switches it over, so
+//! no packet sees half a change.
+
+mod gc;
+mod install;
+mod probe;
+mod slots;
+pub(crate) mod status;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::os::fd::OwnedFd;
+
+use aya::Ebpf;
+use aya::maps::{MapData, PerCpuArray};
+use datapath_common::abi::Context;
+use datapath_common::slot;
+use datapath_common::step::{
+    Binding, LEG_LIST_SHIFT, LEG_NEEDS_DEVICE, STEP_APPLIANCE, STEP_MIRRORS, STEP_SLOTS, STEP_WRITES, STEPS_MAX,
+    StepCounts, StepList,
+};
+use membership::id::Label;
+use overlay::forwarding::Forwarding;
+use overlay::function::Digest;
+use overlay::name::DomainName;
+
+use self::install::Installed;
+use self::slots::Slots;
+use crate::bpf::maps::state::MapState;
+use crate::bpf::maps::{Maps, shared};
+use crate::error::Error;
+use crate::lower::Interfaces;
+use crate::sys::bpf_syscall::Cursor;
+use crate::table::ids::DomainNumbers;
+use crate::table::registry::Operation;
+
+/// Reads a package file, if this host has it.
+pub type PackageSource = Box<dyn Fn(&Digest) -> Option<Vec<u8>> + Send + Sync>;
+
+/// A leg of list 0, whose step belongs to no domain: the datapath drops the packet.
+const BLOCKED: u32 = 1;
+
+/// The chains that select an endpoint of this host.
+pub(crate) struct Steps {
+    pub(crate) packages: PackageSource,
+    domains: BTreeMap<DomainName, Domain>,
+    bindings: BTreeMap<u32, Binding>,
+    lists: Slots<StepList>,
+    /// The ID of the program in each slot of `STEPS`.
+    slots: Slots<Option<u32>>,
+    context: PerCpuArray<MapData, Context>,
+    counts: PerCpuArray<MapData, StepCounts>,
+    probe_socket: Option<OwnedFd>,
+    /// The position of the GC in `STEP_FLOWS`.
+    cursor: Cursor,
+    rest: u32,
+}
+
+#[derive(Default)]
+struct Domain {
+    chains: BTreeMap<Label, Vec<Installed>>,
+    /// Interfaces that health probes can start from.
+    interfaces: Vec<u32>,
+}
+
+impl Steps {
+    pub(crate) fn open(ebpf: &Ebpf, maps: &Maps) -> Result<Self, Error> {
+        let mut steps = Self {
+            packages: Box::new(|_| None),
+            domains: BTreeMap::new(),
+            bindings: BTreeMap::new(),
+            lists: Slots::new([]),
+            slots: Slots::new([]),
+            context: shared(ebpf, "STEP_CONTEXT")?,
+            counts: shared(ebpf, "STEP_COUNTS")?,
+            probe_socket: None,
+            cursor: Cursor::default(),
+            rest: 0,
+        };
+        steps.read_back(maps)?;
+        Ok(steps)
+    }
+
+    /// Programs the chains of a domain's ports. It must precede the ports themselves.
+    pub(crate) fn apply(
+        &mut self,
+        state: &mut MapState,
+        wanted: &Forwarding,
+        numbers: &DomainNumbers,
+        interfaces: &Interfaces,
+    ) -> Result<(), Error> {
+        let ports = wanted.ports.iter().filter(|(name, _)| interfaces.contains_key(*name));
+        let ports: Vec<_> = ports
+            .filter_map(|(name, port)| Some((*numbers.endpoints.get(name)?, &port.options.chains.selected_by)))
+            .collect();
+        let used: BTreeSet<&Label> = ports.iter().flat_map(|(_, chains)| chains.iter().flatten()).collect();
+        let (mut old, mut chains) = (
+            self.domains.remove(&wanted.domain).unwrap_or_default().chains,
+            BTreeMap::new(),
+        );
+        for (name, steps) in wanted.chains.iter().filter(|(name, _)| used.contains(name)) {
+            let mut old = old.remove(name).unwrap_or_default();
+            let steps = steps
+                .iter()
+                .map(|step| self.install(&state.maps, numbers.domain, step, &mut old));
+            chains.insert(name.clone(), steps.collect::<Result<_, _>>()?);
+        }
+        let mut changed = Vec::new();
+        for (endpoint, [ingress, egress]) in ports {
+            let binding = [
+                self.leg(&state.maps, &chains, ingress)?,
+                self.leg(&state.maps, &chains, egress)?,
+            ];
+            if binding != self.bindings.get(&endpoint).copied().unwrap_or_default() {
+                changed.push((endpoint, binding));
+            }
+        }
+        if !chains.is_empty() {
+            let interfaces = interfaces.values().map(|it| it.ifindex).collect();
+            self.domains
+                .insert(wanted.domain.clone(), Domain { chains, interfaces });
+        }
+        self.bind(state, numbers.domain, &changed)
+    }
+
+    fn bind(&mut self, state: &mut MapState, domain: u32, changed: &[(u32, Binding)]) -> Result<(), Error> {
+        if changed.is_empty() {
+            return Ok(());
+        }
+        let stopped = state.maps.step_bindings.put(changed).err();
+        self.bindings.extend(
+            changed[..stopped.as_ref().map_or(changed.len(), |it| it.done)]
+                .iter()
+                .copied(),
+        );
+        state.obey(&[Operation::Bump(slot::domain(domain))])?;
+        stopped.map_or(Ok(()), |it| Err(it.error))
+    }
+
+    /// The leg that passes these chains.
+    fn leg(&mut self, maps: &Maps, chains: &BTreeMap<Label, Vec<Installed>>, names: &[Label]) -> Result<u32, Error> {
+        let steps: Vec<_> = names.iter().filter_map(|name| chains.get(name)).flatten().collect();
+        if !(1..=STEPS_MAX).contains(&steps.len()) {
+            return Ok(if steps.is_empty() { 0 } else { BLOCKED });
+        }
+        let list: StepList = std::array::from_fn(|index| steps.get(index).map_or(0, |it| it.slot));
+        let known = self.lists.iter().find(|(_, it)| **it == list).map(|(index, _)| index);
+        let index = known.or_else(|| self.lists.free()).ok_or(full("STEP_LISTS"))?;
+        if known.is_none() {
+            maps.step_lists.put(&[(index, list)]).map_err(|stopped| stopped.error)?;
+        }
+        self.lists.insert(index, list);
+        let needs_device = steps
+            .iter()
+            .any(|it| it.flags & (STEP_WRITES | STEP_MIRRORS | STEP_APPLIANCE) != 0);
+        Ok(index << LEG_LIST_SHIFT | if needs_device { LEG_NEEDS_DEVICE } else { 0 } | ((1 << steps.len()) - 1))
+    }
+}
+
+fn full(table: &'static str) -> Error {
+    Error::Full {
+        table,
+        most: STEP_SLOTS,
+    }
+}
+
+impl fmt::Debug for Steps {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Steps")
+            .field("bindings", &self.bindings)
+            .finish_non_exhaustive()
+    }
+}

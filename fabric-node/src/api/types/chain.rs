@@ -1,0 +1,37 @@
+//! Packages and the status of chains.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// `POST /v1/packages`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Push {
+    /// The Function's domain.
+    pub domain: String,
+    /// Its name.
+    pub name: String,
+    /// The signed package, in base64.
+    pub package: String,
+}
+
+/// A step of a chain, summed over the hosts that answer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StepStatus {
+    /// The function's name, or `appliance`.
+    pub name: String,
+    /// Packets that reached it.
+    pub packets: u64,
+    /// Those that it dropped.
+    pub drops: u64,
+    /// Those that its fail mode decided.
+    pub failures: u64,
+    /// The mean time of the sampled packets.
+    pub nanoseconds: u64,
+    /// The function's own counters.
+    pub counters: BTreeMap<String, u64>,
+    /// Whether all hosts find an instance healthy, by its endpoint `in`.
+    pub instances: BTreeMap<String, bool>,
+}

@@ -1,0 +1,71 @@
+//! Fetches missing packages from other nodes. Every node keeps all packages, because any workload may move to it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use overlay::function::Digest;
+use overlay::object::Kind;
+use rand::seq::SliceRandom as _;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::packages;
+use crate::reconcile::programmed::Waiter;
+use crate::reconcile::wire::{Request, Response};
+
+const CALL_MAX: Duration = Duration::from_secs(3);
+/// Between two looks at the objects, however often they change.
+const PAUSE: Duration = Duration::from_millis(200);
+/// Between two checks of the files.
+const REVIEW: Duration = Duration::from_secs(3600);
+/// Nodes to ask in one attempt.
+const ASKED_MAX: usize = 8;
+
+pub(crate) async fn run(waiter: Waiter) {
+    let (mut present, mut reviewed) = (BTreeSet::new(), Instant::now());
+    loop {
+        let mut changes = waiter.membership.changes();
+        let wanted = wanted(&waiter);
+        if reviewed.elapsed() >= REVIEW {
+            (present, reviewed) = (BTreeSet::new(), Instant::now());
+            if let Err(error) = waiter.packages.expire(&wanted) {
+                tracing::warn!(%error, "cannot delete unused packages");
+            }
+        }
+        for digest in &wanted - &present {
+            if waiter.packages.get(&digest).is_some() || fetch(&waiter, digest).await {
+                present.insert(digest);
+            }
+        }
+        sleep(PAUSE).await;
+        let _ = timeout(if wanted.is_subset(&present) { REVIEW } else { PAUSE }, changes.recv()).await;
+    }
+}
+
+fn wanted(waiter: &Waiter) -> BTreeSet<Digest> {
+    waiter.membership.read(|replica| {
+        let functions = replica
+            .scopes()
+            .flat_map(|scope| replica.intents_of(scope, Kind::Function.as_str()));
+        functions
+            .flat_map(|(_, versions)| versions.all())
+            .filter_map(packages::digest)
+            .collect()
+    })
+}
+
+async fn fetch(waiter: &Waiter, digest: Digest) -> bool {
+    let mut peers = waiter.live_peers();
+    peers.shuffle(&mut rand::rng());
+    for peer in peers.into_iter().take(ASKED_MAX) {
+        if let Ok(Response::Package(Some(bytes))) = waiter.call(peer, Request::Package(digest), CALL_MAX).await
+            && Digest::of(&bytes) == digest
+        {
+            return waiter
+                .store_package(bytes)
+                .await
+                .inspect_err(|error| tracing::warn!(%digest, %error))
+                .is_ok();
+        }
+    }
+    false
+}

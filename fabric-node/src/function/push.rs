@@ -1,0 +1,83 @@
+//! Checks a package, sends it to the other nodes and writes its Function.
+
+use std::time::Duration;
+
+use data_encoding::BASE64;
+use datapath::Tester;
+use futures::{StreamExt as _, stream};
+use overlay::function::Config;
+use overlay::object::FunctionSpec;
+use serde_json::json;
+
+use crate::api::backend::Author;
+use crate::api::types::chain::Push;
+use crate::api::types::error::ApiError;
+use crate::api::types::{Applied, Apply};
+use crate::objects::apply::apply;
+use crate::objects::store::ObjectStore;
+use crate::reconcile::wire::Request;
+
+const SEND_MAX: Duration = Duration::from_secs(3);
+const PARALLEL: usize = 32;
+
+pub(crate) async fn push(store: &ObjectStore, author: &Author, push: Push) -> Result<Applied, ApiError> {
+    let bytes = BASE64
+        .decode(push.package.as_bytes())
+        .map_err(|error| ApiError::bad_request(format!("package is not base64: {error}")))?;
+    let (spec, object) = FunctionSpec::of_package(&bytes).map_err(refused)?;
+    let objects = vec![json!({"kind": "Function", "domain": push.domain, "name": push.name, "spec": spec})];
+    // Only the code of a trusted signer reaches the ELF parser and the kernel.
+    apply(
+        store,
+        author,
+        Apply {
+            objects: objects.clone(),
+            dry_run: true,
+            ..Apply::default()
+        },
+        None,
+        0,
+    )
+    .await
+    .map_err(|error| {
+        error
+            .details
+            .first()
+            .map(|detail| refused(&detail.message))
+            .unwrap_or(error)
+    })?;
+    let verify = move || Tester::load(&object, &spec.manifest, &Config::blank(&spec.manifest)).map(drop);
+    tokio::task::spawn_blocking(verify)
+        .await
+        .map_err(refused)?
+        .map_err(refused)?;
+    store.waiter.store_package(bytes.clone()).await?;
+    // The package precedes the object, so that hosts switch without a gap. A node that misses it fetches it later.
+    let send = async |node| {
+        drop(
+            store
+                .waiter
+                .call(node, Request::StorePackage(bytes.clone()), SEND_MAX)
+                .await,
+        )
+    };
+    stream::iter(store.waiter.live_peers())
+        .for_each_concurrent(PARALLEL, &send)
+        .await;
+    apply(
+        store,
+        author,
+        Apply {
+            objects,
+            wait: true,
+            ..Apply::default()
+        },
+        None,
+        0,
+    )
+    .await
+}
+
+fn refused(cause: impl std::fmt::Display) -> ApiError {
+    ApiError::refused(format!("package refused: {cause}"))
+}

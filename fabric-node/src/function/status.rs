@@ -1,0 +1,116 @@
+//! Adds the hosts' counters and problems to the status of chains.
+
+use std::time::Duration;
+
+use datapath::{StepProblem, StepReport};
+use futures::future::join_all;
+use membership::id::Label;
+use overlay::object::{ChainSpec, Kind};
+use serde::Deserialize as _;
+
+use crate::api::types::chain::StepStatus;
+use crate::api::types::{Condition, Object};
+use crate::display::called;
+use crate::reconcile::programmed::Waiter;
+use crate::reconcile::wire::{Request, Response};
+
+const ASK_MAX: Duration = Duration::from_secs(1);
+
+/// The objects are of one kind and grouped by domain.
+pub(crate) async fn complete(waiter: &Waiter, kind: Kind, objects: &mut [Object]) {
+    if kind == Kind::Chain {
+        join_all(Vec::from_iter(
+            objects
+                .chunk_by_mut(|a, b| a.domain == b.domain)
+                .map(|chains| domain(waiter, chains)),
+        ))
+        .await;
+    }
+}
+
+async fn domain(waiter: &Waiter, chains: &mut [Object]) -> Option<()> {
+    let domain: Label = chains.first()?.domain.parse().ok()?;
+    let hosts = Vec::from_iter(waiter.hosts(&domain));
+    let answers = join_all(
+        hosts
+            .iter()
+            .map(|host| waiter.call(*host, Request::Steps(domain.clone()), ASK_MAX)),
+    )
+    .await;
+    let names = called(&hosts, &waiter.sight.names());
+    let reports = names.iter().zip(&answers).flat_map(|(host, answer)| {
+        let reports = if let Ok(Response::Steps(reports)) = answer {
+            &reports[..]
+        } else {
+            &[]
+        };
+        reports.iter().map(move |it| (host, it))
+    });
+    for chain in chains {
+        for (index, step) in ChainSpec::deserialize(&chain.spec).ok()?.steps.iter().enumerate() {
+            let own = reports
+                .clone()
+                .filter(|(_, it)| it.place.1.as_str() == chain.name && it.place.2 == index && it.name == step.name());
+            chain.status.steps.push(sum(step.name(), own.clone().map(|(_, it)| it)));
+            chain
+                .status
+                .conditions
+                .extend(own.flat_map(|(host, it)| conditions(host, it)));
+        }
+    }
+    Some(())
+}
+
+fn sum<'a>(name: String, reports: impl Iterator<Item = &'a StepReport>) -> StepStatus {
+    let (mut status, mut samples) = (
+        StepStatus {
+            name,
+            ..StepStatus::default()
+        },
+        0,
+    );
+    for report in reports {
+        status.packets += report.packets;
+        status.drops += report.drops;
+        status.failures += report.failures;
+        status.nanoseconds += report.nanoseconds;
+        samples += report.samples;
+        for (name, count) in &report.counters {
+            status
+                .counters
+                .entry(name.clone())
+                .and_modify(|it| *it = it.wrapping_add(*count))
+                .or_insert(*count);
+        }
+        for (name, healthy) in &report.instances {
+            *status.instances.entry(name.clone()).or_insert(true) &= healthy;
+        }
+    }
+    status.nanoseconds /= samples.max(1);
+    status
+}
+
+fn conditions(host: &str, report: &StepReport) -> impl Iterator<Item = Condition> {
+    let problem = report.problem.iter().map(|problem| {
+        let reason = match problem {
+            StepProblem::PackageMissing => "PackageMissing",
+            StepProblem::LoadFailed(_) => "LoadFailed",
+            StepProblem::OverBudget => "OverBudget",
+        };
+        (reason, problem.to_string())
+    });
+    let unhealthy = report
+        .instances
+        .iter()
+        .filter(|(_, healthy)| !**healthy)
+        .map(|(name, _)| {
+            (
+                "InstanceUnhealthy",
+                format!("instance {name} does not pass the health probe, a ping from 169.254.0.1 to 169.254.0.2"),
+            )
+        });
+    problem.chain(unhealthy).map(move |(reason, text)| Condition {
+        reason: reason.into(),
+        message: format!("step {} ({}) on {host}: {text}", report.place.2, report.name),
+    })
+}
