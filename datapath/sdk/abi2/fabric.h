@@ -170,7 +170,8 @@ enum { FABRIC_CONTINUE, FABRIC_BREAK };
 /* Calls `body` up to `count` times. `context` must point to the stack; see fabric_unknown(). */
 FABRIC_INLINE void fabric_loop(u32 count, long (*body)(u32 index, void *context), void *context)
 {
-	((long (*)(u32, void *, void *, u64))181)(count, body, context, 0);
+	/* The kernel inlines bpf_loop and then reads all 64 bits of the count. */
+	((long (*)(u64, void *, void *, u64))181)(count, body, context, 0);
 }
 
 /* Hides a value from the verifier. Use it to initialize stack variables that a loop body changes: Linux 6.1 checks
@@ -315,21 +316,22 @@ FABRIC_INLINE struct fabric_name *fabric_name_buffer(void)
 /* Appends a character in lower case. A zero byte would end the key, so it becomes '?'. */
 FABRIC_INLINE void fabric_name_push(struct fabric_name *name, u8 byte)
 {
-	u64 index = name->length++;
+	u64 index = FABRIC_NAME_MAX - 1 - name->length++;
 	if (byte >= 'A' && byte <= 'Z')
 		byte += 'a' - 'A';
+	FABRIC_BARRIER(index);
 	if (index < FABRIC_NAME_MAX)
-		name->bytes[sizeof(struct fabric_list_key) - 2 - index] = byte ? byte : '?';
+		name->bytes[__builtin_offsetof(struct fabric_list_key, data) + index] = byte ? byte : '?';
 }
 
 /* Matches a name without a trailing dot. A name over FABRIC_NAME_MAX bytes is in no list. */
 FABRIC_INLINE int fabric_has_name(struct fabric_list list, struct fabric_name *name)
 {
-	u64 length = name->length;
-	FABRIC_BARRIER(length);
-	if (length > FABRIC_NAME_MAX)
+	u64 start = FABRIC_NAME_MAX - name->length;
+	FABRIC_BARRIER(start);
+	if (start > FABRIC_NAME_MAX)
 		return 0;
-	return fabric_has_key(list, (void *)&name->bytes[FABRIC_NAME_MAX - length], length + 1);
+	return fabric_has_key(list, (void *)&name->bytes[start], name->length + 1);
 }
 
 /* ---- Requests, which need the capability `write` ---- */

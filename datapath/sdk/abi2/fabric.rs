@@ -273,7 +273,7 @@ impl List {
     #[inline(always)]
     fn has_bytes(self, bytes: &[u8]) -> bool {
         let Some(buffers) = buffers() else { return false };
-        fill(&buffers.key[5..], bytes);
+        fill(&buffers.key[KEY_DATA..], bytes);
         self.has_key(&buffers.key, bytes.len())
     }
 
@@ -305,9 +305,10 @@ impl Name {
     #[inline(always)]
     pub fn push(&self, byte: u8) {
         let byte = if byte == 0 { b'?' } else { byte.to_ascii_lowercase() };
-        let index = barrier(self.length.replace(self.length.get() + 1));
+        self.length.set(self.length.get() + 1);
+        let index = barrier(NAME_MAX.wrapping_sub(self.length.get()));
         if index < NAME_MAX {
-            self.bytes[size_of::<ListKey>() - 2 - index].set(byte);
+            self.bytes[KEY_DATA + index].set(byte);
         }
     }
 }
@@ -340,8 +341,10 @@ pub fn repeat<F: FnMut(u32) -> ControlFlow<()>>(count: u32, body: F) {
     }
     // The extra byte gives a closure without captures an address on the stack.
     let (callback, mut context) = (call::<F> as *const (), (body, 0));
+    // The kernel inlines bpf_loop and then reads all 64 bits of the count.
+    let count = u64::from(count);
     // SAFETY: bpf_loop passes the context to the callback and does not keep it.
-    unsafe { helper!(181(count => u32, callback => *const (), &mut context => *mut (F, u8), 0 => u64) -> i64) };
+    unsafe { helper!(181(count => u64, callback => *const (), &mut context => *mut (F, u8), 0 => u64) -> i64) };
 }
 
 /// Hides a value from the verifier. Use it to initialize local variables that the body of [`repeat`] changes:
@@ -394,7 +397,7 @@ impl<K: Plain, V: Plain> Map<K, V> {
     pub fn get(&self, key: &K) -> Option<V> {
         let value = ptr::NonNull::new(self.pointer(key))?;
         // SAFETY: the kernel keeps the value allocated during this run, and all bit patterns are valid.
-        Some(unsafe { value.read_volatile() })
+        Some(unsafe { value.read() })
     }
 
     /// Returns whether there was room.
@@ -470,7 +473,8 @@ struct Edit {
 }
 
 /// Prefix length (4 bytes), list ID (1 byte) and data.
-type ListKey = [Cell<u8>; 260];
+type ListKey = [Cell<u8>; KEY_DATA + 255];
+const KEY_DATA: usize = 5;
 
 /// Buffers that are too large for the stack.
 #[repr(C)]
@@ -502,6 +506,39 @@ fn fill(cells: &[Cell<u8>], bytes: &[u8]) {
 fn barrier(value: usize) -> usize {
     // SAFETY: the pointer comes from a reference.
     unsafe { ptr::read_volatile(&value) }
+}
+
+/// The compiler emits calls to these functions, and the BPF target does not link them.
+/// Volatile accesses keep it from turning their loops into such calls again.
+#[cfg(target_arch = "bpf")]
+mod builtins {
+    #[unsafe(no_mangle)]
+    unsafe extern "C" fn memset(to: *mut u8, byte: i32, length: usize) {
+        for index in 0..length {
+            // SAFETY: the caller passes `length` writable bytes.
+            unsafe { to.wrapping_add(index).write_volatile(byte as u8) };
+        }
+    }
+
+    #[unsafe(no_mangle)]
+    unsafe extern "C" fn memcpy(to: *mut u8, from: *const u8, length: usize) {
+        for index in 0..length {
+            // SAFETY: the caller passes `length` readable and writable bytes.
+            unsafe { to.wrapping_add(index).write_volatile(*from.wrapping_add(index)) };
+        }
+    }
+
+    #[unsafe(no_mangle)]
+    unsafe extern "C" fn memmove(to: *mut u8, from: *const u8, length: usize) {
+        if to.cast_const() <= from {
+            // SAFETY: this memcpy runs forwards, so it reads each byte before overwriting it.
+            return unsafe { memcpy(to, from, length) };
+        }
+        for index in (0..length).rev() {
+            // SAFETY: the caller passes `length` readable and writable bytes.
+            unsafe { to.wrapping_add(index).write_volatile(*from.wrapping_add(index)) };
+        }
+    }
 }
 
 /// The verifier rejects this loop, so a function that can panic does not load.
