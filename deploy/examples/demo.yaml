@@ -1,6 +1,6 @@
-# Two tenants whose networks look the same: domains red and blue with equal subnets and equal workload addresses.
-# `web-K` is meant for host fabK: deploy/lab.sh attaches an endpoint whose name ends in -K there. One address,
-# 10.0.0.99, is in blue only: whoever reaches it from red has broken the isolation.
+# Two tenants, red and blue, with identical subnets and workload addresses.
+# deploy/lab.sh attaches an endpoint whose name ends in -K on host fabK.
+# 10.0.0.99 exists only in blue, so it must be unreachable from red.
 ---
 kind: Domain
 name: red

@@ -1,23 +1,21 @@
-# Every kind with every field: the manual of manifests. `fabricctl apply -f deploy/examples/fields.yaml` takes it as it
-# is. A commented field shows its default, or says what the fabric does without it. A field that is not here is an error.
+# Manifest reference: every kind with every field. Apply it with `fabricctl apply -f deploy/examples/fields.yaml`.
+# Commented-out fields are optional and show a default or an example. Unknown fields are errors.
 #
-# A file has any number of documents, in any order. All of a domain is changed or nothing of it. Objects that are not
-# named stay as they are; a field that is left out goes back to its default, but `vni` and `mac`, which stay. Names are 1
-# to 63 characters of a-z, 0-9 and '-'. Beside `name` may stand `version`, as `get -o yaml` writes it: then the object is
-# changed only if that is its version still.
+# A file holds up to 10,000 documents and 4 MiB, in any order. An apply is atomic per domain, and changes at most 256
+# objects in each. Unlisted objects are kept. Omitted fields revert to their defaults, except `vni` and `mac`.
+# Names have 1 to 63 characters from a-z, 0-9 and '-'. With a top-level `version`, as written by `get -o yaml`, the
+# object is changed only if it still has that version.
 ---
 kind: Domain
 name: example
 spec:
-  # For people: up to 256 characters.
+  # Up to 256 characters.
   description: A tenant
 
-  # deny or allow: what happens to a connection of which no rule of a SecurityPolicy speaks. Without `allow` only what a
-  # rule allows is forwarded. Without it: deny.
+  # deny (default) or allow: the verdict for connections that no SecurityPolicy rule decides.
   defaultPolicy: allow
 
-  # vxlan (RFC 7348) or geneve (RFC 8926): how packets travel between hosts. A change drops packets until every host has
-  # changed.
+  # vxlan (RFC 7348) or geneve (RFC 8926). Changing it drops packets until all hosts have applied the change.
   #encapsulation: vxlan
 ---
 kind: Network
@@ -27,17 +25,16 @@ spec:
   # Up to 256 characters. Needs cluster version 3.
   #description: Web servers
 
-  # One to eight, which overlap neither each other nor others of the domain. Other domains may have the same ones.
+  # 1 to 8. Subnets must not overlap within a domain; other domains may reuse them.
   subnets: [10.0.0.0/24, "fd00::/64"]
 
-  # Number of the segment on the wire, 1 to 16773119. Without it the fabric chooses one that is free.
+  # 1 to 16773119. Default: a free VNI.
   #vni: 4711
 
-  # Largest IP packet, 1280 to 9150. Without it: the smallest underlay MTU of all hosts less 70.
+  # 1280 to 9150. Default: the smallest underlay MTU of all hosts minus 70.
   #mtu: 1430
 
-  # What happens to a frame to a MAC address, or to a question for an IP address, that nobody in the network has: drop, or
-  # flood: it goes to everybody in the network, as a broadcast does.
+  # drop or flood. Applies to frames for unknown MAC addresses, and to ARP and ND requests for unknown IP addresses.
   #unknownUnicast: drop
 
   # The rest needs cluster version 4; see deploy/guide/workloads.md.
@@ -59,20 +56,19 @@ spec:
 
   network: front
 
-  # Up to 16. For each subnet in which none is given, one is given out: IPv6 when the endpoint is written, IPv4 when it
-  # is attached.
+  # Up to 16. Each subnet without one gets an automatic address: IPv6 on apply, IPv4 on attach.
   addresses: [10.0.0.11]
 
-  # Without it, computed from domain and name: it stays the same wherever the endpoint goes.
+  # Default: derived from domain and name, so it is the same on every host.
   #mac: 02:00:00:00:00:01
 
-  # Names of the nodes on which it may be attached; all of them if none is named.
+  # Nodes on which it may be attached. Default: all.
   #allowedHosts: [host-1, host-2]
 
-  # Up to 32; policies say by them whom they concern.
+  # Up to 32, for selectors.
   #labels: { app: web }
 
-  # Up to 64 addresses and prefixes that it may send from besides its own, as a router or an appliance does.
+  # Up to 64 additional source addresses and prefixes, for routers and appliances.
   # From cluster version 4 on, several endpoints may list the same one.
   #allowedAddresses: [10.0.0.100, 192.168.0.0/16]
 
@@ -92,7 +88,7 @@ name: back
 spec:
   subnets: [10.0.1.0/24]
 ---
-# Joins networks of the domain, on every host alike. Its address in a subnet is the subnet's first one.
+# A distributed router. It has the first address of each subnet.
 kind: Router
 domain: example
 name: core
@@ -108,46 +104,46 @@ spec:
     # One to eight next hops of the prefix's family: addresses of endpoints in these networks. Flows are spread over them.
     - prefix: 192.168.0.0/16
       via: [10.0.0.11]
-    # What goes there is dropped.
+    # Drops matching packets.
     - prefix: 10.0.0.0/8
       blackhole: true
 ---
-# A connection needs to be let through at both of its ends: by egress where it is opened, by ingress where it arrives.
-# Answers belong to their connection. A change is in force for established connections at once.
+# A connection must be allowed by the initiator's egress rules and the receiver's ingress rules.
+# Replies need no rule. Changes also apply to established connections immediately.
 kind: SecurityPolicy
 domain: example
 name: web
 spec:
-  # 0 to 65535: of several policies, the rules of the higher priority are asked first; then by name.
+  # 0 to 65535. Policies are evaluated by descending priority, then by name.
   #priority: 1000
 
-  # Whose connections it speaks of, by labels: all that are named must hold. {} is every endpoint.
+  # Selects the endpoints that match all of these terms. {} selects every endpoint.
   appliesTo:
     matchLabels: { app: web }
     # In and NotIn take values, Exists and DoesNotExist none.
     #matchExpressions:
     #  - { key: tier, operator: In, values: [front] }
 
-  # Up to 256 rules in all; the first one that matches decides. What none matches, the next policy is asked, at last the
-  # domain.
+  # Up to 256 rules in total; the first match decides. If no rule matches, the next policy applies, then defaultPolicy.
   ingress:
-      # allow, deny or audit (counts its packets and asks on).
+      # allow, deny or audit (count and continue).
     - action: allow
-      # Without it: anybody. Either a selector of endpoints, or up to 64 cidrs; `cidrs: []` is nobody.
+      # Either an endpoint selector or up to 64 cidrs. Default: any source. `cidrs: []` matches nothing.
       from:
         cidrs: [10.0.0.0/8]
       # any, tcp, udp, sctp, icmp or a number.
       protocol: tcp
-      # With tcp, udp and sctp: up to 16 ports and ranges of the destination. Without it: all.
+      # For tcp, udp and sctp: up to 16 destination ports or ranges. Default: all.
       ports: ["80", "8000-8999"]
       description: From inside
     - action: allow
       protocol: icmp
-      # Without them: every type and code.
+      # Default: every type and code. icmp also covers ICMPv6, but the numbers are not translated:
+      # type 8 matches only IPv4 ping, and IPv6 ping needs a second rule with type 128.
       icmpType: 8
       #icmpCode: 0
     - action: audit
-  # The same with `to` in the place of `from`.
+  # Like ingress, with `to` instead of `from`.
   egress:
     - action: deny
       to:

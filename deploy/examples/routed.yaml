@@ -1,5 +1,5 @@
-# A tenant with two networks, a router between them, and rules. `web` is reached by anybody on TCP port 80, `db` by `web`
-# only, on TCP port 5432; all else is denied, over IPv4 and IPv6 alike. In the lab, from the repository's folder:
+# A tenant with two routed networks and policies. Any source may reach `web` on TCP port 80, and only `web` may reach
+# `db`, on TCP port 5432. All other IPv4 and IPv6 traffic is denied. To try it in the lab, from the repository root:
 #
 #   deploy/lab.sh exec fab1 -- fabricctl apply -f deploy/examples/routed.yaml --wait
 #   deploy/lab.sh attach fab1 shop/web-1
@@ -25,17 +25,17 @@ name: back
 spec:
   subnets: [10.10.2.0/24, "fd10:2::/64"]
 ---
-# Every host routes what its workloads send; the gateways are 10.10.1.1, 10.10.2.1, fd10:1::1 and fd10:2::1.
+# Each host routes its own workloads' packets. The router has 10.10.1.1, 10.10.2.1, fd10:1::1 and fd10:2::1.
 kind: Router
 domain: shop
 name: core
 spec:
   networks: [front, back]
   routes:
-    # What the tenant has nowhere is dropped here, whatever other routes come later.
+    # Drops traffic to unused parts of the tenant's range, even if a default route is added.
     - { prefix: 10.10.0.0/16, blackhole: true }
 ---
-# A connection needs a rule at both of its ends. What is opened is not limited here, what is accepted is.
+# A connection must be allowed at both ends. This example allows all egress and restricts ingress.
 kind: SecurityPolicy
 domain: shop
 name: open
