@@ -17,6 +17,8 @@ spec:
 
   # vxlan (RFC 7348) or geneve (RFC 8926). Changing it drops packets until all hosts have applied the change.
   #encapsulation: vxlan
+  # The keys whose function packages the domain may run.
+  #trustedSigners: ["ed25519:ea4a6c63e29c520abef5507b132ec5f9954776aebebe7b92421eea691446d22c"]
 ---
 kind: Network
 domain: example
@@ -199,3 +201,23 @@ spec:
   # none or clientAddress.
   #affinity: none
   #healthCheck: { type: http, port: 8080, path: /healthz, interval: 1s }
+
+---
+# A Function is not written by hand: `fabricctl function push` creates it.
+kind: Chain
+domain: example
+name: web
+spec:
+  #description: Limits for web servers
+  appliesTo:
+    matchLabels: { app: web }
+  # ingress, egress or both.
+  #direction: both
+  steps:
+    - function: builtin/rate-limit
+      config: { bitsPerSecond: 50000000 }
+      # closed or open.
+      #failMode: closed
+      #timeBudget: 100us
+    #- { function: builtin/mirror, mirrorTo: ids }
+    #- appliance: { instances: [{ in: fw-in, out: fw-out }], healthCheck: true }

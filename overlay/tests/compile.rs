@@ -104,6 +104,7 @@ fn show(forwarding: &Forwarding) -> Mapping {
         conditions,
         names: _,
         edge: _,
+        chains: _,
     } = forwarding;
     let networks = networks.iter().map(|(name, s)| {
         let router = s.router.as_ref().map(|router| format!(", router {router}"));

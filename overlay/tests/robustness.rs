@@ -105,6 +105,7 @@ fn model() -> (Model, Ingress, NodeId) {
         conditions: BTreeMap::new(),
         names: Default::default(),
         edge: Default::default(),
+        chains: Default::default(),
     };
     let host = Host {
         vtep: Some(vtep(1)),

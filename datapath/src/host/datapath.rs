@@ -151,6 +151,7 @@ impl Datapath {
             conditions: BTreeMap::new(),
             names: BTreeMap::new(),
             edge: Default::default(),
+            chains: Default::default(),
         };
         self.apply(&nothing).await.map(|_| ())
     }

@@ -88,6 +88,7 @@ pub(crate) fn forwarding(domain: &str) -> Forwarding {
         conditions: BTreeMap::new(),
         names: Default::default(),
         edge: Default::default(),
+        chains: Default::default(),
     }
 }
 

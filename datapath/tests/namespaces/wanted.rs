@@ -88,6 +88,7 @@ pub(crate) fn domain(name: &str, number: u32, workloads: &[&Workload], host: &Ho
         conditions: [].into(),
         names: Default::default(),
         edge: Default::default(),
+        chains: Default::default(),
     };
     for workload in workloads {
         let mac = Mac::try_from(workload.mac(number)).expect("a unicast address");

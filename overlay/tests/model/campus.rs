@@ -146,6 +146,7 @@ fn forwarding(here: &str) -> Forwarding {
         conditions: BTreeMap::new(),
         names: Default::default(),
         edge: Default::default(),
+        chains: Default::default(),
     };
     for who in ALL {
         place(&mut forwarding, here, who);

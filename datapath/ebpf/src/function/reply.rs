@@ -49,7 +49,7 @@ fn pseudo_header(headers: &Headers, length: u32) -> u64 {
         + u64::from((length + u32::from(headers.protocol)).to_be())
 }
 
-#[inline(never)]
+#[inline(always)]
 fn transport(packet: &mut Packet, headers: &Headers, payload: u32) -> Result<(), Reason> {
     let offset = usize::from(headers.transport as u8);
     if headers.protocol == protocol::UDP {

@@ -106,6 +106,7 @@ pub(crate) fn forwarding(name: &str, domain: u8, sketch: &Domains) -> Forwarding
         conditions: BTreeMap::new(),
         names: Default::default(),
         edge: Default::default(),
+        chains: Default::default(),
     };
     for index in (0..2).filter(|index| sketch.networks[*index]) {
         let segment = forwarding::Segment {

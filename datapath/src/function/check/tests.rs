@@ -106,7 +106,7 @@ fn loaded(bytes: &[u8]) -> Result<(), String> {
 
 #[test]
 fn functions_that_call_each_other_are_linked() {
-    let (object, _) = build(&object_of(200, FUNCTION)).expect("it is one");
+    let (object, _) = build(&object_of(200, FUNCTION), None).expect("it is one");
     let entry = object.programs.values().next().expect("a program").function_key();
     assert_eq!(object.functions[&entry].instructions.len(), 2 * 201);
 }

@@ -5,8 +5,8 @@ use datapath_common::step::{self as map, StepCounts};
 use overlay::forwarding::chain::{Call, Step, StepAction};
 use overlay::object::FunctionSpec;
 
+use super::Steps;
 use super::status::StepProblem;
-use super::{Steps, full};
 use crate::bpf::maps::Maps;
 use crate::bpf::object;
 use crate::error::Error;
@@ -65,7 +65,7 @@ impl Steps {
             .filter_map(|slot| maps.steps.get(&slot).ok()?)
             .find(|it| (it.domain, it.id) == (domain, step.id));
         let (slot, entry) = (
-            self.slots.free().ok_or(full("STEPS"))?,
+            self.slots.free().ok_or(Error::Full { table: "STEPS" })?,
             lower(step, domain, &previous.unwrap_or(map::Step::ZERO)),
         );
         let reset = self.counts.get(&slot, 0).and_then(|cpus| {

@@ -16,8 +16,8 @@ use aya::maps::{MapData, PerCpuArray};
 use datapath_common::abi::Context;
 use datapath_common::slot;
 use datapath_common::step::{
-    Binding, LEG_LIST_SHIFT, LEG_NEEDS_DEVICE, STEP_APPLIANCE, STEP_MIRRORS, STEP_SLOTS, STEP_WRITES, STEPS_MAX,
-    StepCounts, StepList,
+    Binding, LEG_LIST_SHIFT, LEG_NEEDS_DEVICE, STEP_APPLIANCE, STEP_MIRRORS, STEP_WRITES, STEPS_MAX, StepCounts,
+    StepList,
 };
 use membership::id::Label;
 use overlay::forwarding::Forwarding;
@@ -145,7 +145,9 @@ impl Steps {
         }
         let list: StepList = std::array::from_fn(|index| steps.get(index).map_or(0, |it| it.slot));
         let known = self.lists.iter().find(|(_, it)| **it == list).map(|(index, _)| index);
-        let index = known.or_else(|| self.lists.free()).ok_or(full("STEP_LISTS"))?;
+        let index = known
+            .or_else(|| self.lists.free())
+            .ok_or(Error::Full { table: "STEP_LISTS" })?;
         if known.is_none() {
             maps.step_lists.put(&[(index, list)]).map_err(|stopped| stopped.error)?;
         }
@@ -154,13 +156,6 @@ impl Steps {
             .iter()
             .any(|it| it.flags & (STEP_WRITES | STEP_MIRRORS | STEP_APPLIANCE) != 0);
         Ok(index << LEG_LIST_SHIFT | if needs_device { LEG_NEEDS_DEVICE } else { 0 } | ((1 << steps.len()) - 1))
-    }
-}
-
-fn full(table: &'static str) -> Error {
-    Error::Full {
-        table,
-        most: STEP_SLOTS,
     }
 }
 

@@ -171,6 +171,7 @@ mod tests {
                 destination: [0; 16],
                 ports: 0,
                 exit: 0,
+                legs: [0; 2],
             },
         }
     }

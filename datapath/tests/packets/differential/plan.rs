@@ -151,6 +151,7 @@ impl Plan {
                 description: Description::default(),
                 default_policy: self.default_policy,
                 encapsulation: self.encapsulation,
+                trusted_signers: Default::default(),
             },
             stamp,
             networks: networks
@@ -164,6 +165,8 @@ impl Plan {
             hosts: hosts.clone(),
             unreadable: BTreeMap::new(),
             edge: Default::default(),
+            chains: Default::default(),
+            functions: Default::default(),
         }
     }
 

@@ -79,12 +79,13 @@ fn lost(peer: &LostPeer) -> Vec<String> {
 }
 
 fn reasons(conditions: &[Condition]) -> String {
-    joined(
-        &conditions
+    let mut seen = std::collections::BTreeSet::new();
+    joined(&Vec::from_iter(
+        conditions
             .iter()
-            .map(|condition| condition.reason.clone())
-            .collect::<Vec<_>>(),
-    )
+            .map(|it| it.reason.clone())
+            .filter(|it| seen.insert(it.clone())),
+    ))
 }
 
 pub(crate) fn peers(peers: &[Peer]) -> String {

@@ -5,6 +5,8 @@
 //!
 //! Names begin with `fabric_`; times are seconds, shares are 0 to 1. Labels that name nobody are empty.
 
+mod chains;
+
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
@@ -82,6 +84,7 @@ pub(crate) struct Said {
     /// Objects and facts.
     pub(crate) records: BTreeMap<Scope, (usize, usize)>,
     pub(crate) gateways: Vec<Report>,
+    pub(crate) steps: Vec<datapath::StepReport>,
     pub(crate) edges: BTreeMap<DomainName, Arc<Edge>>,
 }
 
@@ -295,6 +298,7 @@ impl Collector for Said {
         self.domains(&mut page)?;
         self.traffic(&mut page)?;
         self.edge(&mut page)?;
+        chains::write(&self.steps, &mut page)?;
         self.others(&mut page)
     }
 }
@@ -381,9 +385,9 @@ mod tests {
 
     fn said() -> Said {
         Said {
-            status: read(include_str!("../tests/golden/status.json")),
-            drops: read(include_str!("../tests/golden/drops.json")),
-            peers: read(include_str!("../tests/golden/peers.json")),
+            status: read(include_str!("../../tests/golden/status.json")),
+            drops: read(include_str!("../../tests/golden/drops.json")),
+            peers: read(include_str!("../../tests/golden/peers.json")),
             records: [
                 (Scope::System, (0, 2)),
                 (Scope::Domain("red".parse().expect("a label")), (5, 3)),
@@ -391,6 +395,7 @@ mod tests {
             .into(),
             gateways: Vec::new(),
             edges: BTreeMap::new(),
+            steps: Default::default(),
         }
     }
 
