@@ -173,9 +173,8 @@ async fn who_is_gone_for_good_is_removed_and_holds_nothing_up() {
     assert_eq!(decided(|| a.remove_node("three")).await, gone);
     until("it is no member", || a.upgrade().nodes.len() == 2).await;
     assert_eq!(decided(|| a.finish_upgrade()).await, 2);
-    until("the other knows", || agreed(&b) == 2).await;
-    assert_eq!(decided(|| a.finish_upgrade()).await, 3);
-    assert!(matches!(a.finish_upgrade().await, Err(DecreeError::Newest(3))));
+    for next in 3..=Versions::OWN.max() { until("the other knows", || agreed(&b) == next - 1).await; assert_eq!(decided(|| a.finish_upgrade()).await, next); }
+    assert!(matches!(a.finish_upgrade().await, Err(DecreeError::Newest(_))));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -447,7 +447,7 @@ fn the_manual_of_manifests_has_every_kind() {
         .iter()
         .map(|document| document.object.kind())
         .collect();
-    for kind in Kind::ALL {
-        assert!(kinds.contains(&kind), "{kind} is missing");
+    // `fabricctl function push` writes Functions.
+for kind in Kind::ALL.into_iter().filter(|kind| *kind != Kind::Function) { assert!(kinds.contains(&kind), "{kind} is missing");
     }
 }
