@@ -173,7 +173,10 @@ async fn who_is_gone_for_good_is_removed_and_holds_nothing_up() {
     assert_eq!(decided(|| a.remove_node("three")).await, gone);
     until("it is no member", || a.upgrade().nodes.len() == 2).await;
     assert_eq!(decided(|| a.finish_upgrade()).await, 2);
-    for next in 3..=Versions::OWN.max() { until("the other knows", || agreed(&b) == next - 1).await; assert_eq!(decided(|| a.finish_upgrade()).await, next); }
+    for next in 3..=Versions::OWN.max() {
+        until("the other knows", || agreed(&b) == next - 1).await;
+        assert_eq!(decided(|| a.finish_upgrade()).await, next);
+    }
     assert!(matches!(a.finish_upgrade().await, Err(DecreeError::Newest(_))));
 }
 

@@ -448,6 +448,7 @@ fn the_manual_of_manifests_has_every_kind() {
         .map(|document| document.object.kind())
         .collect();
     // `fabricctl function push` writes Functions.
-for kind in Kind::ALL.into_iter().filter(|kind| *kind != Kind::Function) { assert!(kinds.contains(&kind), "{kind} is missing");
+    for kind in Kind::ALL.into_iter().filter(|kind| *kind != Kind::Function) {
+        assert!(kinds.contains(&kind), "{kind} is missing");
     }
 }

@@ -186,8 +186,11 @@ fn check(lab: &Lab) -> Result<()> {
         let id = container.name.clone();
         let plugin = plugin.with("prevResult", plugin.call("ADD", Some(&id))?);
         plugin.call("CHECK", Some(&id))?;
-        container.ip(damage)?;
-        plugin.error("CHECK", Some(&id)).context(damage)?;
+        // The daemon may repair the interface before CHECK looks.
+        eventually(damage, || {
+            container.ip(damage)?;
+            plugin.error("CHECK", Some(&id))
+        })?;
         drop(container);
         plugin.call("DEL", Some(&id))?;
     }

@@ -90,10 +90,10 @@ fn is_configured(tenant: Tenant<'_>, vm: &Vm<'_>) -> Result<()> {
     shows(vm, "address", &["10.1.0.12/24", "fd01::c/128"])?;
     shows(vm, "-4 route", &["default via 10.1.0.1 "])?;
     shows(vm, "-6 route", &["fd01::/64 dev eth0", "default via fe80::1 "])?;
-    contains(
-        &output(&vm.netns, "cat", "/proc/sys/net/ipv6/conf/eth0/mtu")?,
-        &["1400"],
-    )?;
+    // The kernel sets the advertised MTU on the interface, and dhcpcd on its routes.
+    let mtu = output(&vm.netns, "cat", "/proc/sys/net/ipv6/conf/eth0/mtu")?
+        + &output(&vm.netns, "ip", "-6 route show default")?;
+    contains(&mtu, &["1400"])?;
     lacks(&output(&vm.netns, "ip", "-6 address show scope global")?, &["/64"])?;
     tenant.apply(&[ingress("{action: allow}")])?;
     reaches(&vm.netns, &Vm::start(tenant, FAR, "fab2")?.netns, &FAR.addresses())
