@@ -3,6 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::types::text::excerpt;
+use crate::types::suggest;
 use super::{DOCUMENTS_MAX, TEXT_MAX};
 use crate::object::Kind;
 use crate::object::kind::UnknownKind;
@@ -109,14 +111,70 @@ pub enum Cause {
     /// A value that cannot be; the text says why.
     #[error("{0}")]
     Value(String),
-    /// A kind's name in another spelling than manifests use.
+    /// A kind's name in another spelling than manifests use. `parse` accepts any case and never returns it.
     #[error("write the kind as {0}")]
     KindSpelling(Kind),
+/// A key that one mapping has twice.
+#[error("duplicate field `{}`; {}", excerpt(.0), duplicate_hint(.0))]
+Duplicate(String),
+/// Too many values, counting each use of an alias.
+#[error("the document is too large, counting each use of an alias")]
+DocumentTooLarge,
 }
 
 fn meant(nearest: Option<&str>, known: &[String]) -> String {
     match nearest {
         Some(name) => format!("did you mean `{name}`?"),
         None => format!("the fields there are `{}`", known.join("`, `")),
+    }
+}
+
+fn duplicate_hint(key: &str) -> &'static str {
+    match key {
+        "kind" => "put a line with --- between two documents",
+        _ => "a key has one value. To select by several values of a label, use matchExpressions with `operator: In`",
+    }
+}
+
+/// An error within one document. It gains its path and line on the way out.
+#[derive(Debug, thiserror::Error)]
+#[error("{cause}")]
+pub(super) struct Failure {
+    pub(super) path: String,
+    pub(super) line: Option<usize>,
+    pub(super) cause: Cause,
+}
+
+impl Failure {
+    pub(super) fn new(cause: Cause, line: usize) -> Self {
+        Self { line: Some(line), ..cause.into() }
+    }
+
+    /// Prepends a key or an index to the path.
+    pub(super) fn within(self, step: &str, line: usize) -> Self {
+        let dot = if self.path.is_empty() || self.path.starts_with('[') { "" } else { "." };
+        Self { path: format!("{}{dot}{}", excerpt(step), self.path), line: self.line.or(Some(line)), ..self }
+    }
+}
+
+impl From<Cause> for Failure {
+    fn from(cause: Cause) -> Self {
+        Self { path: String::new(), line: None, cause }
+    }
+}
+
+impl serde::de::Error for Failure {
+    fn custom<T: fmt::Display>(message: T) -> Self {
+        Cause::Value(excerpt(&message.to_string())).into()
+    }
+
+    fn missing_field(field: &'static str) -> Self {
+        Cause::Missing(field).into()
+    }
+
+    fn unknown_field(field: &str, known: &'static [&'static str]) -> Self {
+        let given = excerpt(field);
+        let nearest = suggest::nearest(&given, known.iter().copied()).map(str::to_owned);
+        Cause::UnknownField { given, nearest, known: known.iter().map(ToString::to_string).collect() }.into()
     }
 }

@@ -1,65 +1,97 @@
-//! Documents of a JSON text: one, several behind each other, or an array of them.
+//! Builds trees from JSON: one document, several in a row, or an array of them.
 
+use std::fmt;
+
+use serde::de::{Error as _, MapAccess, SeqAccess, Visitor};
+use serde::Deserializer as _;
+use serde_json::Deserializer;
 use serde_json::value::RawValue;
 
-use super::document;
-use super::locate;
+use super::error::Failure;
+use super::tree::{DEPTH_MAX, NODES_MAX, Node};
 use super::{Cause, Reader};
 
-/// Whether the text begins as only JSON does.
-pub(super) fn looks_like(text: &str) -> bool {
-    let text = text.trim_start();
-    text.starts_with('[')
-        || text
-            .strip_prefix('{')
-            .is_some_and(|rest| rest.trim_start().starts_with(['"', '}']))
+/// Whether the text is JSON. Anything else is left to the YAML parser, except for damaged JSON lines.
+pub(super) fn is_json(text: &str) -> bool {
+    let mut values = Deserializer::from_str(text).into_iter::<&RawValue>();
+    text.trim_start().starts_with(['[', '{']) && values.next().is_some_and(|it| it.is_ok()) && {
+        let rest = text[values.byte_offset()..].trim_start();
+        rest.is_empty() || rest.starts_with(['[', '{'])
+    }
 }
 
-pub(super) fn read(text: &str, reader: &mut Reader) {
-    let mut number = 0;
-    for value in serde_json::Deserializer::from_str(text).into_iter::<&RawValue>() {
-        let values = match value.and_then(elements) {
-            Ok(values) => values,
-            Err(error) => {
-                let place = reader.place(number + 1, Some(error.line()));
-                return reader.fail(place, Cause::Syntax(error.to_string()));
+pub(super) fn read(text: &str, reader: &mut Reader) -> Result<(), Failure> {
+    let mut builder = Builder { rest: text, line: 1, nodes: 0 };
+    for value in Deserializer::from_str(text).into_iter::<&RawValue>() {
+        let value = value.map_err(|error| syntax(&error, error.line()))?;
+        for document in if value.get().starts_with('[') { builder.children(value)? } else { vec![value] } {
+            builder.nodes = 0;
+            reader.take(&builder.node(document, 0)?)?;
+            if reader.is_full() {
+                return Ok(());
             }
-        };
-        for raw in values {
-            number += 1;
-            if !reader.goes_on(number) {
-                return;
-            }
-            document(text, raw, number, reader);
         }
     }
+    Ok(())
 }
 
-fn elements(value: &RawValue) -> serde_json::Result<Vec<&RawValue>> {
-    if value.get().starts_with('[') {
-        serde_json::from_str(value.get())
-    } else {
-        Ok(vec![value])
+struct Builder<'a> {
+    /// The text from the last node on, and its line.
+    rest: &'a str,
+    line: usize,
+    nodes: usize,
+}
+
+impl<'a> Builder<'a> {
+    fn node(&mut self, value: &'a RawValue, depth: usize) -> Result<Node, Failure> {
+        let text = value.get();
+        let (passed, rest) = self.rest.split_at(text.as_ptr().addr() - self.rest.as_ptr().addr());
+        let line = self.line + passed.matches('\n').count();
+        (self.rest, self.line, self.nodes) = (rest, line, self.nodes + 1);
+        if depth > DEPTH_MAX || self.nodes > NODES_MAX {
+            return Err(Failure::new(if depth > DEPTH_MAX { Cause::TooDeep } else { Cause::DocumentTooLarge }, line));
+        }
+        let mut children = || self.children(value)?.into_iter().map(|it| self.node(it, depth + 1)).collect::<Result<Vec<_>, _>>();
+        match text.bytes().next() {
+            Some(b'[') => Node::list(children()?, line),
+            Some(b'{') => Node::map(children()?.as_chunks::<2>().0.iter().cloned().map(Into::into).collect(), Vec::new(), line),
+            Some(b'"') => serde_json::from_str(text).map(|it: String| Node::scalar(&it, false, line)).map_err(|error| syntax(&error, line)),
+            _ => Ok(Node::scalar(if text == "null" { "" } else { text }, true, line)),
+        }
+    }
+
+    fn children(&self, value: &'a RawValue) -> Result<Vec<&'a RawValue>, Failure> {
+        Deserializer::from_str(value.get()).deserialize_any(Children(Vec::new())).map_err(|error| syntax(&error, self.line))
     }
 }
 
-fn document(text: &str, raw: &RawValue, number: usize, reader: &mut Reader) {
-    // Both are parts of one text, so the distance of their starts is the raw value's offset in it.
-    let offset = (raw.get().as_ptr() as usize).saturating_sub(text.as_ptr() as usize);
-    let before = text
-        .as_bytes()
-        .get(..offset)
-        .unwrap_or_default()
-        .iter()
-        .filter(|c| **c == b'\n')
-        .count();
-    let line = |error: &serde_json::Error| Some(before + error.line());
-    let place = reader.place(number, Some(before + 1));
-    let parser = || serde_json::Deserializer::from_str(raw.get());
-    let result = match document::kind(&mut parser(), line) {
-        Ok(None) => return,
-        Ok(Some(kind)) => document::object(kind, &mut parser(), line),
-        Err(failure) => Err(failure),
-    };
-    reader.take(place, result, |steps| locate::line(&mut parser(), steps, line));
+fn syntax(error: &serde_json::Error, line: usize) -> Failure {
+    Failure::new(Cause::Syntax(error.to_string()), line)
+}
+
+/// The items of an array, or the keys and values of an object, with any duplicates.
+struct Children<'a>(Vec<&'a RawValue>);
+
+impl<'a> Visitor<'a> for Children<'a> {
+    type Value = Vec<&'a RawValue>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array or an object")
+    }
+
+    fn visit_seq<A: SeqAccess<'a>>(mut self, mut items: A) -> Result<Self::Value, A::Error> {
+        while self.0.len() <= NODES_MAX {
+            let Some(item) = items.next_element()? else { return Ok(self.0) };
+            self.0.push(item);
+        }
+        Err(A::Error::custom(Cause::DocumentTooLarge))
+    }
+
+    fn visit_map<A: MapAccess<'a>>(mut self, mut entries: A) -> Result<Self::Value, A::Error> {
+        while self.0.len() <= NODES_MAX {
+            let Some((key, value)) = entries.next_entry::<&RawValue, _>()? else { return Ok(self.0) };
+            self.0.extend([key, value]);
+        }
+        Err(A::Error::custom(Cause::DocumentTooLarge))
+    }
 }

@@ -2,28 +2,29 @@
 //! agree: what [`to_yaml`] and [`to_json`] write, [`parse`] reads as the same objects.
 //!
 //! A document has `kind`, `domain` (a Domain need not), `name` and `spec`, and may have the `version` that the object must
-//! have to be changed; a `status` is read over, so that the output of `get` can be applied. Text is bounded by [`TEXT_MAX`]; depth is looked at before YAML is parsed; aliases in
-//! YAML cannot multiply, since no list holds a list and what is read over is not expanded.
+//! have to be changed; a `status` is read over, so that the output of `get` can be applied.
 
-mod depth;
+
 mod document;
 pub mod error;
 mod json;
-mod locate;
+mod shorthand; mod tree; mod typed;
 mod yaml;
 
 use std::sync::Arc;
 
-use crate::object::Object;
+use self::error::Failure; use self::tree::Node; use crate::object::Object;
 
 pub use error::{Cause, ManifestError, Place};
 
 /// Largest text, in bytes.
-pub const TEXT_MAX: usize = 4 * 1024 * 1024;
+pub const TEXT_MAX: usize = 48 * 1024 * 1024;
 /// Most documents in one text.
-pub const DOCUMENTS_MAX: usize = 10_000;
+pub const DOCUMENTS_MAX: usize = 200_000;
 /// Most errors that are collected before reading stops.
 pub const ERRORS_MAX: usize = 100;
+/// Largest document without its status, in bytes, with aliases expanded.
+const EXPANDED_MAX: usize = 256 * 1024;
 
 /// An object and where it was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,37 +37,27 @@ pub struct Document {
     pub version: Option<String>,
 }
 
-/// Reads all documents of a text, or says what is wrong with each. `file` is what errors call it. The text is JSON if it
-/// begins as only JSON does: with `{` and a quoted key, or with `[`; a JSON array is a list of documents.
+/// Reads all documents of a text, or says what is wrong with each. `file` is what errors call it.
 pub fn parse(file: &str, text: &str) -> Result<Vec<Document>, Vec<ManifestError>> {
-    // A byte order mark may stand before both (YAML 1.2 section 5.2; RFC 8259 section 8.1 lets readers skip it).
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let file: Arc<str> = file.into();
-    let mut reader = Reader {
-        file,
-        documents: Vec::new(),
-        errors: Vec::new(),
+    // Concatenated files have a byte order mark each.
+    let text = text.trim_start_matches('\u{feff}');
+    let joined = text.contains("\n\u{feff}").then(|| text.replace("\n\u{feff}", "\n"));
+    let text = joined.as_deref().unwrap_or(text);
+    let mut reader = Reader { file: file.into(), number: 1, expanded: 0, documents: Vec::new(), errors: Vec::new() };
+    let read = match text.len() {
+        length if length > TEXT_MAX => Err(Cause::TooLarge(length).into()),
+        _ if json::is_json(text) => json::read(text, &mut reader),
+        _ => yaml::read(text, &mut reader),
     };
-    if text.len() > TEXT_MAX {
-        reader.fail(Place::file(&reader.file), Cause::TooLarge(text.len()));
-    } else if json::looks_like(text) {
-        json::read(text, &mut reader);
-    } else if let Some(line) = depth::excess(text) {
-        reader.fail(
-            Place {
-                line: Some(line),
-                ..Place::file(&reader.file)
-            },
-            Cause::TooDeep,
-        );
-    } else {
-        yaml::read(text, &mut reader);
-    }
+    read.unwrap_or_else(|failure| reader.fail(failure));
     if reader.errors.is_empty() {
-        Ok(reader.documents)
-    } else {
-        Err(reader.errors)
+        return Ok(reader.documents);
     }
+    if let Some(line) = text.lines().position(|it| it.trim_start_matches([' ', '-']).starts_with('\u{a0}') || it.contains(":\u{a0}")) {
+        let cause = Cause::Syntax("this line has a no-break space (U+00A0); replace it with an ordinary space".into());
+        reader.errors.insert(0, ManifestError { place: Place { line: Some(line + 1), ..Place::file(&reader.file) }, path: String::new(), cause });
+    }
+    Err(reader.errors)
 }
 
 /// Writes objects as YAML, one document each.
@@ -92,52 +83,43 @@ struct Reader {
     file: Arc<str>,
     documents: Vec<Document>,
     errors: Vec<ManifestError>,
+/// The number of the current document.
+number: usize,
+/// Bytes of all documents so far.
+expanded: usize,
 }
 
 impl Reader {
-    fn place(&self, document: usize, line: Option<usize>) -> Place {
-        Place {
-            file: Arc::clone(&self.file),
-            document: Some(document),
-            line,
+    /// Takes the next document. An error ends the reading.
+    fn take(&mut self, node: &Node) -> Result<(), Failure> {
+        let fields = node.entries().unwrap_or_default().iter().filter(|(key, _)| !key.is("status"));
+        let size = fields.map(|(_, value)| value.size).fold(0, usize::saturating_add);
+        self.expanded = self.expanded.saturating_add(size);
+        if size > EXPANDED_MAX || self.expanded > TEXT_MAX {
+            return Err(Failure::new(Cause::DocumentTooLarge, node.line));
         }
+        if self.number > DOCUMENTS_MAX {
+            return Err(Cause::TooMany.into());
+        }
+        match (!node.is_null()).then(|| document::object(node)) {
+            Some(Ok((object, version))) => self.documents.push(Document { place: self.place(Some(node.line)), object, version }),
+            Some(Err(failure)) => self.fail(Failure { line: failure.line.or(Some(node.line)), ..failure }),
+            None => {}
+        }
+        self.number += 1;
+        Ok(())
     }
 
-    /// Takes what a document became. `exact` finds the line of a field better than the parser's error does.
-    fn take(
-        &mut self,
-        place: Place,
-        result: Result<document::Said, document::Failure>,
-        exact: impl FnOnce(&[locate::Step]) -> Option<usize>,
-    ) {
-        match result {
-            Ok(document::Said { object, version }) => self.documents.push(Document { place, object, version }),
-            Err(failure) => {
-                let line = exact(&failure.steps).or(failure.line);
-                let path = locate::show(&failure.steps);
-                self.errors.push(ManifestError {
-                    place: Place { line, ..place },
-                    path,
-                    cause: failure.cause,
-                });
-            }
-        }
+    fn place(&self, line: Option<usize>) -> Place {
+        Place { file: Arc::clone(&self.file), document: Some(self.number), line }
     }
 
-    fn fail(&mut self, place: Place, cause: Cause) {
-        self.errors.push(ManifestError {
-            place,
-            path: String::new(),
-            cause,
-        });
+    fn fail(&mut self, Failure { path, line, cause }: Failure) {
+        self.errors.push(ManifestError { place: self.place(line), path, cause });
     }
 
-    /// Whether another document may be read; says so if there is one too many.
-    fn goes_on(&mut self, document: usize) -> bool {
-        if document > DOCUMENTS_MAX {
-            self.fail(self.place(document, None), Cause::TooMany);
-        }
-        document <= DOCUMENTS_MAX && self.errors.len() < ERRORS_MAX
+    fn is_full(&self) -> bool {
+        self.errors.len() >= ERRORS_MAX
     }
 }
 

@@ -143,7 +143,7 @@ fn errors_name_file_document_line_and_field() {
         ),
         (
             format!("apiVersion: v1\n{network}  subnets: []\n"),
-            "demo.yaml: document 1, line 1: apiVersion: there is no field `apiVersion`; did you mean `version`?",
+            "demo.yaml: document 1, line 1: expected a document with the fields kind, domain, name and spec",
         ),
         (
             "kind: Domain\nNAME: red\n".to_owned(),
@@ -194,8 +194,8 @@ fn errors_name_file_document_line_and_field() {
             "demo.yaml: document 1, line 1: kind: there is no kind \"Domian\"; did you mean Domain?",
         ),
         (
-            "kind: domain\nname: red\n".to_owned(),
-            "demo.yaml: document 1, line 1: kind: write the kind as Domain",
+            "kind: Domain\nname: red\nkind: Domain\n".to_owned(),
+            "demo.yaml: document 1, line 3: duplicate field `kind`; put a line with ---",
         ),
         (
             "name: red\n".to_owned(),
@@ -260,7 +260,7 @@ fn routers_and_policies_say_where_they_are_wrong() {
             egress("{action: allow, from: {cidrs: []}}"),
             "line 7: spec.egress[0]: an egress rule says with `to` whom to connect to; `from` belongs in an ingress rule",
         ),
-        (ingress("{action: permit}"), "spec.ingress[1].action: unknown variant `permit`, expected one of `allow`, `deny`, `audit`"),
+        (ingress("{action: permit}"), "spec.ingress[1].action: expected one of allow, deny, audit"),
         (ingress("{action: allow, from: }"), "spec.ingress[1].from: it is empty"),
         (ingress("{action: allow, from: {}}"), "spec.ingress[1].from: a peer is either `selector` or `cidrs`"),
         (
@@ -283,14 +283,14 @@ fn routers_and_policies_say_where_they_are_wrong() {
         ),
         (
             ingress("{action: allow, protocol: tpc}"),
-            "spec.ingress[1]: a protocol is any, tcp, udp, sctp, icmp or a number from 0 to 255, not tpc",
+            "spec.ingress[1]: a protocol is any, tcp, udp, sctp, icmp, icmpv6 or a number from 0 to 255, not tpc",
         ),
         (ingress("{action: allow, protocol: 256}"), "or a number from 0 to 255, not 256"),
         (
             ingress("{action: allow, ports: [80]}"),
             "spec.ingress[1]: `ports` are of tcp, udp and sctp only; say which with `protocol`",
         ),
-        (ingress("{action: allow, protocol: 6, ports: [80]}"), "`ports` are of tcp, udp and sctp only"),
+        (ingress("{action: allow, protocol: 47, ports: [80]}"), "`ports` are of tcp, udp and sctp only"),
         (ingress("{action: allow, protocol: tcp, ports: []}"), "`ports` is empty; leave it out for all ports"),
         (ingress("{action: allow, protocol: tcp, ports: }"), "spec.ingress[1].ports: it is empty"),
         (
@@ -328,7 +328,7 @@ fn routers_and_policies_say_where_they_are_wrong() {
         ),
         (
             "kind: Domain\nname: red\nspec:\n  encapsulation: gre\n".to_owned(),
-            "line 4: spec.encapsulation: unknown variant `gre`, expected `vxlan` or `geneve`",
+            "line 4: spec.encapsulation: expected one of vxlan, geneve",
         ),
     ];
     for (text, expected) in table {
@@ -395,8 +395,8 @@ fn every_document_with_an_error_is_named() {
 fn size_depth_and_number_are_bounded() {
     let large = " ".repeat(TEXT_MAX + 1);
     assert!(error(&large).contains("split the file"));
-    let many = "kind: Domain\nname: red\n---\n".repeat(DOCUMENTS_MAX + 1);
-    assert!(error(&many).contains("more than 10000 documents"));
+    let many = "---\n".repeat(DOCUMENTS_MAX + 1);
+    assert!(error(&many).contains("more than 200000 documents"));
     let wrong = "kind: Domain\nname: Red\n---\n".repeat(1000);
     assert_eq!(errors(&wrong).len(), ERRORS_MAX);
     for deep in ["[", "{\"a\":", "- ", "a: {"] {
@@ -406,7 +406,7 @@ fn size_depth_and_number_are_bounded() {
     }
     for flow in ["a: {", "a: [", "? {"] {
         let text = format!("kind: Domain\nname: red\nstatus: x\n{}", flow.repeat(1_000_000));
-        assert_eq!(error(&text), "demo.yaml: line 4: nested too deeply");
+        assert_eq!(error(&text), "demo.yaml: document 1, line 4: nested too deeply");
     }
     let closed = format!(
         "kind: Domain\nname: red\nspec: {}{}\n",
@@ -425,7 +425,7 @@ fn aliases_do_not_multiply() {
     }
     assert_eq!(parse("x", &bomb).map(|d| d.len()), Ok(1));
     let bomb = bomb.replace("status:", "spec:");
-    assert!(error(&bomb).contains("there is no field `a0`"));
+    assert!(error(&bomb).contains("too large"));
 }
 
 #[test]
@@ -452,3 +452,5 @@ fn the_manual_of_manifests_has_every_kind() {
         assert!(kinds.contains(&kind), "{kind} is missing");
     }
 }
+
+mod spellings;

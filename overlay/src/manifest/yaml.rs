@@ -1,35 +1,110 @@
-//! Documents of a YAML stream. The stream is parsed three times, in step: once for the line on which each document
-//! begins, once for its kind, once for its fields with the types of that kind, so that errors keep their lines.
+//! Builds trees from the events of `granit-parser`, the parser of `serde-saphyr`. That crate's own deserializer needs the type before
+//! it reads a document, and `kind` may come last.
 
-use super::document::{self, Failure};
-use super::locate::{self, Step};
+use std::collections::HashMap;
+
+use granit_parser::{Event, Parser, ScalarStyle, ScanError, StrInput};
+
+use super::error::Failure;
+use super::tree::{DEPTH_MAX, NODES_MAX, Node};
 use super::{Cause, Reader};
 
-pub(super) fn read(text: &str, reader: &mut Reader) {
-    let heads = serde_norway::Deserializer::from_str(text);
-    let bodies = serde_norway::Deserializer::from_str(text);
-    let starts = serde_norway::Deserializer::from_str(text);
-    for (index, ((head, body), start)) in heads.zip(bodies).zip(starts).enumerate() {
-        let number = index + 1;
-        if !reader.goes_on(number) {
-            return;
+struct Builder<'a> {
+    text: &'a str,
+    parser: Parser<'a, StrInput<'a>>,
+    anchors: HashMap<usize, Node>,
+    nodes: usize,
+}
+
+/// A list at the top is a list of documents.
+pub(super) fn read(text: &str, reader: &mut Reader) -> Result<(), Failure> {
+    let mut builder = Builder { text, parser: Parser::new_from_str(text), anchors: HashMap::new(), nodes: 0 };
+    let mut in_list = false;
+    while !reader.is_full() {
+        match builder.next()? {
+            (Event::StreamEnd { .. }, _) => break,
+            (Event::StreamStart { .. } | Event::DocumentStart { .. }, _) => {}
+            (Event::DocumentEnd { .. }, _) => (builder.anchors, builder.nodes) = (HashMap::new(), 0),
+            (Event::SequenceStart { .. }, _) if !in_list => in_list = true,
+            (Event::SequenceEnd { .. }, _) => in_list = false,
+            event => {
+                let (anchors, nodes) = (builder.anchors.len(), builder.nodes);
+                builder.node(event, 0)?.map_or(Ok(()), |node| reader.take(&node))?;
+                if builder.anchors.len() == anchors {
+                    builder.nodes = nodes;
+                }
+            }
         }
-        let place = reader.place(number, locate::line(start, &[], line));
-        let exact = |steps: &[Step]| locate::line(serde_norway::Deserializer::from_str(text).nth(index)?, steps, line);
-        match document::kind(head, line) {
-            Ok(None) => {}
-            Ok(Some(kind)) => reader.take(place, document::object(kind, body, line), exact),
-            // A stream does not go on behind a syntax error, and what is reported as a value may be one.
-            Err(
-                failure @ Failure {
-                    cause: Cause::Value(_), ..
-                },
-            ) => return reader.take(place, Err(failure), |_| None),
-            Err(failure) => reader.take(place, Err(failure), exact),
+    }
+    Ok(())
+}
+
+impl<'a> Builder<'a> {
+    fn next(&mut self) -> Result<(Event<'a>, usize), Failure> {
+        match self.parser.find(|it| !matches!(it, Ok((Event::Comment { .. } | Event::Anchor { .. }, _)))) {
+            Some(Ok((event, span))) => Ok((event, span.start.line())),
+            Some(Err(error)) => Err(syntax(self.text, &error)),
+            None => Err(Failure::new(Cause::Syntax("unexpected end".into()), self.text.lines().count())),
         }
+    }
+
+    fn child(&mut self, depth: usize) -> Result<Option<Node>, Failure> {
+        self.next().and_then(|event| self.node(event, depth + 1))
+    }
+
+    /// None at the end of a collection.
+    fn node(&mut self, (event, line): (Event<'a>, usize), depth: usize) -> Result<Option<Node>, Failure> {
+        self.count(1, line)?;
+        let (node, anchor) = match event {
+            _ if depth > DEPTH_MAX => return Err(Failure::new(Cause::TooDeep, line)),
+            Event::Scalar { value, style, anchor_id, tag, .. } => {
+                (Node::scalar(&value, style == ScalarStyle::Plain && tag.is_none_or(|it| it.suffix() != "str"), line), anchor_id)
+            }
+            Event::SequenceStart { anchor_id, .. } => {
+                (Node::list(std::iter::from_fn(|| self.child(depth).transpose()).collect::<Result<_, _>>()?, line)?, anchor_id)
+            }
+            Event::MappingStart { anchor_id, .. } => (self.map(line, depth)?, anchor_id),
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => return Ok(None),
+            Event::Alias { anchor_id, .. } if self.anchors.contains_key(&anchor_id) => (self.anchors[&anchor_id].clone(), 0),
+            _ => return Err(Failure::new(Cause::Syntax("an alias needs a complete, earlier anchor in the same document".into()), line)),
+        };
+        if anchor != 0 {
+            self.anchors.insert(anchor, node.clone());
+        }
+        Ok(Some(node))
+    }
+
+    fn map(&mut self, line: usize, depth: usize) -> Result<Node, Failure> {
+        let (mut entries, mut merged) = (Vec::new(), Vec::new());
+        while let Some(key) = self.child(depth)?
+            && let Some(value) = self.child(depth)?
+        {
+            if !key.is("<<") {
+                entries.push((key, value));
+                continue;
+            }
+            for source in value.items() {
+                let source = source.entries().ok_or_else(|| Failure::new(Cause::Syntax("`<<` merges mappings only".into()), key.line))?;
+                self.count(source.len() + 1, line)?;
+                merged.extend_from_slice(source);
+            }
+        }
+        Node::map(entries, merged, line)
+    }
+
+    fn count(&mut self, nodes: usize, line: usize) -> Result<(), Failure> {
+        self.nodes += nodes;
+        if self.nodes > NODES_MAX { Err(Failure::new(Cause::DocumentTooLarge, line)) } else { Ok(()) }
     }
 }
 
-fn line(error: &serde_norway::Error) -> Option<usize> {
-    Some(error.location()?.line())
+fn syntax(text: &str, error: &ScanError) -> Failure {
+    let (line, message) = (error.marker().line(), error.info());
+    let mut indentation = text.lines().nth(line.saturating_sub(1)).unwrap_or_default().chars().take_while(|c| c.is_whitespace());
+    let cause = match message {
+        _ if message.contains("recursion") || message.contains("nesting") => Cause::TooDeep,
+        _ if indentation.any(|c| c == '\t') => Cause::Syntax("this line is indented with a tab; YAML needs spaces".into()),
+        _ => Cause::Syntax(message),
+    };
+    Failure::new(cause, line)
 }

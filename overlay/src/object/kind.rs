@@ -59,7 +59,7 @@ impl FromStr for Kind {
         };
         let words = Self::ALL.into_iter().flat_map(|kind| [kind.as_str(), kind.plural()]);
         called(&typed).ok_or_else(|| UnknownKind {
-            given: text.to_owned(),
+            given: crate::types::text::excerpt(text),
             nearest: suggest::nearest(&typed, words).and_then(|word| called(&word.to_ascii_lowercase())),
         })
     }

@@ -6,3 +6,4 @@ pub mod name;
 pub mod prefix;
 pub mod subnet;
 pub(crate) mod suggest;
+pub mod text;

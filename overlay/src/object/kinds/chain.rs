@@ -8,6 +8,7 @@ use membership::id::Label;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::object::present::present;
 use super::domain::Description;
 use super::function::FunctionSpec;
 use super::policy::Selector;
@@ -24,7 +25,7 @@ pub const STEPS_MAX: usize = 8;
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ChainSpec {
     /// The endpoints whose traffic passes it.
-    pub applies_to: Selector,
+    #[serde(deserialize_with = "present")] pub applies_to: Selector,
     /// Which of their connections.
     #[serde(default)]
     pub direction: ChainDirection,

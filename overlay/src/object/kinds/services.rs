@@ -11,8 +11,7 @@ use crate::object::bounded::Bounded;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(
     deny_unknown_fields,
-    rename_all = "camelCase",
-    expecting = "a mapping such as { enabled: true }"
+    rename_all = "camelCase"
 )]
 pub struct Dhcp {
     /// Whether the network's hosts answer.
@@ -37,7 +36,7 @@ pub struct Dhcp {
 
 /// The resolver at each subnet's first address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, expecting = "a mapping such as { enabled: true }")]
+#[serde(deny_unknown_fields)]
 pub struct Dns {
     /// Whether the network's hosts answer.
     pub enabled: bool,

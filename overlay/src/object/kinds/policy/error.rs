@@ -21,7 +21,7 @@ pub enum PolicyError {
     #[error("a peer is either `selector` or `cidrs`; for anybody leave the whole field out")]
     Peer,
     /// Not a protocol.
-    #[error("a protocol is any, tcp, udp, sctp, icmp or a number from 0 to 255, not {0}")]
+    #[error("a protocol is any, tcp, udp, sctp, icmp, icmpv6 or a number from 0 to 255, not {0}")]
     Protocol(String),
     /// Ports of a protocol that has none, or of several.
     #[error("`ports` are of tcp, udp and sctp only; say which with `protocol`")]

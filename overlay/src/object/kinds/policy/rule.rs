@@ -230,30 +230,22 @@ fn traffic(
     ports: Option<Vec<PortRange>>,
     icmp: Option<(u8, Option<u8>)>,
 ) -> Result<Traffic, SpecError> {
-    let unknown = |protocol: &Scalar| PolicyError::Protocol(protocol.to_string());
-    let with_ports: Option<fn(Ports) -> Traffic> = match &protocol {
-        Some(Scalar::Text(text)) if text == "tcp" => Some(Traffic::Tcp),
-        Some(Scalar::Text(text)) if text == "udp" => Some(Traffic::Udp),
-        Some(Scalar::Text(text)) if text == "sctp" => Some(Traffic::Sctp),
-        Some(_) | None => None,
-    };
-    if let Some(traffic) = with_ports {
-        return match icmp {
-            Some(_) => Err(PolicyError::IcmpWithout.into()),
-            None => Ok(traffic(ports.map_or(Ok(Ports::ALL), Ports::of)?)),
-        };
-    }
-    let traffic = match &protocol {
-        None => Traffic::Any,
-        Some(Scalar::Text(text)) if text == "any" => Traffic::Any,
-        Some(Scalar::Text(text)) if text == "icmp" => Traffic::Icmp(icmp),
-        Some(given @ Scalar::Number(number)) => Traffic::Number(u8::try_from(*number).map_err(|_| unknown(given))?),
-        Some(given @ Scalar::Text(_)) => return Err(unknown(given).into()),
+    let protocol = protocol.map_or_else(|| "any".into(), |it| it.to_string());
+    let (has_ports, has_type) = (ports.is_some(), icmp.is_some());
+    let ports = || ports.map_or(Ok(Ports::ALL), Ports::of);
+    let traffic = match (&*protocol, has_ports, has_type) {
+        ("any", ..) => Traffic::Any,
+        ("tcp", ..) | ("6", true, _) => Traffic::Tcp(ports()?),
+        ("udp", ..) | ("17", true, _) => Traffic::Udp(ports()?),
+        ("sctp", ..) | ("132", true, _) => Traffic::Sctp(ports()?),
+        ("icmp", ..) | ("1" | "58" | "icmpv6" | "icmp6" | "ipv6-icmp", _, true) => Traffic::Icmp(icmp),
+        ("icmpv6" | "icmp6" | "ipv6-icmp", ..) => Traffic::Number(58),
+        (number, ..) => Traffic::Number(number.parse().map_err(|_| PolicyError::Protocol(number.into()))?),
     };
     match traffic {
-        _ if ports.is_some() => Err(PolicyError::PortsWithout.into()),
+        Traffic::Any | Traffic::Icmp(_) | Traffic::Number(_) if has_ports => Err(PolicyError::PortsWithout.into()),
         Traffic::Icmp(_) => Ok(traffic),
-        _ if icmp.is_some() => Err(PolicyError::IcmpWithout.into()),
+        _ if has_type => Err(PolicyError::IcmpWithout.into()),
         _ => Ok(traffic),
     }
 }
