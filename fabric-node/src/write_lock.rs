@@ -16,6 +16,7 @@ use tokio::sync::{OwnedMutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
     gate: RwLock<()>,
+    domains: Mutex<BTreeMap<DomainName, Arc<RwLock<()>>>>,
     /// What applies are writing, until the catalogue has it.
     ahead: Mutex<Ahead>,
     attaches: Mutex<BTreeMap<(DomainName, EndpointName), Attaching>>,
@@ -38,6 +39,14 @@ pub(crate) struct Beside<'a> {
 }
 
 impl Turns {
+    /// The lock of a domain. A large apply holds it exclusively instead of a turn, so that it delays no other domain. Other writers
+    /// share it before they take their turn. Several domains are locked in the order of their names.
+    pub(crate) fn domain(&self, domain: &DomainName) -> Arc<RwLock<()>> {
+        let mut domains = self.domains.lock().unwrap_or_else(PoisonError::into_inner);
+        domains.retain(|_, lock| Arc::strong_count(lock) > 1);
+        domains.entry(domain.clone()).or_default().clone()
+    }
+
     /// A turn of its own: nothing else is written as long as it lasts.
     pub(crate) async fn lock(&self) -> RwLockWriteGuard<'_, ()> {
         self.gate.write().await

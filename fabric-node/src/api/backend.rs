@@ -4,13 +4,15 @@ use std::fmt;
 
 use async_trait::async_trait;
 use membership::id::Label;
+use membership::pki::Role;
 use overlay::object::Kind;
+use overlay::text::excerpt;
 
 use super::types::anchors::Anchors;
 use super::types::ca::{Ca, CaRotate};
 use super::types::chain::Push;
 use super::types::changes::{Conflicts, Diff, History, Resolved, RolledBack};
-use super::types::error::ApiError;
+use super::types::error::{ApiError, Code};
 use super::types::moment::Moment;
 use super::types::nodes::{NodeDrained, NodeRemoved};
 use super::types::quarantine::{Quarantined, Released};
@@ -18,7 +20,8 @@ use super::types::upgrade::Upgrade;
 use super::types::version::{Precondition, Version};
 use super::types::{
     Applied, Apply, Attach, Attached, DeleteQuery, Deleted, Detached, Drop, Function, FunctionLoad, FunctionRemoved,
-    NodeIdentity, Object, Peer, Release, RemoveQuery, Status, Token, TokenRequest, UserCertificate, UserRequest,
+    NodeIdentity, Object, Peer, Progress, Release, RemoveQuery, Status, Token, TokenRequest, UserCertificate, UserInfo,
+    UserRequest, UserRevoked,
 };
 
 /// Who asks. Shown as it is recorded with what is written.
@@ -28,6 +31,29 @@ pub enum Author {
     Local(String),
     /// Who holds a certificate that the cluster made for this name.
     Certified(Label),
+    /// The holder of a certificate with a role. All others are admins.
+    Restricted(Label, Role),
+}
+
+impl Author {
+    /// Refuses a user whose role does not cover the domain. The answer does not depend on whether it exists.
+    pub(crate) fn check(&self, domain: &str, edits: bool) -> Result<(), ApiError> {
+        match self {
+            Self::Restricted(_, role)
+                if edits && !role.edits || !role.domains.iter().any(|it| it.as_str() == domain) =>
+            {
+                Err(ApiError::new(
+                    Code::Forbidden,
+                    format!(
+                        "{self} may not {} domain {}",
+                        if edits { "change" } else { "read" },
+                        excerpt(domain)
+                    ),
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 impl fmt::Display for Author {
@@ -35,7 +61,7 @@ impl fmt::Display for Author {
         match self {
             Self::Local(name) => f.write_str(name),
             // A host may have a user of the same name.
-            Self::Certified(name) => write!(f, "user:{name}"),
+            Self::Certified(name) | Self::Restricted(name, _) => write!(f, "user:{name}"),
         }
     }
 }
@@ -166,6 +192,22 @@ pub trait Backend: Send + Sync + 'static {
     async fn upgrade(&self) -> Result<Upgrade, ApiError>;
     /// Has the cluster agree on the next wire version.
     async fn finish_upgrade(&self, author: &Author) -> Result<Upgrade, ApiError>;
+    /// The user certificates that are valid.
+    fn users(&self) -> Vec<UserInfo> {
+        Vec::new()
+    }
+    /// Revokes all certificates of a user.
+    async fn revoke(&self, _author: &Author, _name: &Label) -> Result<UserRevoked, ApiError> {
+        Err(ApiError::refused("this server cannot revoke certificates"))
+    }
+    /// Whether a user's certificate is revoked.
+    fn is_revoked(&self, _name: &Label, _certificate: &[u8]) -> bool {
+        false
+    }
+    /// The progress of a running apply.
+    fn progress(&self, _id: u32) -> Progress {
+        Progress::default()
+    }
     /// Makes the certificate of an API user.
     async fn user(&self, author: &Author, name: &Label, request: UserRequest) -> Result<UserCertificate, ApiError>;
 }

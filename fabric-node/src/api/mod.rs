@@ -25,4 +25,4 @@ pub use self::types::upgrade;
 pub use self::types::version;
 
 /// Largest body of a request or of an answer that the other side accepts, in bytes.
-pub const BODY_MAX: usize = 8 * 1024 * 1024;
+pub const BODY_MAX: usize = 64 * 1024 * 1024;

@@ -3,13 +3,12 @@
 use std::io::Write;
 use std::process::ExitCode;
 
-use clap::Parser;
 use fabric_node::ctl;
 use fabric_node::exit::Exit;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let cli = match ctl::args::Cli::try_parse() {
+    let cli = match ctl::args::Cli::parse_qualified(std::env::args_os().collect()) {
         Ok(cli) => cli,
         Err(error) => ctl::usage::end(&error),
     };

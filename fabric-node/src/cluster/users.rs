@@ -1,27 +1,72 @@
-//! Issues certificates to API users.
+//! Issues, lists and revokes the certificates of API users.
+//!
+//! Each certificate has a `User` record. Revoking deletes those of a name and leaves a `Revoked` record, after which only recorded
+//! certificates of that name are accepted. That covers certificates from earlier releases too, and needs no clock.
 
 use std::time::Duration;
 
-use membership::id::{Label, NodeId};
-use membership::pki::{PkiError, to_pem};
-use membership::service::UserError;
+use membership::id::{Label, NodeId, Scope};
+use membership::pki::{PkiError, Role, User, to_pem};
+use membership::record::{BATCH_RECORDS_MAX, Body, Key};
+use membership::service::{IntentWrite, UserError};
+use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
+use tokio::time::Instant;
 
+use crate::api::backend::Author;
 use crate::api::types::error::ApiError;
-use crate::api::types::{UserCertificate, UserRequest};
+use crate::api::types::{UserCertificate, UserInfo, UserRequest, UserRevoked, UserRole};
 use crate::display::called;
+use crate::reconcile::programmed::Waiter;
 use crate::reconcile::views::Sight;
+use crate::wallclock;
+
+/// The cluster version that has roles and these records.
+const SINCE: u16 = 6;
+const USER: &str = "User";
+const REVOKED: &str = "Revoked";
+const DOMAINS_MAX: usize = 64;
+const SPREAD_MAX: Duration = Duration::from_secs(3);
 
 /// Makes it, if this node holds the key for that.
-pub(crate) fn issue(sight: &Sight, name: &Label, request: &UserRequest) -> Result<UserCertificate, ApiError> {
+pub(crate) async fn issue(
+    sight: &Sight,
+    author: &Author,
+    name: &Label,
+    request: &UserRequest,
+) -> Result<UserCertificate, ApiError> {
     let life = Duration::from_secs(request.ttl_s);
-    let issued = sight.membership.issue_user(name, &request.request, life);
+    let role = role(request)?;
+    if role.is_some() {
+        require_version(sight)?;
+    }
+    let issued = sight
+        .membership
+        .issue_with_role((name, role.as_ref()), &request.request, life);
     let issued = issued.map_err(|error| match error {
         UserError::NotAnchor(anchors) => elsewhere(sight, &anchors),
         UserError::Invalid(error) => ApiError::bad_request(error.to_string()),
         UserError::Failed(error) => ApiError::internal(error.to_string()),
     })?;
+    if require_version(sight).is_ok() {
+        let expired = records(sight)
+            .into_iter()
+            .filter(|(_, it)| it.not_after < wallclock::since_epoch())
+            .take(BATCH_RECORDS_MAX - 1);
+        let mut writes: Vec<_> = expired.map(|(key, _)| IntentWrite { key, body: None }).collect();
+        writes.push(IntentWrite {
+            key: key(&issued.certificate),
+            body: Some(Body {
+                version: 1,
+                bytes: issued.certificate.clone(),
+            }),
+        });
+        sight
+            .membership
+            .write_intent(Scope::System, &sight.author(author), writes)
+            .await?;
+    }
     let roots: Result<String, PkiError> = issued.roots.iter().map(|root| to_pem(root)).collect();
     let failed = |error: PkiError| ApiError::internal(error.to_string());
     Ok(UserCertificate {
@@ -30,6 +75,128 @@ pub(crate) fn issue(sight: &Sight, name: &Label, request: &UserRequest) -> Resul
         certificate: to_pem(&issued.certificate).map_err(failed)?,
         roots: roots.map_err(failed)?,
     })
+}
+
+fn role(request: &UserRequest) -> Result<Option<Role>, ApiError> {
+    let domains = request.domains.iter().map(|it| {
+        it.parse::<Label>()
+            .map_err(|error| ApiError::bad_request(error.to_string()))
+    });
+    match (request.role.unwrap_or(UserRole::Admin), request.domains.len()) {
+        (UserRole::Admin, 0) => Ok(None),
+        (UserRole::Admin, _) => Err(ApiError::refused(
+            "an admin has all domains; choose the role editor or viewer",
+        )),
+        (role, 1..=DOMAINS_MAX) => Ok(Some(Role {
+            edits: role == UserRole::Editor,
+            domains: domains.collect::<Result<_, _>>()?,
+        })),
+        _ => Err(ApiError::refused(format!(
+            "an editor or viewer needs 1 to {DOMAINS_MAX} domains; name them with --domain"
+        ))),
+    }
+}
+
+pub(crate) fn list(sight: &Sight) -> Vec<UserInfo> {
+    let valid = records(sight)
+        .into_iter()
+        .filter(|(_, it)| it.not_after >= wallclock::since_epoch());
+    let mut users = Vec::from_iter(valid.map(|(_, it)| {
+        UserInfo {
+            name: it.name.to_string(),
+            role: it.role.as_ref().map_or(UserRole::Admin, |it| {
+                if it.edits { UserRole::Editor } else { UserRole::Viewer }
+            }),
+            domains: it
+                .role
+                .iter()
+                .flat_map(|it| &it.domains)
+                .map(Label::to_string)
+                .collect(),
+            not_after: rfc3339(it.not_after),
+        }
+    }));
+    users.sort_by(|a, b| (&a.name, &a.not_after).cmp(&(&b.name, &b.not_after)));
+    users
+}
+
+pub(crate) async fn revoke(waiter: &Waiter, author: &Author, name: &Label) -> Result<UserRevoked, ApiError> {
+    let (sight, mut marks) = (&waiter.sight, Vec::new());
+    require_version(sight)?;
+    let mut writes = vec![IntentWrite {
+        key: Key::new(REVOKED, name.as_str()),
+        body: Some(Body {
+            version: 1,
+            bytes: Default::default(),
+        }),
+    }];
+    writes.extend(
+        records(sight)
+            .into_iter()
+            .filter(|(_, it)| it.name == *name)
+            .map(|(key, _)| IntentWrite { key, body: None }),
+    );
+    for batch in writes.chunks(BATCH_RECORDS_MAX) {
+        marks.push(
+            sight
+                .membership
+                .write_intent(Scope::System, &sight.author(author), batch.to_vec())
+                .await?,
+        );
+    }
+    let spread = waiter
+        .everywhere(
+            &marks,
+            &sight.names().into_keys().collect(),
+            Instant::now() + SPREAD_MAX,
+        )
+        .await;
+    let late = spread
+        .pending
+        .iter()
+        .chain(&spread.unreachable)
+        .map(|it| format!("{it} accepts the user until it is reached"));
+    let unknown = (writes.len() == 1)
+        .then(|| format!("{name} had no listed certificate; check the name with `fabricctl user list`"));
+    Ok(UserRevoked {
+        name: name.to_string(),
+        warnings: late.chain(unknown).collect(),
+    })
+}
+
+pub(crate) fn is_revoked(sight: &Sight, name: &Label, certificate: &[u8]) -> bool {
+    sight.membership.read(|replica| {
+        let exists = |key| {
+            replica
+                .intent(&Scope::System, &key)
+                .is_some_and(|it| it.shown().body.is_some())
+        };
+        exists(Key::new(REVOKED, name.as_str())) && !exists(key(certificate))
+    })
+}
+
+fn key(certificate: &[u8]) -> Key {
+    Key::new(
+        USER,
+        &data_encoding::HEXLOWER.encode(&Sha256::digest(certificate)[..24]),
+    )
+}
+
+fn records(sight: &Sight) -> Vec<(Key, User)> {
+    sight.membership.read(|replica| {
+        let all = replica.intents_of(&Scope::System, USER);
+        all.filter_map(|(key, it)| Some((key.clone(), User::parse(&it.shown().body.as_ref()?.bytes).ok()?)))
+            .collect()
+    })
+}
+
+fn require_version(sight: &Sight) -> Result<(), ApiError> {
+    let message = || {
+        format!("this needs cluster version {SINCE}: upgrade all nodes, then run `fabricctl cluster upgrade --finish`")
+    };
+    (sight.membership.upgrade().agreed >= SINCE)
+        .then_some(())
+        .ok_or_else(|| ApiError::refused(message()))
 }
 
 fn elsewhere(sight: &Sight, anchors: &[NodeId]) -> ApiError {

@@ -82,6 +82,9 @@ impl<const PORT: u16> FromStr for Address<PORT> {
     type Err = AddressError;
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
+        if let Some(Ok(port)) = text.strip_prefix(':').map(str::parse) {
+            return Ok(Self((std::net::Ipv6Addr::UNSPECIFIED, port).into()));
+        }
         let read = text
             .parse::<Reached>()
             .map_err(|error| AddressError { port: PORT, ..error })?;

@@ -167,7 +167,7 @@ pub struct Settings {
     pub data: Option<PathBuf>,
 
     /// Name of this node, for people [default: the host's]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = super::spelling::node_name)]
     pub name: Option<Label>,
 
     /// UDP address of the mesh; the port is 7790 unless given

@@ -11,6 +11,7 @@ use serde::Deserialize;
 #[serde(deny_unknown_fields, default)]
 pub struct Discovery {
     /// The servers of one etcd; it is not used if there are none.
+    #[serde(deserialize_with = "super::spelling::list")]
     pub etcd: Vec<Server>,
     /// Below which key.
     pub prefix: String,

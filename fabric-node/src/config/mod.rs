@@ -8,6 +8,7 @@ mod kept;
 mod keys;
 pub(crate) mod output;
 pub mod resolve;
+mod spelling;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -64,6 +65,7 @@ pub struct Config {
 #[serde(deny_unknown_fields, default)]
 pub struct Node {
     /// The node's name; the host's if absent.
+    #[serde(deserialize_with = "spelling::name")]
     pub name: Option<Label>,
     /// Key, certificate, store.
     pub data: PathBuf,
@@ -81,6 +83,7 @@ pub struct Mesh {
     /// Where the endpoint is bound.
     pub listen: Address,
     /// Where others reach it; at the port of `listen` where none is said.
+    #[serde(deserialize_with = "spelling::list")]
     pub advertise: Vec<Reached>,
 }
 
@@ -134,8 +137,10 @@ pub struct Datapath {
 #[serde(deny_unknown_fields, default)]
 pub struct Log {
     /// Form of a line.
+    #[serde(deserialize_with = "spelling::any_case")]
     pub format: LogFormat,
     /// Directives of what is written.
+    #[serde(deserialize_with = "spelling::level")]
     pub level: String,
 }
 
@@ -264,7 +269,9 @@ impl Config {
     /// the directory that it names.
     pub fn load(file: Option<&Path>, data: Option<&Path>) -> Result<Self, ConfigError> {
         let path = file.unwrap_or(Path::new(DEFAULT_FILE));
-        let text = match std::fs::read_to_string(path) {
+        let decode =
+            |bytes| overlay::text::decode(bytes).ok_or_else(|| std::io::Error::other("it is neither UTF-8 nor UTF-16"));
+        let text = match std::fs::read(path).and_then(decode) {
             Err(error) if file.is_none() && error.kind() == std::io::ErrorKind::NotFound => String::new(),
             read => read.map_err(|source| ConfigError::Read {
                 path: path.to_owned(),

@@ -11,4 +11,8 @@ pub enum Output {
     Json,
     /// The same as YAML
     Yaml,
+    /// A table, in `get` also with labels and descriptions
+    Wide,
+    /// In `get`, only DOMAIN/NAME
+    Name,
 }

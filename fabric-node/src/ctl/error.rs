@@ -89,6 +89,12 @@ pub enum Problem {
     /// A name of a thing in a domain, without the domain.
     #[error("say in which domain with -d DOMAIN")]
     NoDomain,
+    /// `diff -f` found differences.
+    #[error("the manifests differ from the stored objects")]
+    Differs,
+    /// Arguments that do not fit together.
+    #[error("{0}")]
+    Usage(String),
     /// A Domain is in itself.
     #[error("a domain is in no other one: leave --domain out")]
     OtherDomain,
@@ -128,9 +134,11 @@ impl Problem {
             Self::Silent(_) | Self::Unhealthy(_) | Self::NotInForce(_) | Self::FewReplicas { .. } => Exit::TryAgain,
             Self::Api(error) => error.code.exit(),
             Self::Manifest { .. } => Exit::InvalidManifest,
-            Self::NoIdentity(_) | Self::NoDomain | Self::OtherDomain | Self::File { .. } => Exit::Usage,
+            Self::Usage(_) | Self::NoIdentity(_) | Self::NoDomain | Self::OtherDomain | Self::File { .. } => {
+                Exit::Usage
+            }
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Done,
-            Self::Output(_) | Self::Written(_) => Exit::Refused,
+            Self::Differs | Self::Output(_) | Self::Written(_) => Exit::Refused,
         }
     }
 
@@ -153,7 +161,7 @@ impl Problem {
         let text = self.text();
         let shown = match output {
             _ if text.is_empty() => None,
-            Output::Table => None,
+            Output::Table | Output::Wide | Output::Name => None,
             Output::Json => serde_json::to_string_pretty(&self.answer())
                 .ok()
                 .map(|json| json + "\n"),

@@ -12,6 +12,7 @@ mod setup;
 use std::io::{self, BufRead, Read, Write};
 
 use clap::CommandFactory as _;
+use membership::token::{Token, TokenTextError};
 
 use crate::config::args::{Cli, Command, Settings};
 use crate::config::resolve::ResolveError;
@@ -77,10 +78,19 @@ fn secret(token: String) -> Result<String, Failure> {
     if token != "-" {
         return Ok(token);
     }
-    let mut line = String::new();
-    let read = io::stdin().lock().take(TOKEN_MAX).read_line(&mut line);
-    read.map_err(|error| Failure::new(Exit::Usage, format!("standard input: {error}")))?;
-    Ok(line.trim().to_owned())
+    // A wrapped token has several lines. Reading stops when it is whole, because the writer may keep the pipe open.
+    let (mut input, mut bytes) = (io::stdin().lock().take(TOKEN_MAX), Vec::new());
+    loop {
+        let read = input
+            .read_until(b'\n', &mut bytes)
+            .map_err(|error| Failure::new(Exit::Usage, format!("standard input: {error}")))?;
+        let text = overlay::text::decode(bytes.clone()).unwrap_or_default();
+        if read == 0
+            || !text.trim().is_empty() && (read == 1 || !matches!(text.parse::<Token>(), Err(TokenTextError::Damaged)))
+        {
+            return Ok(text.trim().to_owned());
+        }
+    }
 }
 
 impl Failure {

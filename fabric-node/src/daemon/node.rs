@@ -21,7 +21,8 @@ use crate::api::types::upgrade::Upgrade;
 use crate::api::types::version::{Precondition, Version};
 use crate::api::types::{
     Applied, Apply, Attach, Attached, DeleteQuery, Deleted, Detached, Drop, Function, FunctionLoad, FunctionRemoved,
-    NodeIdentity, Object, Peer, Release, RemoveQuery, Status, Token, TokenRequest, UserCertificate, UserRequest,
+    NodeIdentity, Object, Peer, Progress, Release, RemoveQuery, Status, Token, TokenRequest, UserCertificate, UserInfo,
+    UserRequest, UserRevoked,
 };
 use crate::cluster::{anchors, ca, upgrade, users};
 use crate::display::called;
@@ -279,8 +280,25 @@ impl Backend for Node {
         upgrade::finish(&self.sight).await
     }
 
+    fn users(&self) -> Vec<UserInfo> {
+        users::list(&self.sight)
+    }
+
+    async fn revoke(&self, author: &Author, name: &Label) -> Result<UserRevoked, ApiError> {
+        tracing::info!(%author, user = %name, "revoke certificates");
+        users::revoke(&self.objects.waiter, author, name).await
+    }
+
+    fn is_revoked(&self, name: &Label, certificate: &[u8]) -> bool {
+        users::is_revoked(&self.sight, name, certificate)
+    }
+
+    fn progress(&self, id: u32) -> Progress {
+        self.objects.progress.get(id)
+    }
+
     async fn user(&self, author: &Author, name: &Label, request: UserRequest) -> Result<UserCertificate, ApiError> {
-        let made = users::issue(&self.sight, name, &request)?;
+        let made = users::issue(&self.sight, author, name, &request).await?;
         tracing::info!(%author, user = %name, until = %made.not_after, "a user's certificate was made");
         Ok(made)
     }

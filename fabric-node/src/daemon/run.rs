@@ -154,6 +154,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
             sight: sight.clone(),
             waiter: waiter.clone(),
             writes: writes.clone(),
+            progress: Default::default(),
         },
         endpoints: Arc::new(LocalEndpoints {
             membership: membership.clone(),

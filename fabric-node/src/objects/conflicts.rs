@@ -12,6 +12,7 @@ use overlay::object::{Kind, Object, Spec};
 use serde_json::Value;
 
 use super::history::spec;
+use super::privilege;
 use super::store::ObjectStore;
 use super::version::{self, Guarded};
 use crate::api::backend::Author;
@@ -146,6 +147,7 @@ pub(crate) async fn resolve(
     only_if: Option<Precondition>,
 ) -> Result<Resolved, ApiError> {
     let (scope, key) = (Scope::Domain(domain.clone()), kind.key(name));
+    let _domain = store.writes.domain(domain).read_owned().await;
     let _turn = store.writes.lock().await;
     let held = store.membership.read(|replica| replica.intent(&scope, &key).cloned());
     let held = held.ok_or_else(|| {
@@ -165,6 +167,7 @@ pub(crate) async fn resolve(
     let taken = taken
         .ok_or_else(|| no_such_version(&title(kind, domain, name), &held, &take))?
         .value();
+    privilege::check_record(store, author, domain, &key, Some(taken))?;
     admissible(store, (kind, domain, name), taken)?;
     let asked = only_if.unwrap_or_else(|| Precondition::Version(vec![version::of(&held)]));
     let guarded = [Guarded {

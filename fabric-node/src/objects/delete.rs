@@ -8,7 +8,7 @@ use overlay::object::Kind;
 
 use super::store::ObjectStore;
 use super::version::{self, Guarded};
-use super::{read, replicas};
+use super::{privilege, read, replicas};
 use crate::api::backend::Author;
 use crate::api::types::error::{ApiError, Code, Detail};
 use crate::api::types::version::Precondition;
@@ -31,11 +31,17 @@ pub(crate) async fn delete(
     only_if: Option<Precondition>,
 ) -> Result<Deleted, ApiError> {
     replicas::check(&store.sight, ask.replicas)?;
+    let _domain = store.writes.domain(domain).read_owned().await;
     let turn = store.writes.lock().await;
     let gone = store
         .sight
         .with_catalogue(|catalogue| admission::delete(catalogue, domain, kind, name, ask.cascade))
         .map_err(|error| refusal(&error, domain))?;
+    privilege::check(
+        store,
+        author,
+        gone.iter().map(|(kind, name)| (domain, *kind, name, None)),
+    )?;
     let (author, scope) = (store.sight.author(author), Scope::Domain(domain.clone()));
     let guarded: Vec<Guarded> = only_if
         .map(|asked| Guarded {
@@ -86,7 +92,7 @@ pub(crate) async fn delete(
     })
 }
 
-fn warning(domain: &Label, name: &Label, at: &Attachment) -> String {
+pub(super) fn warning(domain: &Label, name: &Label, at: &Attachment) -> String {
     let endpoint = title(Kind::Endpoint, domain, name);
     format!(
         "{endpoint} was attached on {} ({}): its workload is cut off",

@@ -6,6 +6,7 @@ pub(crate) mod conflicts;
 pub(crate) mod delete;
 pub(crate) mod functions;
 pub(crate) mod history;
+mod privilege;
 pub(crate) mod read;
 pub(crate) mod replicas;
 pub(crate) mod rollback;

@@ -13,7 +13,7 @@ use overlay::view::View;
 
 use super::history::{self, Change, Changes, named, scope};
 use super::store::ObjectStore;
-use super::version;
+use super::{privilege, version};
 use crate::api::backend::Author;
 use crate::api::types::changes::{RolledBack, RolledBackObject, Written};
 use crate::api::types::error::{ApiError, Code, Detail};
@@ -28,9 +28,19 @@ pub(crate) async fn rollback(
     to: &Moment,
     dry_run: bool,
 ) -> Result<RolledBack, ApiError> {
+    let _domain = store.writes.domain(domain).read_owned().await;
     let _turn = store.writes.lock().await;
     let mut changes = history::changes(&store.sight, domain, to).await?;
     skip_containers(&mut changes.changes);
+    for change in &changes.changes {
+        privilege::check_record(
+            store,
+            author,
+            domain,
+            &change.key,
+            change.then.as_ref().map(|it| it.value()),
+        )?;
+    }
     let mut obstacles = unknown(domain, &changes);
     let (view, names) = (store.sight.read(domain).view, store.sight.names());
     obstacles.extend(attached(view.as_ref(), &names, domain, &changes));

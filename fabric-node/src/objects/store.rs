@@ -1,9 +1,11 @@
 //! What reading and writing objects needs.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use membership::service::Membership;
 
+use crate::api::types::Progress;
 use crate::reconcile::programmed::Waiter;
 use crate::reconcile::views::Sight;
 use crate::write_lock::Turns;
@@ -16,4 +18,26 @@ pub(crate) struct ObjectStore {
     pub(crate) waiter: Waiter,
     /// Held from checking a change until it is written.
     pub(crate) writes: Arc<Turns>,
+    pub(crate) progress: Running,
+}
+
+/// The progress of running applies, by the ID that their client chose.
+#[derive(Debug, Default)]
+pub(crate) struct Running(Mutex<BTreeMap<u32, Progress>>);
+
+impl Running {
+    pub(crate) fn get(&self, id: u32) -> Progress {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&id)
+            .copied()
+            .unwrap_or_default()
+    }
+
+    pub(super) fn set(&self, id: Option<u32>, progress: Option<Progress>) {
+        let mut running = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        running.retain(|it, _| Some(*it) != id);
+        running.extend(id.zip(progress));
+    }
 }

@@ -100,7 +100,9 @@ impl FromStr for Token {
     type Err = TokenTextError;
 
     fn from_str(text: &str) -> Result<Self, TokenTextError> {
-        let coded = text.trim().strip_prefix(PREFIX).ok_or(TokenTextError::Prefix)?;
+        // Mail and terminals wrap a token, and editors add a byte order mark.
+        let text = text.replace(|c: char| c.is_whitespace() || c == '\u{feff}', "");
+        let coded = text.strip_prefix(PREFIX).ok_or(TokenTextError::Prefix)?;
         if coded.len() > TEXT_MAX {
             return Err(TokenTextError::Damaged);
         }

@@ -11,7 +11,7 @@ use rcgen::{
 use time::OffsetDateTime;
 
 use super::identity::NodeKey;
-use super::{PkiError, any_peer_name, dns_name, spiffe_uri, user_uri};
+use super::{PkiError, Role, any_peer_name, dns_name, spiffe_uri, user};
 use crate::id::{ClusterId, Label, NodeId};
 
 /// A leaf's life, unless somebody says otherwise.
@@ -106,13 +106,24 @@ impl Authority {
         life: Duration,
         now: Duration,
     ) -> Result<Bytes, PkiError> {
+        self.issue_with_role((name, None), public, life, now)
+    }
+
+    /// As [`Self::issue_user`], with restrictions.
+    pub fn issue_with_role(
+        &self,
+        (name, role): (&Label, Option<&Role>),
+        public: &[u8; 32],
+        life: Duration,
+        now: Duration,
+    ) -> Result<Bytes, PkiError> {
         if life.as_secs() == 0 || life > USER_LIFE_MAX {
             return Err(PkiError::Life);
         }
         let mut params = params(now, life)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         params.distinguished_name = named(name.to_string());
-        let uri = user_uri(name, self.cluster);
+        let uri = user::uri(name, role, self.cluster);
         params.subject_alt_names = vec![SanType::URI(uri.try_into().map_err(issue)?)];
         self.signed(params, public)
     }

@@ -21,12 +21,12 @@ pub use authority::{Authority, LEAF_LIFE, USER_LIFE_MAX};
 pub use leaf::{Leaf, root_key, root_validity};
 pub(crate) use pinned::Pinned;
 pub use roots::Roots;
-pub use user::User;
+pub use user::{Role, User};
 
 use ed25519_dalek::pkcs8::spki::der::pem::{self, LineEnding};
 use sha2::{Digest as _, Sha256};
 
-use crate::id::{ClusterId, Label, NodeId};
+use crate::id::{ClusterId, NodeId};
 
 /// Why a certificate is not accepted, or could not be made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -55,7 +55,7 @@ pub enum PkiError {
     #[error("not a signed request for a certificate of an Ed25519 key (PKCS #10): {0}")]
     Request(String),
     /// A user's certificate for no time, or for more than is given out.
-    #[error("a user's certificate lives from 1 s to {} days: there is no way to take it back", USER_LIFE_MAX.as_secs() / 86_400)]
+    #[error("a user's certificate lives from 1 s to {} days", USER_LIFE_MAX.as_secs() / 86_400)]
     Life,
     /// The library refused to make one.
     #[error("the certificate could not be made: {0}")]
@@ -76,10 +76,6 @@ pub fn any_peer_name(cluster: ClusterId) -> String {
 
 fn spiffe_uri(node: NodeId, cluster: ClusterId) -> String {
     format!("spiffe://{cluster}/node/{node}")
-}
-
-fn user_uri(name: &Label, cluster: ClusterId) -> String {
-    format!("spiffe://{cluster}/user/{name}")
 }
 
 /// A certificate (DER) as PEM (RFC 7468 section 5).

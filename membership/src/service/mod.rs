@@ -328,7 +328,17 @@ impl Membership {
     /// A certificate for who made `request` (PKCS #10 as PEM), with which `name` may use the API of every node for `life`.
     /// Only an anchor can.
     pub fn issue_user(&self, name: &Label, request: &str, life: Duration) -> Result<UserCertificate, UserError> {
-        users::issue(&self.0.state, name, request, life)
+        self.issue_with_role((name, None), request, life)
+    }
+
+    /// As [`Self::issue_user`], with restrictions.
+    pub fn issue_with_role(
+        &self,
+        user: (&Label, Option<&crate::pki::Role>),
+        request: &str,
+        life: Duration,
+    ) -> Result<UserCertificate, UserError> {
+        users::issue(&self.0.state, user, request, life)
     }
 
     /// How this node serves its API to others, and whom it trusts there.

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use membership::id::Label;
 
 use super::catalogue::{Catalogue, Contents};
+use super::order::FENCE;
 use super::refusal::listed;
-use crate::object::{Kind, Spec};
+use crate::object::{Kind, Object, Spec};
 use crate::types::name::DomainName;
 
 /// Why an object is not deleted.
@@ -100,4 +101,45 @@ fn pools<'a>(contents: &'a Contents, spec: &'a Spec) -> impl Iterator<Item = (Ki
         .iter()
         .filter(|(_, gateway)| addresses.iter().any(|it| gateway.pools(*it)));
     used.map(|(name, _)| (Kind::Gateway, name))
+}
+
+/// The objects of a domain that `given` lacks, in deletion order. Objects that no manifest creates stay: Functions and the
+/// endpoints of containers.
+pub fn prune(contents: &Contents, given: &[&Object]) -> Result<Vec<(Kind, Label)>, DeleteError> {
+    let listed: BTreeSet<_> = given.iter().map(|it| (it.kind(), &it.name)).collect();
+    let all = Kind::ALL
+        .into_iter()
+        .flat_map(|kind| contents.names(kind).into_iter().map(move |name| (kind, name)));
+    let (kept, gone): (BTreeSet<_>, BTreeSet<_>) =
+        all.filter(|it| !listed.contains(it))
+            .partition(|(kind, name)| match kind {
+                Kind::Endpoint => contents.endpoints[*name].container.is_some(),
+                Kind::SecurityPolicy => name.as_str() == FENCE,
+                _ => *kind == Kind::Function,
+            });
+    let kept: Vec<_> = kept
+        .into_iter()
+        .filter_map(|(kind, name)| Some((name, contents.get(kind, name)?)))
+        .collect();
+    for (user, spec) in given
+        .iter()
+        .map(|it| (&it.name, &it.spec))
+        .chain(kept.iter().map(|(name, spec)| (*name, spec)))
+    {
+        if let Some((kind, name)) = spec
+            .references()
+            .into_iter()
+            .chain(pools(contents, spec))
+            .find(|it| gone.contains(it))
+        {
+            return Err(DeleteError::Needed {
+                kind,
+                name: name.clone(),
+                dependants: vec![(spec.kind(), user.clone())],
+            });
+        }
+    }
+    let mut order: Vec<_> = gone.into_iter().map(|(kind, name)| (kind, name.clone())).collect();
+    order.sort_by_key(|(kind, _)| kind.info().deletion_order);
+    Ok(order)
 }

@@ -2,21 +2,25 @@
 //! manifest leaves out stays what it was, or is chosen. Where nothing can be chosen a value stays out and
 //! [`super::rules`] says so.
 
-use std::cell::LazyCell;
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use membership::hlc::Stamp;
 
 use super::catalogue::Contents;
+use super::holders::{Held, Holders};
 use super::use_vni;
 use crate::object::kinds::endpoint::Addresses;
 use crate::object::{EndpointSpec, NetworkSpec, Object, Spec};
 use crate::types::address;
-use crate::types::name::{DomainName, EndpointName, Mac, NetworkName};
+use crate::types::name::{DomainName, EndpointName, Mac};
 use crate::view::vni::Owners;
 
-pub(super) fn fill(domain: &DomainName, before: &Contents, part: &[(usize, &Object)], vnis: &Owners) -> Contents {
+pub(super) fn fill(
+    domain: &DomainName,
+    before: &Contents,
+    part: &[(usize, &Object)],
+    vnis: &Owners,
+) -> (Contents, Holders) {
     let mut after = before.clone();
     for (_, object) in part {
         // Only networks keep a stamp.
@@ -27,19 +31,23 @@ pub(super) fn fill(domain: &DomainName, before: &Contents, part: &[(usize, &Obje
         after.insert(object.name.clone(), object.spec.clone(), stamp);
     }
     fill_vnis(domain, before, part, vnis, &mut after);
+    let mut holders = Holders::new(&after, part.len());
     for (_, object) in part {
         if let Spec::Endpoint(given) = &object.spec {
-            let mac = given.mac.or_else(|| mac(domain, &object.name, given, before, &after));
-            let addresses = addresses(domain, &object.name, given, before, &after);
+            let mac = given
+                .mac
+                .or_else(|| mac(domain, &object.name, given, before, &after, &holders));
+            let addresses = addresses(domain, &object.name, given, before, &after, &holders);
             let filled = EndpointSpec {
                 mac,
                 addresses,
                 ..given.clone()
             };
+            holders.add(&object.name, &filled);
             after.endpoints.insert_mut(object.name.clone(), filled);
         }
     }
-    after
+    (after, holders)
 }
 
 /// Numbers that are written down come before numbers that are chosen.
@@ -72,13 +80,17 @@ fn mac(
     given: &EndpointSpec,
     before: &Contents,
     after: &Contents,
+    holders: &Holders,
 ) -> Option<Mac> {
     if let Some(kept) = before.endpoints.get(name).and_then(|stored| stored.mac) {
         return Some(kept);
     }
-    let others = after.endpoints_of(&given.network).filter(|(other, _)| *other != name);
-    let taken: BTreeSet<Mac> = others.filter_map(|(_, spec)| spec.mac).collect();
-    address::macs(domain, name).find(|mac| !taken.contains(mac))
+    address::macs(domain, name).find(|mac| {
+        holders
+            .others(after, (name, &given.network), Held::Mac(*mac))
+            .next()
+            .is_none()
+    })
 }
 
 /// The fixed addresses, and a computed one in each IPv6 subnet where there is none: the stored one if it was computed,
@@ -89,12 +101,21 @@ fn addresses(
     given: &EndpointSpec,
     before: &Contents,
     after: &Contents,
+    holders: &Holders,
 ) -> Addresses {
     let Some((network, _)) = after.networks.get(&given.network) else {
         return given.addresses.clone();
     };
-    // Of a large network it is much.
-    let taken = LazyCell::new(|| taken(name, &given.network, after));
+    let is_taken = |address: &IpAddr| {
+        after
+            .claimed
+            .get(&(given.network.clone(), *address))
+            .is_some_and(|holder| holder != name)
+            || holders
+                .others(after, (name, &given.network), Held::Address(*address))
+                .next()
+                .is_some()
+    };
     let stored: Vec<IpAddr> = before
         .endpoints
         .get(name)
@@ -111,7 +132,7 @@ fn addresses(
         let free = || {
             address::ipv6(domain, name, net)
                 .map(IpAddr::V6)
-                .filter(|a| !taken.contains(a))
+                .filter(|a| !is_taken(a))
         };
         let kept = stored
             .iter()
@@ -121,15 +142,4 @@ fn addresses(
     }
     // Too many, or one twice: the rules find both from what is missing.
     Addresses::try_from(all).unwrap_or_else(|_| given.addresses.clone())
-}
-
-/// Addresses of a network that others have.
-fn taken(name: &EndpointName, network: &NetworkName, after: &Contents) -> BTreeSet<IpAddr> {
-    let others = after.endpoints_of(network).filter(|(other, _)| *other != name);
-    let fixed = others.flat_map(|(_, spec)| spec.addresses.iter().copied());
-    let claimed = after
-        .claimed
-        .iter()
-        .filter(|((of, _), holder)| of == network && *holder != name);
-    fixed.chain(claimed.map(|((_, address), _)| *address)).collect()
 }

@@ -13,15 +13,19 @@ pub mod delete;
 mod edge;
 mod edge_fault;
 mod fill;
+mod holders;
+pub mod order;
+pub mod privilege;
 pub mod refusal;
 mod routing;
 mod rules;
+pub mod selectors;
 mod workloads;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use membership::hlc::Stamp;
-use membership::record::{BATCH_RECORDS_MAX, RECORD_MAX};
+use membership::record::RECORD_MAX;
 
 use self::catalogue::{Catalogue, Contents};
 use crate::object::{Object, Spec};
@@ -29,7 +33,7 @@ use crate::types::name::DomainName;
 use crate::view::vni::{Owner, Owners};
 
 pub use chains::ChainFault;
-pub use delete::{DeleteError, delete};
+pub use delete::{DeleteError, delete, prune};
 pub use edge_fault::EdgeFault;
 pub use refusal::{Refusal, Rule};
 
@@ -73,8 +77,8 @@ pub struct Change {
 /// What an apply comes to, by domain: all changes in the order given, or all refusals.
 pub type Verdicts = BTreeMap<DomainName, Result<Vec<Change>, Vec<Refusal>>>;
 
-/// Decides about the objects of one apply. What is to be written are the changes that are not [`Outcome::Unchanged`], of
-/// each domain as one batch.
+/// Decides about the objects of one apply. What is to be written are the changes that are not [`Outcome::Unchanged`], in the
+/// batches of [`order`].
 #[must_use]
 pub fn admit(catalogue: &Catalogue, objects: &[Object]) -> Verdicts {
     let mut parts: BTreeMap<&DomainName, Vec<(usize, &Object)>> = BTreeMap::new();
@@ -137,21 +141,14 @@ fn admit_domain(
     if !refusals.is_empty() {
         return Err(refusals);
     }
-    let after = fill::fill(domain, before, part, vnis);
-    let mut refusals = rules::check(domain, before, &after, part, vnis, exclusive_sources);
+    let (after, holders) = fill::fill(domain, before, part, vnis);
+    let mut refusals = rules::check(domain, before, (&after, &holders), part, vnis, exclusive_sources);
     refusals.extend(edge::check(domain, before, &after, part, outside));
     refusals.extend(chains::check(before, &after, part));
     let changes: Vec<Change> = part
         .iter()
         .filter_map(|(index, given)| change(*index, given, before, &after))
         .collect();
-    let written = changes
-        .iter()
-        .filter(|change| change.outcome != Outcome::Unchanged)
-        .count();
-    if let Some((index, _)) = part.get(BATCH_RECORDS_MAX).filter(|_| written > BATCH_RECORDS_MAX) {
-        refusals.push(Refusal::new(*index, "", Rule::TooMany { written }));
-    }
     if refusals.is_empty() {
         Ok(changes)
     } else {

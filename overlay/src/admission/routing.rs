@@ -2,11 +2,11 @@
 
 use super::catalogue::Contents;
 use super::refusal::Rule;
-use super::rules::{Check, is_endpoint};
+use super::rules::Check;
 use crate::compile::ruleset::Size;
 use crate::object::kinds::endpoint::Source;
 use crate::object::kinds::router::Target;
-use crate::object::{EndpointSpec, NetworkSpec, Object, RouterSpec, Spec};
+use crate::object::{EndpointSpec, Kind, NetworkSpec, RouterSpec, Spec};
 use crate::types::address::router_mac;
 use crate::types::name::{EndpointName, NetworkName, RouterName};
 use crate::types::subnet::Subnet;
@@ -19,7 +19,7 @@ impl Check<'_> {
                 self.refuse(index, "spec.networks", Rule::NoNetwork(network.clone()));
             }
             let mut others = after.routers_of(network).filter(|(other, _)| *other != name);
-            if let Some((router, _)) = others.find(|(other, _)| self.answers_for(index, is_router(other))) {
+            if let Some((router, _)) = others.find(|(other, _)| self.answers_for(index, (Kind::Router, other))) {
                 let (network, router) = (network.clone(), router.clone());
                 self.refuse(index, "spec.networks", Rule::NetworkJoined { network, router });
             }
@@ -40,7 +40,7 @@ impl Check<'_> {
     pub(super) fn routers_of(&mut self, index: usize, network: &NetworkName) {
         let (before, after) = (self.before, self.after);
         for (router, spec) in after.routers_of(network) {
-            let given = self.part.iter().any(|(_, object)| is_router(router)(object));
+            let given = self.positions.contains_key(&(Kind::Router, router));
             if given || !faults(spec, before).is_empty() {
                 continue;
             }
@@ -68,9 +68,10 @@ impl Check<'_> {
                 .after
                 .endpoints_of(&given.network)
                 .filter(|(other, _)| *other != name);
-            let mut same =
-                others.filter(|(_, spec)| self.exclusive_sources && spec.allowed_addresses.contains(&prefix));
-            let same = same.find(|(other, _)| self.answers_for(index, is_endpoint(other)));
+            let mut same = others
+                .take_while(|_| self.exclusive_sources)
+                .filter(|(_, spec)| spec.allowed_addresses.contains(&prefix));
+            let same = same.find(|(other, _)| self.answers_for(index, (Kind::Endpoint, other)));
             let allowed = same.map(|(endpoint, _)| Rule::SourceTaken {
                 prefix: source,
                 endpoint: endpoint.clone(),
@@ -129,8 +130,4 @@ fn faults(router: &RouterSpec, contents: &Contents) -> Vec<Rule> {
         }
     }
     faults
-}
-
-fn is_router(name: &RouterName) -> impl Fn(&Object) -> bool {
-    move |object| object.name == *name && matches!(object.spec, Spec::Router(_))
 }

@@ -1,16 +1,23 @@
 //! The rules, checked on the objects given against all as they would be. What is wrong between two stored objects does
 //! not stand in the way of a third, nor of applying them again as they are.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
+
+use membership::id::Label;
 
 use super::BODY_MAX;
 use super::catalogue::Contents;
+use super::holders::{Held, Holders};
 use super::refusal::{Refusal, Rule};
 use crate::object::kinds::endpoint::Addresses;
-use crate::object::{EndpointSpec, NetworkSpec, Object, Spec};
+use crate::object::{EndpointSpec, Kind, NetworkSpec, Object, Spec};
 use crate::types::address::router_mac;
 use crate::types::name::{DomainName, EndpointName, NetworkName};
 use crate::view::vni::Owners;
+
+/// Checking stops after so many refusals.
+const REFUSALS_MAX: usize = 100;
 
 /// What the rules look at.
 pub(super) struct Check<'a> {
@@ -20,13 +27,16 @@ pub(super) struct Check<'a> {
     pub(super) part: &'a [(usize, &'a Object)],
     vnis: &'a Owners,
     pub(super) exclusive_sources: bool,
+    pub(super) holders: &'a Holders,
+    /// The index of each given object.
+    pub(super) positions: BTreeMap<(Kind, &'a Label), usize>,
     refusals: Vec<Refusal>,
 }
 
 pub(super) fn check(
     domain: &DomainName,
     before: &Contents,
-    after: &Contents,
+    (after, holders): (&Contents, &Holders),
     part: &[(usize, &Object)],
     vnis: &Owners,
     exclusive_sources: bool,
@@ -39,8 +49,13 @@ pub(super) fn check(
         vnis,
         exclusive_sources,
         refusals: Vec::new(),
+        holders,
+        positions: part.iter().map(|(index, it)| ((it.kind(), &it.name), *index)).collect(),
     };
     for &(index, object) in part {
+        if check.refusals.len() >= REFUSALS_MAX {
+            break;
+        }
         if after.spec.is_none() {
             check.refuse(index, "domain", Rule::NoDomain(domain.clone()));
         }
@@ -76,11 +91,8 @@ impl Check<'_> {
     }
 
     /// Whether a conflict with `other` is this object's to answer for: of two objects of one apply, the later one.
-    pub(super) fn answers_for(&self, index: usize, same: impl Fn(&Object) -> bool) -> bool {
-        self.part
-            .iter()
-            .find(|(_, object)| same(object))
-            .is_none_or(|(other, _)| *other < index)
+    pub(super) fn answers_for(&self, index: usize, other: (Kind, &Label)) -> bool {
+        self.positions.get(&other).is_none_or(|other| *other < index)
     }
 
     fn network(&mut self, index: usize, name: &NetworkName, given: &NetworkSpec) {
@@ -94,8 +106,7 @@ impl Check<'_> {
     fn overlaps(&mut self, index: usize, name: &NetworkName, given: &NetworkSpec) {
         let after = self.after;
         for (other, (spec, _)) in after.networks.iter().filter(|(other, _)| *other != name) {
-            let is_other = |object: &Object| object.name == *other && matches!(object.spec, Spec::Network(_));
-            if !self.answers_for(index, is_other) {
+            if !self.answers_for(index, (Kind::Network, other)) {
                 continue;
             }
             for (position, &mine) in given.subnets.iter().enumerate() {
@@ -160,11 +171,7 @@ impl Check<'_> {
             return;
         };
         let lost = |address: &IpAddr| old.subnet_of(*address).is_some() && given.subnet_of(*address).is_none();
-        let is_given = |endpoint: &EndpointName| {
-            self.part
-                .iter()
-                .any(|(_, object)| object.name == *endpoint && matches!(object.spec, Spec::Endpoint(_)))
-        };
+        let is_given = |endpoint: &EndpointName| self.positions.contains_key(&(Kind::Endpoint, endpoint));
         let fixed = self
             .after
             .endpoints_of(name)
@@ -220,10 +227,8 @@ impl Check<'_> {
             let router = router.clone();
             self.refuse(index, "spec.mac", Rule::MacOfRouter { mac, router });
         }
-        let mut others = after
-            .endpoints_of(&given.network)
-            .filter(|(other, spec)| *other != name && spec.mac == Some(mac));
-        if let Some((other, _)) = others.find(|(other, _)| self.answers_for(index, is_endpoint(other))) {
+        let mut others = self.holders.others(after, (name, &given.network), Held::Mac(mac));
+        if let Some(other) = others.find(|other| self.answers_for(index, (Kind::Endpoint, other))) {
             self.refuse(
                 index,
                 "spec.mac",
@@ -265,16 +270,15 @@ impl Check<'_> {
         network: &NetworkName,
         address: IpAddr,
     ) -> Option<EndpointName> {
-        let mut others = self.after.endpoints_of(network).filter(|(other, _)| *other != name);
-        let fixed = others
-            .find(|(other, spec)| spec.addresses.contains(&address) && self.answers_for(index, is_endpoint(other)));
+        let mut others = self.holders.others(self.after, (name, network), Held::Address(address));
+        let fixed = others.find(|other| self.answers_for(index, (Kind::Endpoint, other)));
         let claimed = self
             .after
             .claimed
             .get(&(network.clone(), address))
             .filter(|holder| *holder != name);
         let claimed = claimed.filter(|holder| self.after.endpoints.contains_key(*holder));
-        Some(fixed.map(|(other, _)| other).or(claimed)?.clone())
+        Some(fixed.or(claimed)?.clone())
     }
 
     /// Whether every IPv6 subnet got its address.
@@ -295,8 +299,4 @@ impl Check<'_> {
             self.refuse(index, "spec.addresses", Rule::NoAddressLeft(*subnet));
         }
     }
-}
-
-pub(super) fn is_endpoint(name: &EndpointName) -> impl Fn(&Object) -> bool {
-    move |object| object.name == *name && matches!(object.spec, Spec::Endpoint(_))
 }

@@ -1,5 +1,6 @@
 mod edge;
-pub(crate) mod routing;
+pub(crate) mod large;
+mod routing;
 
 use std::net::IpAddr;
 
@@ -309,19 +310,6 @@ fn the_loser_of_a_number_gets_another_when_it_is_applied_again() {
     assert_eq!(shown(&apply(&mut catalogue, 3, blue)), ["0 unchanged", "1 configured"]);
     assert_ne!(vni(&catalogue, "blue", "lan"), Some(taken));
     assert_eq!(vni(&catalogue, "red", "lan"), Some(taken));
-}
-
-#[test]
-fn a_domain_changes_by_at_most_one_batch() {
-    let mut catalogue = red();
-    let many: String = (0..BATCH_RECORDS_MAX + 1)
-        .map(|n| format!("---\n{{kind: Endpoint, domain: red, name: e{n}, spec: {{network: lan}}}}\n"))
-        .collect();
-    let refused = shown(&apply(&mut catalogue, 2, &many));
-    assert_eq!(
-        refused,
-        ["256 257 objects of one domain change; at most 256 can in one apply: split it"]
-    );
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The rules for DNS settings and additional MAC addresses.
 
+use super::holders::Held;
 use super::refusal::Rule;
 use super::rules::Check;
 use crate::object::kinds::services::RecordData;
@@ -44,9 +45,10 @@ impl Check<'_> {
     pub(super) fn allowed_macs(&mut self, index: usize, name: &EndpointName, given: &EndpointSpec) {
         let after = self.after;
         for &mac in given.allowed_macs.iter() {
-            if let Some((other, _)) = after
-                .endpoints_of(&given.network)
-                .find(|(other, spec)| *other != name && spec.mac == Some(mac))
+            if let Some(other) = self
+                .holders
+                .others(after, (name, &given.network), Held::Mac(mac))
+                .next()
             {
                 self.refuse(
                     index,

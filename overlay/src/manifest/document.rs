@@ -26,13 +26,25 @@ struct Head {
 /// The object, and the version that it must have to be changed.
 pub(super) fn object(node: &Node) -> Result<(Object, Option<String>), Failure> {
     if node.entries().is_none() || node.get("apiVersion").or(node.get("metadata")).is_some() {
-        return Err(Failure::custom("expected a document with the fields kind, domain, name and spec, and no apiVersion or metadata"));
+        return Err(Failure::custom(
+            "expected a document with the fields kind, domain, name and spec, and no apiVersion or metadata",
+        ));
     }
     let at = |key, failure: Failure| failure.within(key, node.get(key).unwrap_or(node).line);
-    let Head { kind, domain, name, version, .. } = Head::deserialize(Typed(node, ""))?;
-    let kind: Kind = kind.parse().map_err(|error| at("kind", Cause::UnknownKind(error).into()))?;
+    let Head {
+        kind,
+        domain,
+        name,
+        version,
+        ..
+    } = Head::deserialize(Typed(node, ""))?;
+    let kind: Kind = kind
+        .parse()
+        .map_err(|error| at("kind", Cause::UnknownKind(error).into()))?;
     let domain = match (kind, domain) {
-        (Kind::Domain, Some(other)) if other != name => return Err(at("domain", Cause::DomainOfDomain(name.to_string()).into())),
+        (Kind::Domain, Some(other)) if other != name => {
+            return Err(at("domain", Cause::DomainOfDomain(name.to_string()).into()));
+        }
         (Kind::Domain, _) => name.clone(),
         (_, domain) => domain.ok_or(Cause::Missing("domain"))?,
     };

@@ -3,11 +3,11 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::types::text::excerpt;
-use crate::types::suggest;
 use super::{DOCUMENTS_MAX, TEXT_MAX};
 use crate::object::Kind;
 use crate::object::kind::UnknownKind;
+use crate::types::suggest;
+use crate::types::text::excerpt;
 
 /// Where something was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,12 +114,12 @@ pub enum Cause {
     /// A kind's name in another spelling than manifests use. `parse` accepts any case and never returns it.
     #[error("write the kind as {0}")]
     KindSpelling(Kind),
-/// A key that one mapping has twice.
-#[error("duplicate field `{}`; {}", excerpt(.0), duplicate_hint(.0))]
-Duplicate(String),
-/// Too many values, counting each use of an alias.
-#[error("the document is too large, counting each use of an alias")]
-DocumentTooLarge,
+    /// A key that one mapping has twice.
+    #[error("duplicate field `{}`; {}", excerpt(.0), duplicate_hint(.0))]
+    Duplicate(String),
+    /// Too many values, counting each use of an alias.
+    #[error("the document is too large, counting each use of an alias")]
+    DocumentTooLarge,
 }
 
 fn meant(nearest: Option<&str>, known: &[String]) -> String {
@@ -147,19 +147,34 @@ pub(super) struct Failure {
 
 impl Failure {
     pub(super) fn new(cause: Cause, line: usize) -> Self {
-        Self { line: Some(line), ..cause.into() }
+        Self {
+            line: Some(line),
+            ..cause.into()
+        }
     }
 
     /// Prepends a key or an index to the path.
     pub(super) fn within(self, step: &str, line: usize) -> Self {
-        let dot = if self.path.is_empty() || self.path.starts_with('[') { "" } else { "." };
-        Self { path: format!("{}{dot}{}", excerpt(step), self.path), line: self.line.or(Some(line)), ..self }
+        let dot = if self.path.is_empty() || self.path.starts_with('[') {
+            ""
+        } else {
+            "."
+        };
+        Self {
+            path: format!("{}{dot}{}", excerpt(step), self.path),
+            line: self.line.or(Some(line)),
+            ..self
+        }
     }
 }
 
 impl From<Cause> for Failure {
     fn from(cause: Cause) -> Self {
-        Self { path: String::new(), line: None, cause }
+        Self {
+            path: String::new(),
+            line: None,
+            cause,
+        }
     }
 }
 
@@ -175,6 +190,11 @@ impl serde::de::Error for Failure {
     fn unknown_field(field: &str, known: &'static [&'static str]) -> Self {
         let given = excerpt(field);
         let nearest = suggest::nearest(&given, known.iter().copied()).map(str::to_owned);
-        Cause::UnknownField { given, nearest, known: known.iter().map(ToString::to_string).collect() }.into()
+        Cause::UnknownField {
+            given,
+            nearest,
+            known: known.iter().map(ToString::to_string).collect(),
+        }
+        .into()
     }
 }

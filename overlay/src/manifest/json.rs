@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use serde::de::{Error as _, MapAccess, SeqAccess, Visitor};
 use serde::Deserializer as _;
+use serde::de::{Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::Deserializer;
 use serde_json::value::RawValue;
 
@@ -21,10 +21,18 @@ pub(super) fn is_json(text: &str) -> bool {
 }
 
 pub(super) fn read(text: &str, reader: &mut Reader) -> Result<(), Failure> {
-    let mut builder = Builder { rest: text, line: 1, nodes: 0 };
+    let mut builder = Builder {
+        rest: text,
+        line: 1,
+        nodes: 0,
+    };
     for value in Deserializer::from_str(text).into_iter::<&RawValue>() {
         let value = value.map_err(|error| syntax(&error, error.line()))?;
-        for document in if value.get().starts_with('[') { builder.children(value)? } else { vec![value] } {
+        for document in if value.get().starts_with('[') {
+            builder.children(value)?
+        } else {
+            vec![value]
+        } {
             builder.nodes = 0;
             reader.take(&builder.node(document, 0)?)?;
             if reader.is_full() {
@@ -49,19 +57,39 @@ impl<'a> Builder<'a> {
         let line = self.line + passed.matches('\n').count();
         (self.rest, self.line, self.nodes) = (rest, line, self.nodes + 1);
         if depth > DEPTH_MAX || self.nodes > NODES_MAX {
-            return Err(Failure::new(if depth > DEPTH_MAX { Cause::TooDeep } else { Cause::DocumentTooLarge }, line));
+            return Err(Failure::new(
+                if depth > DEPTH_MAX {
+                    Cause::TooDeep
+                } else {
+                    Cause::DocumentTooLarge
+                },
+                line,
+            ));
         }
-        let mut children = || self.children(value)?.into_iter().map(|it| self.node(it, depth + 1)).collect::<Result<Vec<_>, _>>();
+        let mut children = || {
+            self.children(value)?
+                .into_iter()
+                .map(|it| self.node(it, depth + 1))
+                .collect::<Result<Vec<_>, _>>()
+        };
         match text.bytes().next() {
             Some(b'[') => Node::list(children()?, line),
-            Some(b'{') => Node::map(children()?.as_chunks::<2>().0.iter().cloned().map(Into::into).collect(), Vec::new(), line),
-            Some(b'"') => serde_json::from_str(text).map(|it: String| Node::scalar(&it, false, line)).map_err(|error| syntax(&error, line)),
+            Some(b'{') => Node::map(
+                children()?.as_chunks::<2>().0.iter().cloned().map(Into::into).collect(),
+                Vec::new(),
+                line,
+            ),
+            Some(b'"') => serde_json::from_str(text)
+                .map(|it: String| Node::scalar(&it, false, line))
+                .map_err(|error| syntax(&error, line)),
             _ => Ok(Node::scalar(if text == "null" { "" } else { text }, true, line)),
         }
     }
 
     fn children(&self, value: &'a RawValue) -> Result<Vec<&'a RawValue>, Failure> {
-        Deserializer::from_str(value.get()).deserialize_any(Children(Vec::new())).map_err(|error| syntax(&error, self.line))
+        Deserializer::from_str(value.get())
+            .deserialize_any(Children(Vec::new()))
+            .map_err(|error| syntax(&error, self.line))
     }
 }
 
@@ -81,7 +109,9 @@ impl<'a> Visitor<'a> for Children<'a> {
 
     fn visit_seq<A: SeqAccess<'a>>(mut self, mut items: A) -> Result<Self::Value, A::Error> {
         while self.0.len() <= NODES_MAX {
-            let Some(item) = items.next_element()? else { return Ok(self.0) };
+            let Some(item) = items.next_element()? else {
+                return Ok(self.0);
+            };
             self.0.push(item);
         }
         Err(A::Error::custom(Cause::DocumentTooLarge))
@@ -89,7 +119,9 @@ impl<'a> Visitor<'a> for Children<'a> {
 
     fn visit_map<A: MapAccess<'a>>(mut self, mut entries: A) -> Result<Self::Value, A::Error> {
         while self.0.len() <= NODES_MAX {
-            let Some((key, value)) = entries.next_entry::<&RawValue, _>()? else { return Ok(self.0) };
+            let Some((key, value)) = entries.next_entry::<&RawValue, _>()? else {
+                return Ok(self.0);
+            };
             self.0.extend([key, value]);
         }
         Err(A::Error::custom(Cause::DocumentTooLarge))

@@ -4,16 +4,19 @@
 //! A document has `kind`, `domain` (a Domain need not), `name` and `spec`, and may have the `version` that the object must
 //! have to be changed; a `status` is read over, so that the output of `get` can be applied.
 
-
 mod document;
 pub mod error;
 mod json;
-mod shorthand; mod tree; mod typed;
+mod shorthand;
+mod tree;
+mod typed;
 mod yaml;
 
 use std::sync::Arc;
 
-use self::error::Failure; use self::tree::Node; use crate::object::Object;
+use self::error::Failure;
+use self::tree::Node;
+use crate::object::Object;
 
 pub use error::{Cause, ManifestError, Place};
 
@@ -43,7 +46,13 @@ pub fn parse(file: &str, text: &str) -> Result<Vec<Document>, Vec<ManifestError>
     let text = text.trim_start_matches('\u{feff}');
     let joined = text.contains("\n\u{feff}").then(|| text.replace("\n\u{feff}", "\n"));
     let text = joined.as_deref().unwrap_or(text);
-    let mut reader = Reader { file: file.into(), number: 1, expanded: 0, documents: Vec::new(), errors: Vec::new() };
+    let mut reader = Reader {
+        file: file.into(),
+        number: 1,
+        expanded: 0,
+        documents: Vec::new(),
+        errors: Vec::new(),
+    };
     let read = match text.len() {
         length if length > TEXT_MAX => Err(Cause::TooLarge(length).into()),
         _ if json::is_json(text) => json::read(text, &mut reader),
@@ -53,9 +62,22 @@ pub fn parse(file: &str, text: &str) -> Result<Vec<Document>, Vec<ManifestError>
     if reader.errors.is_empty() {
         return Ok(reader.documents);
     }
-    if let Some(line) = text.lines().position(|it| it.trim_start_matches([' ', '-']).starts_with('\u{a0}') || it.contains(":\u{a0}")) {
+    if let Some(line) = text
+        .lines()
+        .position(|it| it.trim_start_matches([' ', '-']).starts_with('\u{a0}') || it.contains(":\u{a0}"))
+    {
         let cause = Cause::Syntax("this line has a no-break space (U+00A0); replace it with an ordinary space".into());
-        reader.errors.insert(0, ManifestError { place: Place { line: Some(line + 1), ..Place::file(&reader.file) }, path: String::new(), cause });
+        reader.errors.insert(
+            0,
+            ManifestError {
+                place: Place {
+                    line: Some(line + 1),
+                    ..Place::file(&reader.file)
+                },
+                path: String::new(),
+                cause,
+            },
+        );
     }
     Err(reader.errors)
 }
@@ -83,16 +105,20 @@ struct Reader {
     file: Arc<str>,
     documents: Vec<Document>,
     errors: Vec<ManifestError>,
-/// The number of the current document.
-number: usize,
-/// Bytes of all documents so far.
-expanded: usize,
+    /// The number of the current document.
+    number: usize,
+    /// Bytes of all documents so far.
+    expanded: usize,
 }
 
 impl Reader {
     /// Takes the next document. An error ends the reading.
     fn take(&mut self, node: &Node) -> Result<(), Failure> {
-        let fields = node.entries().unwrap_or_default().iter().filter(|(key, _)| !key.is("status"));
+        let fields = node
+            .entries()
+            .unwrap_or_default()
+            .iter()
+            .filter(|(key, _)| !key.is("status"));
         let size = fields.map(|(_, value)| value.size).fold(0, usize::saturating_add);
         self.expanded = self.expanded.saturating_add(size);
         if size > EXPANDED_MAX || self.expanded > TEXT_MAX {
@@ -102,8 +128,15 @@ impl Reader {
             return Err(Cause::TooMany.into());
         }
         match (!node.is_null()).then(|| document::object(node)) {
-            Some(Ok((object, version))) => self.documents.push(Document { place: self.place(Some(node.line)), object, version }),
-            Some(Err(failure)) => self.fail(Failure { line: failure.line.or(Some(node.line)), ..failure }),
+            Some(Ok((object, version))) => self.documents.push(Document {
+                place: self.place(Some(node.line)),
+                object,
+                version,
+            }),
+            Some(Err(failure)) => self.fail(Failure {
+                line: failure.line.or(Some(node.line)),
+                ..failure
+            }),
             None => {}
         }
         self.number += 1;
@@ -111,11 +144,19 @@ impl Reader {
     }
 
     fn place(&self, line: Option<usize>) -> Place {
-        Place { file: Arc::clone(&self.file), document: Some(self.number), line }
+        Place {
+            file: Arc::clone(&self.file),
+            document: Some(self.number),
+            line,
+        }
     }
 
     fn fail(&mut self, Failure { path, line, cause }: Failure) {
-        self.errors.push(ManifestError { place: self.place(line), path, cause });
+        self.errors.push(ManifestError {
+            place: self.place(line),
+            path,
+            cause,
+        });
     }
 
     fn is_full(&self) -> bool {

@@ -30,25 +30,54 @@ pub(super) enum Value {
 
 impl Node {
     pub(super) fn scalar(text: &str, plain: bool, line: usize) -> Self {
-        let value = if plain { Value::Plain(text.into()) } else { Value::Quoted(text.into()) };
-        Self { value, line, size: text.len() + 1, depth: 0 }
+        let value = if plain {
+            Value::Plain(text.into())
+        } else {
+            Value::Quoted(text.into())
+        };
+        Self {
+            value,
+            line,
+            size: text.len() + 1,
+            depth: 0,
+        }
     }
 
     pub(super) fn list(items: Vec<Self>, line: usize) -> Result<Self, Failure> {
         let (size, depth) = measure(items.iter(), line)?;
-        Ok(Self { value: Value::List(items.into()), line, size, depth })
+        Ok(Self {
+            value: Value::List(items.into()),
+            line,
+            size,
+            depth,
+        })
     }
 
     /// Keys of `entries` and earlier keys of `merged` take precedence.
-    pub(super) fn map(mut entries: Vec<(Self, Self)>, mut merged: Vec<(Self, Self)>, line: usize) -> Result<Self, Failure> {
+    pub(super) fn map(
+        mut entries: Vec<(Self, Self)>,
+        mut merged: Vec<(Self, Self)>,
+        line: usize,
+    ) -> Result<Self, Failure> {
         let mut keys = BTreeSet::new();
-        if let Some((key, _)) = entries.iter().find(|(key, _)| key.text().is_some_and(|text| !keys.insert(text.clone()))) {
-            return Err(Failure::new(Cause::Duplicate(key.text().map(ToString::to_string).unwrap_or_default()), key.line));
+        if let Some((key, _)) = entries
+            .iter()
+            .find(|(key, _)| key.text().is_some_and(|text| !keys.insert(text.clone())))
+        {
+            return Err(Failure::new(
+                Cause::Duplicate(key.text().map(ToString::to_string).unwrap_or_default()),
+                key.line,
+            ));
         }
         merged.retain(|(key, _)| key.text().is_none_or(|text| keys.insert(text.clone())));
         entries.append(&mut merged);
         let (size, depth) = measure(entries.iter().flat_map(|(key, value)| [key, value]), line)?;
-        Ok(Self { value: Value::Map(entries.into()), line, size, depth })
+        Ok(Self {
+            value: Value::Map(entries.into()),
+            line,
+            size,
+            depth,
+        })
     }
 
     pub(super) fn text(&self) -> Option<&Rc<str>> {
@@ -67,7 +96,11 @@ impl Node {
     }
 
     pub(super) fn entries(&self) -> Option<&[(Self, Self)]> {
-        if let Value::Map(entries) = &self.value { Some(entries) } else { None }
+        if let Value::Map(entries) = &self.value {
+            Some(entries)
+        } else {
+            None
+        }
     }
 
     /// A list's items. Null is an empty list, and any other value a list of one.
@@ -80,11 +113,20 @@ impl Node {
     }
 
     pub(super) fn get(&self, key: &str) -> Option<&Self> {
-        self.entries()?.iter().find(|(it, _)| it.is(key)).map(|(_, value)| value)
+        self.entries()?
+            .iter()
+            .find(|(it, _)| it.is(key))
+            .map(|(_, value)| value)
     }
 }
 
 fn measure<'a>(children: impl Iterator<Item = &'a Node>, line: usize) -> Result<(usize, usize), Failure> {
-    let (size, depth) = children.fold((1_usize, 0), |(size, depth), it| (size.saturating_add(it.size), depth.max(it.depth)));
-    if depth < DEPTH_MAX { Ok((size, depth + 1)) } else { Err(Failure::new(Cause::TooDeep, line)) }
+    let (size, depth) = children.fold((1_usize, 0), |(size, depth), it| {
+        (size.saturating_add(it.size), depth.max(it.depth))
+    });
+    if depth < DEPTH_MAX {
+        Ok((size, depth + 1))
+    } else {
+        Err(Failure::new(Cause::TooDeep, line))
+    }
 }

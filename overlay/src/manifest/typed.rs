@@ -88,7 +88,11 @@ impl<'de> Deserializer<'de> for Typed<'_> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
-        if self.0.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
+        if self.0.is_null() {
+            visitor.visit_none()
+        } else {
+            visitor.visit_some(self)
+        }
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Failure> {
@@ -105,17 +109,32 @@ impl<'de> Deserializer<'de> for Typed<'_> {
         self.deserialize_struct("", &[], visitor)
     }
 
-    fn deserialize_struct<V: Visitor<'de>>(self, _: &str, fields: &'static [&'static str], visitor: V) -> Result<V::Value, Failure> {
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Failure> {
         match self.0.entries().or(self.0.is_null().then_some(&[])) {
-            Some(entries) => visitor.visit_map(Entries { entries, is_struct: !fields.is_empty() }),
+            Some(entries) => visitor.visit_map(Entries {
+                entries,
+                is_struct: !fields.is_empty(),
+            }),
             None if fields.is_empty() => Err(self.expected("a mapping")),
             None => Err(self.expected(&format!("a mapping with keys among {}", fields.join(", ")))),
         }
     }
 
-    fn deserialize_enum<V: Visitor<'de>>(self, _: &str, variants: &'static [&'static str], visitor: V) -> Result<V::Value, Failure> {
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        _: &str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Failure> {
         let variant = variants.iter().find(|it| it.eq_ignore_ascii_case(self.text()));
-        visitor.visit_enum(StrDeserializer::new(variant.ok_or_else(|| self.expected(&format!("one of {}", variants.join(", "))))?))
+        visitor.visit_enum(StrDeserializer::new(
+            variant.ok_or_else(|| self.expected(&format!("one of {}", variants.join(", "))))?,
+        ))
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
@@ -131,8 +150,12 @@ impl<'de> SeqAccess<'de> for Items<'_> {
     type Error = Failure;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Failure> {
-        let Some((index, item)) = self.0.next() else { return Ok(None) };
-        seed.deserialize(Typed(item, self.1)).map(Some).map_err(|it| it.within(&format!("[{index}]"), item.line))
+        let Some((index, item)) = self.0.next() else {
+            return Ok(None);
+        };
+        seed.deserialize(Typed(item, self.1))
+            .map(Some)
+            .map_err(|it| it.within(&format!("[{index}]"), item.line))
     }
 }
 
@@ -145,13 +168,24 @@ impl<'de> MapAccess<'de> for Entries<'_> {
     type Error = Failure;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Failure> {
-        let Some(key) = self.entries.first().map(|(key, _)| Typed(key, "")) else { return Ok(None) };
-        seed.deserialize(key).map(Some).map_err(|it| it.within(key.text(), key.0.line))
+        let Some(key) = self.entries.first().map(|(key, _)| Typed(key, "")) else {
+            return Ok(None);
+        };
+        seed.deserialize(key)
+            .map(Some)
+            .map_err(|it| it.within(key.text(), key.0.line))
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Failure> {
-        let (key, value) = self.entries.split_off_first().ok_or_else(|| Failure::custom("a value without a key"))?;
-        let (name, line) = (Typed(key, "").text(), if value.is_null() { key.line } else { value.line });
-        seed.deserialize(Typed(value, if self.is_struct { name } else { "" })).map_err(|it| it.within(name, line))
+        let (key, value) = self
+            .entries
+            .split_off_first()
+            .ok_or_else(|| Failure::custom("a value without a key"))?;
+        let (name, line) = (
+            Typed(key, "").text(),
+            if value.is_null() { key.line } else { value.line },
+        );
+        seed.deserialize(Typed(value, if self.is_struct { name } else { "" }))
+            .map_err(|it| it.within(name, line))
     }
 }

@@ -18,7 +18,12 @@ struct Builder<'a> {
 
 /// A list at the top is a list of documents.
 pub(super) fn read(text: &str, reader: &mut Reader) -> Result<(), Failure> {
-    let mut builder = Builder { text, parser: Parser::new_from_str(text), anchors: HashMap::new(), nodes: 0 };
+    let mut builder = Builder {
+        text,
+        parser: Parser::new_from_str(text),
+        anchors: HashMap::new(),
+        nodes: 0,
+    };
     let mut in_list = false;
     while !reader.is_full() {
         match builder.next()? {
@@ -41,10 +46,16 @@ pub(super) fn read(text: &str, reader: &mut Reader) -> Result<(), Failure> {
 
 impl<'a> Builder<'a> {
     fn next(&mut self) -> Result<(Event<'a>, usize), Failure> {
-        match self.parser.find(|it| !matches!(it, Ok((Event::Comment { .. } | Event::Anchor { .. }, _)))) {
+        match self
+            .parser
+            .find(|it| !matches!(it, Ok((Event::Comment { .. } | Event::Anchor { .. }, _))))
+        {
             Some(Ok((event, span))) => Ok((event, span.start.line())),
             Some(Err(error)) => Err(syntax(self.text, &error)),
-            None => Err(Failure::new(Cause::Syntax("unexpected end".into()), self.text.lines().count())),
+            None => Err(Failure::new(
+                Cause::Syntax("unexpected end".into()),
+                self.text.lines().count(),
+            )),
         }
     }
 
@@ -57,16 +68,38 @@ impl<'a> Builder<'a> {
         self.count(1, line)?;
         let (node, anchor) = match event {
             _ if depth > DEPTH_MAX => return Err(Failure::new(Cause::TooDeep, line)),
-            Event::Scalar { value, style, anchor_id, tag, .. } => {
-                (Node::scalar(&value, style == ScalarStyle::Plain && tag.is_none_or(|it| it.suffix() != "str"), line), anchor_id)
-            }
-            Event::SequenceStart { anchor_id, .. } => {
-                (Node::list(std::iter::from_fn(|| self.child(depth).transpose()).collect::<Result<_, _>>()?, line)?, anchor_id)
-            }
+            Event::Scalar {
+                value,
+                style,
+                anchor_id,
+                tag,
+                ..
+            } => (
+                Node::scalar(
+                    &value,
+                    matches!(style, ScalarStyle::Plain { .. }) && tag.is_none_or(|it| it.suffix() != "str"),
+                    line,
+                ),
+                anchor_id,
+            ),
+            Event::SequenceStart { anchor_id, .. } => (
+                Node::list(
+                    std::iter::from_fn(|| self.child(depth).transpose()).collect::<Result<_, _>>()?,
+                    line,
+                )?,
+                anchor_id,
+            ),
             Event::MappingStart { anchor_id, .. } => (self.map(line, depth)?, anchor_id),
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => return Ok(None),
-            Event::Alias { anchor_id, .. } if self.anchors.contains_key(&anchor_id) => (self.anchors[&anchor_id].clone(), 0),
-            _ => return Err(Failure::new(Cause::Syntax("an alias needs a complete, earlier anchor in the same document".into()), line)),
+            Event::Alias { anchor_id, .. } if self.anchors.contains_key(&anchor_id) => {
+                (self.anchors[&anchor_id].clone(), 0)
+            }
+            _ => {
+                return Err(Failure::new(
+                    Cause::Syntax("an alias needs a complete, earlier anchor in the same document".into()),
+                    line,
+                ));
+            }
         };
         if anchor != 0 {
             self.anchors.insert(anchor, node.clone());
@@ -84,7 +117,9 @@ impl<'a> Builder<'a> {
                 continue;
             }
             for source in value.items() {
-                let source = source.entries().ok_or_else(|| Failure::new(Cause::Syntax("`<<` merges mappings only".into()), key.line))?;
+                let source = source
+                    .entries()
+                    .ok_or_else(|| Failure::new(Cause::Syntax("`<<` merges mappings only".into()), key.line))?;
                 self.count(source.len() + 1, line)?;
                 merged.extend_from_slice(source);
             }
@@ -94,16 +129,27 @@ impl<'a> Builder<'a> {
 
     fn count(&mut self, nodes: usize, line: usize) -> Result<(), Failure> {
         self.nodes += nodes;
-        if self.nodes > NODES_MAX { Err(Failure::new(Cause::DocumentTooLarge, line)) } else { Ok(()) }
+        if self.nodes > NODES_MAX {
+            Err(Failure::new(Cause::DocumentTooLarge, line))
+        } else {
+            Ok(())
+        }
     }
 }
 
 fn syntax(text: &str, error: &ScanError) -> Failure {
     let (line, message) = (error.marker().line(), error.info());
-    let mut indentation = text.lines().nth(line.saturating_sub(1)).unwrap_or_default().chars().take_while(|c| c.is_whitespace());
+    let mut indentation = text
+        .lines()
+        .nth(line.saturating_sub(1))
+        .unwrap_or_default()
+        .chars()
+        .take_while(|c| c.is_whitespace());
     let cause = match message {
         _ if message.contains("recursion") || message.contains("nesting") => Cause::TooDeep,
-        _ if indentation.any(|c| c == '\t') => Cause::Syntax("this line is indented with a tab; YAML needs spaces".into()),
+        _ if indentation.any(|c| c == '\t') => {
+            Cause::Syntax("this line is indented with a tab; YAML needs spaces".into())
+        }
         _ => Cause::Syntax(message),
     };
     Failure::new(cause, line)

@@ -44,7 +44,7 @@ pub(super) async fn remove(
 }
 
 pub(super) fn only_here(author: &Author) -> Result<(), ApiError> {
-    if matches!(author, Author::Certified(_)) {
+    if !matches!(author, Author::Local(_)) {
         let message =
             "who belongs to the cluster is decided over the unix socket of an anchor only: run it on that host";
         return Err(ApiError::new(Code::Forbidden, message));

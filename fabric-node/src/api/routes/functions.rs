@@ -54,7 +54,7 @@ pub(super) async fn remove(
 }
 
 fn only_here(author: &Author) -> Result<(), ApiError> {
-    if matches!(author, Author::Certified(_)) {
+    if !matches!(author, Author::Local(_)) {
         let message = "functions are loaded and removed over the unix socket of their host only: run it on that host";
         return Err(ApiError::new(Code::Forbidden, message));
     }

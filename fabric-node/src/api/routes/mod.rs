@@ -1,5 +1,6 @@
 //! From HTTP to [`Backend`] and back. Each handler parses, asks and answers; limits are applied around all of them.
 
+pub(crate) mod access;
 pub(crate) mod anchors;
 pub(crate) mod backup;
 pub(crate) mod ca;
@@ -10,6 +11,7 @@ pub(crate) mod nodes;
 pub mod openapi;
 pub(crate) mod quarantine;
 pub(crate) mod upgrade;
+mod users;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +37,7 @@ use super::types::kinds::{self, KindInfo};
 use super::types::version::Precondition;
 use super::types::{
     Applied, Apply, ApplyQuery, Attach, Attached, DeleteQuery, Deleted, DescribeQuery, Detached, Drop, Manifest,
-    NodeIdentity, Object, Peer, Release, Status, Token, TokenRequest, UserCertificate, UserRequest,
+    NodeIdentity, Object, Peer, Progress, Release, Status, Token, TokenRequest, UserCertificate, UserRequest,
 };
 
 /// Requests that are worked on at the same time: that change something, and that do not, so that who looks need not wait for
@@ -105,8 +107,11 @@ pub fn router(backend: Arc<dyn Backend>, changes: TaskTracker) -> Router {
         .route("/v1/cluster/upgrade", get(upgrade::show))
         .route("/v1/cluster/upgrade/finish", post(upgrade::finish))
         .route("/v1/tokens", post(token))
-        .route("/v1/users", post(user))
+        .route("/v1/users", get(users::list).post(user))
+        .route("/v1/users/{name}", delete_of(users::revoke))
+        .route("/v1/progress/{id}", get(progress))
         .route("/v1/openapi.json", get(openapi_document))
+        .route_layer(middleware::from_fn_with_state(backend.clone(), access::check))
         .fallback(no_such_resource)
         .method_not_allowed_fallback(no_such_method)
         // The whole body is there, within its limit, before any handler.
@@ -297,10 +302,17 @@ pub(super) async fn apply(
 ) -> Answer<Applied> {
     let ask: ApplyQuery = query(&uri)?;
     let request = if body.yaml { body.manifest()? } else { body.json()? };
+    drop(body);
     daemon
         .apply(&author, request, Precondition::of(&headers)?, ask.replicas)
         .await
         .map(Json)
+}
+
+/// The progress of the running apply that has this `progress_id`.
+#[utoipa::path(get, path = "/v1/progress/{id}", params(("id" = u32, Path)), responses((status = 200, body = Progress)))]
+pub(super) async fn progress(State(daemon): Daemon, Parts(id): Parts<u32>) -> Json<Progress> {
+    Json(daemon.progress(id))
 }
 
 /// Binds an endpoint to a namespace or an interface of this host.
@@ -368,7 +380,7 @@ pub(super) async fn user(
     ConnectInfo(author): ConnectInfo<Author>,
     body: Content,
 ) -> Answer<UserCertificate> {
-    if matches!(author, Author::Certified(_)) {
+    if !matches!(author, Author::Local(_)) {
         let message = "certificates of users are made over the unix socket of an anchor only: run it on that host";
         return Err(ApiError::new(Code::Forbidden, message));
     }
@@ -409,10 +421,11 @@ impl Content {
     }
 
     fn manifest(&self) -> Result<Apply, ApiError> {
-        let text = std::str::from_utf8(&self.bytes).map_err(|error| ApiError::bad_request(error.to_string()))?;
+        let text = overlay::text::decode(self.bytes.to_vec())
+            .ok_or_else(|| ApiError::bad_request("the body is neither UTF-8 nor UTF-16"))?;
         let manifest = Manifest {
             source: "request".to_owned(),
-            text: text.to_owned(),
+            text,
         };
         Ok(Apply {
             manifests: vec![manifest],

@@ -1,8 +1,11 @@
 //! The OpenAPI document, made from the handlers and types themselves.
 
-use utoipa::OpenApi;
+use utoipa::openapi::path::Operation;
+use utoipa::openapi::security::{SecurityRequirement, SecurityScheme};
+use utoipa::openapi::{Content, Ref, Required, ResponseBuilder};
+use utoipa::{OpenApi, PartialSchema as _};
 
-use super::{anchors, backup, ca, conflicts, functions, history, nodes, quarantine, upgrade};
+use super::{anchors, backup, ca, conflicts, functions, history, nodes, quarantine, upgrade, users};
 use crate::api::routes;
 use crate::api::types::kinds;
 
@@ -54,6 +57,9 @@ use crate::api::types::kinds;
         upgrade::finish,
         routes::token,
         routes::user,
+        users::list,
+        users::revoke,
+        routes::progress,
     )
 )]
 struct Document;
@@ -62,10 +68,66 @@ struct Document;
 #[must_use]
 pub fn document() -> utoipa::openapi::OpenApi {
     let mut document = Document::openapi();
+    let components = document.components.get_or_insert_default();
+    components.schemas.extend(kinds::schemas());
+    let description = Some("A certificate from `fabricctl user create`. The unix socket needs none.".into());
+    components.add_security_scheme(
+        "certificate",
+        SecurityScheme::MutualTls {
+            description,
+            extensions: None,
+        },
+    );
+    document.security = Some(vec![
+        SecurityRequirement::default(),
+        SecurityRequirement::new("certificate", [""; 0]),
+    ]);
+    for (path, item) in &mut document.paths.paths {
+        [&mut item.get, &mut item.post, &mut item.delete]
+            .into_iter()
+            .flatten()
+            .for_each(|it| complete(path, it));
+    }
     document
-        .components
-        .get_or_insert_default()
-        .schemas
-        .extend(kinds::schemas());
-    document
+}
+
+/// Adds what all operations have in common.
+fn complete(path: &str, operation: &mut Operation) {
+    // These handler names occur in several modules.
+    if let Some(id) = operation
+        .operation_id
+        .as_mut()
+        .filter(|id| matches!(id.as_str(), "list" | "remove" | "show"))
+    {
+        *id = format!(
+            "{id}_{}",
+            path.split('/')
+                .nth(2)
+                .filter(|it| *it != "domains")
+                .unwrap_or("objects")
+        );
+    }
+    let error = ResponseBuilder::new().description("An error").content(
+        "application/json",
+        Content::new(Some(Ref::from_schema_name("ApiError"))),
+    );
+    operation
+        .responses
+        .responses
+        .insert("default".into(), error.build().into());
+    for parameter in operation.parameters.iter_mut().flatten() {
+        if matches!(&*parameter.name, "domain" | "name") {
+            parameter.schema = Some(kinds::name_schema().into());
+        }
+    }
+    if let Some(body) = &mut operation.request_body {
+        match operation.operation_id.as_deref() {
+            Some("apply") => drop(
+                body.content
+                    .insert("application/yaml".into(), Content::new(Some(String::schema()))),
+            ),
+            Some("token" | "release_endpoint" | "rotate") => body.required = Some(Required::False),
+            _ => {}
+        }
+    }
 }

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::api::backend::Author;
+use crate::api::routes::access::Certificate;
 
 /// Longest time for the head of a request to arrive, and for a connection to stay without one.
 const HEAD_TIME_MAX: Duration = Duration::from_secs(10);
@@ -66,11 +67,15 @@ impl Connections {
     }
 
     /// Serves a client in a task of its own.
-    pub(crate) fn serve<S>(&self, stream: S, author: Author, place: Place)
+    pub(crate) fn serve<S>(&self, stream: S, author: Author, certificate: Certificate, place: Place)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let router = self.router.clone().layer(Extension(ConnectInfo(author)));
+        let router = self
+            .router
+            .clone()
+            .layer(Extension(ConnectInfo(author)))
+            .layer(Extension(certificate));
         let ending = self.ending.clone();
         self.tasks.spawn(async move {
             one(stream, router, ending).await;
@@ -145,7 +150,7 @@ mod tests {
         let connections = Connections::new(router, 1);
         let (client, server) = tokio::io::duplex(1024);
         let place = connections.place().await;
-        connections.serve(server, Author::Local("tester".to_owned()), place);
+        connections.serve(server, Author::Local("tester".to_owned()), Default::default(), place);
         assert!(connections.free_place().is_none());
         (connections, client)
     }

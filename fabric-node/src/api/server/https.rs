@@ -25,6 +25,7 @@ use super::handshakes::{HalfOpen, Handshake};
 use super::refusals::{Reason, Refusals};
 use super::unix::ServeError;
 use crate::api::backend::Author;
+use crate::api::routes::access::Certificate;
 use crate::api::types::error::{ApiError, Code};
 use crate::wallclock;
 
@@ -108,25 +109,32 @@ impl Door {
             Err(_) => return self.refusals.note(Reason::Slow, from, "the handshake took too long"),
         };
         drop(handshake);
-        let (connections, author) = match user(&stream, &roots) {
-            Ok(author) => (&self.users, author),
+        let (connections, (author, certificate)) = match user(&stream, &roots) {
+            Ok(user) => (&self.users, user),
             Err(why) => {
                 self.refusals.note(Reason::NotUser, from, &why.to_string());
-                (&self.strangers, Author::Local("nobody".to_owned()))
+                (
+                    &self.strangers,
+                    (Author::Local("nobody".to_owned()), Certificate::default()),
+                )
             }
         };
         match connections.free_place() {
-            Some(place) => connections.serve(stream, author, place),
+            Some(place) => connections.serve(stream, author, certificate, place),
             None => self.refusals.note(Reason::Busy, from, "too many connections at once"),
         }
     }
 }
 
-fn user(stream: &TlsStream<TcpStream>, roots: &Roots) -> Result<Author, PkiError> {
+fn user(stream: &TlsStream<TcpStream>, roots: &Roots) -> Result<(Author, Certificate), PkiError> {
     let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let shown = shown.ok_or(PkiError::NotUser("there is none"))?;
     let user = roots.check_user(shown, wallclock::since_epoch())?;
-    Ok(Author::Certified(user.name))
+    let author = match user.role {
+        Some(role) => Author::Restricted(user.name, role),
+        None => Author::Certified(user.name),
+    };
+    Ok((author, Certificate(shown.to_vec())))
 }
 
 /// The one answer to who is no user.

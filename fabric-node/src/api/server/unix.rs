@@ -93,7 +93,7 @@ pub async fn serve(listener: UnixListener, router: Router, stop: impl Future<Out
             let place = connections.place().await;
             let stream = accepted(|| listener.accept()).await.0;
             let author = author(&stream);
-            connections.serve(stream, author, place);
+            connections.serve(stream, author, Default::default(), place);
         }
     };
     tokio::select! {

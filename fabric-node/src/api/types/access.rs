@@ -8,8 +8,10 @@ use utoipa::ToSchema;
 #[serde(deny_unknown_fields, default)]
 pub struct TokenRequest {
     /// How many nodes can join with it.
+    #[schema(minimum = 1)]
     pub uses: u32,
     /// Its life in seconds.
+    #[schema(minimum = 1)]
     pub ttl_s: u64,
 }
 
@@ -28,7 +30,14 @@ pub struct UserRequest {
     /// A certificate request for an Ed25519 key (PKCS #10 as PEM). Of what it says only the key counts.
     pub request: String,
     /// The certificate's life in seconds; at most 90 days.
+    #[schema(minimum = 1, maximum = 7_776_000)]
     pub ttl_s: u64,
+    /// `admin` if unset.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub role: Option<UserRole>,
+    /// The domains of an editor or viewer.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub domains: Vec<String>,
 }
 
 impl Default for UserRequest {
@@ -37,6 +46,8 @@ impl Default for UserRequest {
             name: String::new(),
             request: String::new(),
             ttl_s: 86_400,
+            role: None,
+            domains: Vec::new(),
         }
     }
 }
@@ -65,4 +76,38 @@ impl std::fmt::Debug for Token {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Token(…)")
     }
+}
+
+/// What a user may do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum UserRole {
+    /// Everything
+    Admin,
+    /// Read and change the named domains, except what affects hosts or the outside
+    Editor,
+    /// Read the named domains
+    Viewer,
+}
+
+/// A valid user certificate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct UserInfo {
+    /// The user.
+    pub name: String,
+    /// Its role.
+    pub role: UserRole,
+    /// The domains of an editor or viewer.
+    pub domains: Vec<String>,
+    /// When it expires (RFC 3339).
+    pub not_after: String,
+}
+
+/// `DELETE /v1/users/{name}`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct UserRevoked {
+    /// The user.
+    pub name: String,
+    /// Nodes that do not know yet, or that the name had no listed certificate.
+    pub warnings: Vec<String>,
 }

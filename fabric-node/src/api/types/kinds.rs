@@ -66,8 +66,8 @@ pub(crate) fn schemas() -> Vec<(String, RefOr<Schema>)> {
                     .schema_type(Type::String)
                     .enum_values(Some([kind.as_str()])),
             )
-            .property("domain", String::schema())
-            .property("name", String::schema())
+            .property("domain", name_schema())
+            .property("name", name_schema())
             .property("version", String::schema())
             .property("spec", Ref::from_schema_name(format!("{kind}Spec")))
             .required("kind")
@@ -82,6 +82,13 @@ pub(crate) fn schemas() -> Vec<(String, RefOr<Schema>)> {
         ]);
     }
     schemas
+}
+
+/// The OpenAPI schema of a name.
+pub(crate) fn name_schema() -> ObjectBuilder {
+    ObjectBuilder::new()
+        .schema_type(Type::String)
+        .pattern(Some("^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$"))
 }
 
 /// The OpenAPI schema of a list of manifests.

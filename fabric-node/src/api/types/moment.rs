@@ -5,6 +5,8 @@ use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use membership::hlc::Stamp;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use super::version::Version;
 
@@ -37,7 +39,8 @@ impl FromStr for Moment {
         if let Ok(ago) = humantime::parse_duration(text) {
             return Ok(Self::Ago(ago));
         }
-        let time = humantime::parse_rfc3339_weak(text).ok();
+        let with_offset = || OffsetDateTime::parse(text, &Rfc3339).ok().map(SystemTime::from);
+        let time = humantime::parse_rfc3339_weak(text).ok().or_else(with_offset);
         let since = time.and_then(|time: SystemTime| time.duration_since(UNIX_EPOCH).ok());
         since
             .map(Self::Time)

@@ -123,6 +123,21 @@ pub struct Apply {
     /// Validate and report what would change, without writing anything.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
+    /// Delete the other objects of the domains concerned, except Functions and the endpoints of containers.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub prune: bool,
+    /// A random number under which `/v1/progress/{id}` reports on this request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub progress_id: Option<u32>,
+}
+
+/// How far an apply is. Both numbers are 0 while it is being validated, and after it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Progress {
+    /// Objects written.
+    pub written: usize,
+    /// Objects to write.
+    pub total: usize,
 }
 
 /// A text with objects.
@@ -148,6 +163,9 @@ pub struct Applied {
     /// With `replicas`: how many other nodes have it on their disks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicated: Option<Replicated>,
+    /// With `prune`: the deleted objects.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pruned: Vec<String>,
 }
 
 /// How many other nodes have a change on their disks. Fewer than wanted: the others get it when they can be reached.

@@ -46,6 +46,7 @@ impl FromStr for Api {
         match text.strip_prefix("unix:") {
             Some(path) if !path.is_empty() => Ok(Self::Unix(PathBuf::from(path))),
             Some(_) => Err(wrong()),
+            None if text.starts_with('/') => Ok(Self::Unix(text.into())),
             None => https(text).ok_or_else(wrong),
         }
     }

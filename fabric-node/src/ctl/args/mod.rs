@@ -6,7 +6,9 @@ mod ca;
 mod changes;
 mod cluster;
 mod node;
+mod objects;
 mod package;
+mod qualified;
 mod quarantine;
 pub mod usage;
 mod user;
@@ -28,6 +30,7 @@ pub use self::changes::{
 };
 pub use self::cluster::ClusterCommand;
 pub use self::node::NodeCommand;
+pub use self::objects::{CompareArgs, DeleteManyArgs, ListArgs};
 pub use self::package::{Language, PackageCommand};
 pub use self::quarantine::QuarantineCommand;
 pub use self::user::{TokenCommand, UserArgs, UserCommand};
@@ -109,9 +112,20 @@ A manifest is YAML or JSON with any number of documents:
 
     /// Lists objects of a kind
     #[command(
-        after_help = "Examples:\n  fabricctl get domains\n  fabricctl get endpoints -d red\n  fabricctl get network front -d red -o yaml\n  fabricctl get policies -d red"
+        after_help = "Examples:\n  fabricctl get domains\n  fabricctl get endpoints -d red\n  fabricctl get network front -d red -o yaml\n  fabricctl get all -d red -o yaml\n  fabricctl get endpoints -l app=web -o wide -w"
     )]
+    #[command(name = "get")]
+    List(ListArgs),
+    /// `get` of one kind, for programs that construct commands.
+    #[command(skip)]
     Get(GetArgs),
+    /// Show the fields of a kind
+    #[command(after_help = "Examples:\n  fabricctl explain network\n  fabricctl explain policy.spec.ingress")]
+    Explain {
+        /// A kind, or a path of fields in it
+        #[arg(value_name = "KIND[.FIELD…]")]
+        path: String,
+    },
 
     /// Shows one object with its conditions and the hosts on which it is in force
     #[command(
@@ -121,8 +135,12 @@ A manifest is YAML or JSON with any number of documents:
 
     /// Deletes an object; refused while others depend on it
     #[command(
-        after_help = "Examples:\n  fabricctl delete endpoint web-1 -d red\n  fabricctl delete domain red --cascade\n  fabricctl delete network lan -d red --if-version v5f0e2c9a7b114d32"
+        after_help = "Examples:\n  fabricctl delete endpoint web-1 -d red\n  fabricctl delete -f red.yaml\n  fabricctl delete domain red --cascade\n  fabricctl delete network lan -d red --if-version v5f0e2c9a7b114d32"
     )]
+    #[command(name = "delete")]
+    DeleteMany(DeleteManyArgs),
+    /// `delete` of one object, for programs that construct commands.
+    #[command(skip)]
     Delete(DeleteArgs),
 
     /// Shows what was written when and by whom, newest first
@@ -136,13 +154,18 @@ A node shows the versions that it merged and still remembers: of each domain the
 Times are those of the writers' clocks.")]
     History(HistoryArgs),
 
-    /// Shows what a domain was, where that differs from what it is
+    /// Compare the stored objects with manifests, or with their past
     #[command(after_help = "Examples:
+  fabricctl diff -f red.yaml
   fabricctl diff -d red --at 15m
   fabricctl diff -d red --at 2026-01-31T14:00:00Z
   fabricctl diff -d red --at v5f0e2c9a7b114d32             # right after that version was written
 
-Lines with - are what was and is not, lines with + what is and was not. Ends with 0 whether or not something differs.")]
+- marks removed lines, + added lines. With -f, the exit code is 1 if anything differs; with --at it is 0.")]
+    #[command(name = "diff")]
+    Compare(CompareArgs),
+    /// `diff --at`, for programs that construct commands.
+    #[command(skip)]
     Diff(DiffArgs),
 
     /// Writes the objects of a domain as they were
@@ -238,6 +261,14 @@ pub struct ApplyArgs {
     /// A manifest, a directory with .yaml, .yml and .json files, or - for standard input
     #[arg(short, long = "file", required = true, value_name = "FILE|DIR|-")]
     pub files: Vec<PathBuf>,
+
+    /// Include subdirectories
+    #[arg(short = 'R', long)]
+    pub recursive: bool,
+
+    /// Delete the objects of these domains that the manifests lack, except Functions and the endpoints of containers
+    #[arg(long)]
+    pub prune: bool,
 
     /// Return when all reachable hosts have it in force (30 s at most, then exit code 75)
     #[arg(long)]

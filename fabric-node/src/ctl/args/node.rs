@@ -5,6 +5,9 @@ use clap::Subcommand;
 /// `node …`.
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
+    /// List all nodes, including this one
+    #[command(after_help = "Examples:\n  fabricctl node list")]
+    List,
     /// Removes a node from the cluster for good
     #[command(after_help = "Examples:
   fabricctl node remove h4

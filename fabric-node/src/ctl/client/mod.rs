@@ -22,12 +22,14 @@ use self::identity::Identity;
 use self::stream::Stream;
 use super::args::Api;
 use super::error::Problem;
-use crate::api::BODY_MAX;
+
 use crate::api::types::error::{ApiError, Code};
 use crate::api::types::version::Precondition;
 
 /// Longer than the daemon allows itself.
 const TIME_MAX: Duration = Duration::from_secs(70);
+/// Enough for a list of a million objects.
+const ANSWER_MAX: usize = 1 << 30;
 
 /// The way to a daemon.
 #[derive(Debug)]
@@ -124,7 +126,7 @@ impl Client {
         let status = response.status();
         let mut body = response.into_body();
         if !status.is_success() {
-            let answer = timeout(TIME_MAX, Limited::new(body, BODY_MAX).collect())
+            let answer = timeout(TIME_MAX, Limited::new(body, ANSWER_MAX).collect())
                 .await
                 .map_err(silent)?;
             let answer = answer.map_err(|error| Problem::Silent(error.to_string()))?;
@@ -166,7 +168,7 @@ impl Client {
     ) -> Result<(StatusCode, Bytes), Problem> {
         let (response, _driver) = self.send(method, path, body, only_if).await?;
         let status = response.status();
-        let answer = Limited::new(response.into_body(), BODY_MAX).collect().await;
+        let answer = Limited::new(response.into_body(), ANSWER_MAX).collect().await;
         let answer = answer.map_err(|error| Problem::Silent(error.to_string()))?;
         Ok((status, answer.to_bytes()))
     }

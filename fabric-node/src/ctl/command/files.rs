@@ -3,12 +3,13 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use crate::api::BODY_MAX;
+use overlay::manifest::TEXT_MAX;
+
 use crate::api::types::Manifest;
 use crate::ctl::error::Problem;
 
 /// All manifests, those of a directory by name.
-pub(crate) fn read(paths: &[PathBuf]) -> Result<Vec<Manifest>, Problem> {
+pub(crate) fn read(paths: &[PathBuf], recursive: bool) -> Result<Vec<Manifest>, Problem> {
     let mut manifests = Vec::new();
     for path in paths {
         if path.as_os_str() == "-" {
@@ -17,7 +18,14 @@ pub(crate) fn read(paths: &[PathBuf]) -> Result<Vec<Manifest>, Problem> {
                 text: text(path, std::io::stdin())?,
             });
         } else if path.is_dir() {
-            for file in files_in(path)? {
+            let files = files_in(path, recursive)?;
+            if files.is_empty() {
+                return Err(Problem::File {
+                    path: path.clone(),
+                    message: "no .yaml, .yml or .json file in it; -R includes subdirectories".into(),
+                });
+            }
+            for file in files {
                 manifests.push(open(&file)?);
             }
         } else {
@@ -27,7 +35,7 @@ pub(crate) fn read(paths: &[PathBuf]) -> Result<Vec<Manifest>, Problem> {
     Ok(manifests)
 }
 
-fn files_in(directory: &Path) -> Result<Vec<PathBuf>, Problem> {
+fn files_in(directory: &Path, recursive: bool) -> Result<Vec<PathBuf>, Problem> {
     let wrong = |message: String| Problem::File {
         path: directory.to_owned(),
         message,
@@ -42,16 +50,19 @@ fn files_in(directory: &Path) -> Result<Vec<PathBuf>, Problem> {
     let is_manifest = |path: &PathBuf| {
         path.extension()
             .and_then(|ending| ending.to_str())
-            .is_some_and(|ending| matches!(ending, "yaml" | "yml" | "json"))
-            && !is_hidden(path)
+            .is_some_and(|ending| matches!(&*ending.to_ascii_lowercase(), "yaml" | "yml" | "json"))
     };
-    let mut files: Vec<_> = paths
+    let mut files = Vec::new();
+    for path in paths
         .map_err(|error| wrong(error.to_string()))?
         .into_iter()
-        .filter(is_manifest)
-        .collect();
-    if files.is_empty() {
-        return Err(wrong("no .yaml, .yml or .json file in it".to_owned()));
+        .filter(|it| !is_hidden(it))
+    {
+        if recursive && path.is_dir() && !path.is_symlink() {
+            files.extend(files_in(&path, true)?);
+        } else if is_manifest(&path) {
+            files.push(path);
+        }
     }
     files.sort();
     Ok(files)
@@ -75,22 +86,25 @@ fn text(path: &Path, from: impl Read) -> Result<String, Problem> {
         message,
     };
     let mut bytes = Vec::new();
-    from.take(BODY_MAX as u64 + 1)
+    from.take(TEXT_MAX as u64 + 1)
         .read_to_end(&mut bytes)
         .map_err(|error| Problem::File {
             path: path.to_owned(),
             message: error.to_string(),
         })?;
-    if bytes.len() > BODY_MAX {
-        return Err(invalid(format!("larger than {BODY_MAX} bytes; apply it in parts")));
+    if bytes.len() > TEXT_MAX {
+        return Err(invalid(format!("larger than {TEXT_MAX} bytes; apply it in parts")));
     }
-    String::from_utf8(bytes).map_err(|error| {
+    String::from_utf8(bytes).or_else(|error| {
+        if let Some(text) = overlay::text::decode(error.as_bytes().into()) {
+            return Ok(text);
+        }
         let good = error
             .as_bytes()
             .get(..error.utf8_error().valid_up_to())
             .unwrap_or_default();
         let line = good.iter().filter(|byte| **byte == b'\n').count() + 1;
-        invalid(format!("line {line}: not UTF-8; save it in that encoding"))
+        Err(invalid(format!("line {line}: not UTF-8; save it in that encoding")))
     })
 }
 
@@ -104,7 +118,7 @@ mod tests {
         for name in ["b.yaml", "a.json", "notes.txt", ".hidden.yaml", ".#lock.json"] {
             std::fs::write(dir.path().join(name), name).expect("written");
         }
-        let texts: Vec<_> = read(&[dir.path().to_owned()])
+        let texts: Vec<_> = read(&[dir.path().to_owned()], false)
             .expect("read")
             .into_iter()
             .map(|m| m.text)
@@ -116,9 +130,9 @@ mod tests {
     fn what_cannot_be_read_is_named() {
         let dir = tempfile::tempdir().expect("a directory");
         let missing = dir.path().join("missing.yaml");
-        let error = read(&[missing]).expect_err("missing").to_string();
+        let error = read(&[missing], false).expect_err("missing").to_string();
         assert!(error.contains("missing.yaml"), "{error}");
-        let error = read(&[dir.path().to_owned()]).expect_err("empty").to_string();
+        let error = read(&[dir.path().to_owned()], false).expect_err("empty").to_string();
         assert!(error.contains("no .yaml"), "{error}");
     }
     #[test]

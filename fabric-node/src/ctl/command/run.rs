@@ -1,5 +1,9 @@
 //! Dispatches the commands.
 
+mod apply;
+mod delete;
+mod get;
+
 use std::io::Write;
 use std::path::Path;
 
@@ -7,23 +11,23 @@ use membership::id::Label;
 use overlay::object::Kind;
 
 use super::user::{self, Created};
-use super::{anchor, backup, ca, cluster, files, health, package, pages, watch};
+use super::{anchor, backup, ca, cluster, explain, health, package, pages, watch};
 use crate::api::types::chain::Push;
 use crate::api::types::changes::{Conflicts, Diff, History, Resolve, Resolved, Rollback, RolledBack};
 use crate::api::types::nodes::{NodeDrained, NodeRemoved};
 use crate::api::types::quarantine::{Quarantined, Released};
 use crate::api::types::{
-    Applied, Apply, Attach, Attached, Deleted, Detached, Drop, Function, FunctionLoad, FunctionRemoved, Object, Peer,
-    Release, Replicated, Status, Token, TokenRequest,
+    Applied, Attach, Attached, Detached, Drop, Function, FunctionLoad, FunctionRemoved, Object, Peer, Release,
+    Replicated, Status, Token, TokenRequest, UserInfo, UserRevoked,
 };
 use crate::ctl::args::{
-    Api, ApplyArgs, AttachArgs, CaCommand, Cli, Command, ConflictsArgs, ConflictsCommand, DeleteArgs, DiffArgs,
-    EndpointCommand, FunctionArgs, FunctionCommand, GetArgs, HistoryArgs, NamedArgs, NodeCommand, Output,
-    QuarantineCommand, ResolveArgs, RollbackArgs, TokenCommand, UserCommand,
+    Api, AttachArgs, CaCommand, Cli, Command, CompareArgs, ConflictsArgs, ConflictsCommand, DiffArgs, EndpointCommand,
+    FunctionArgs, FunctionCommand, GetArgs, HistoryArgs, ListArgs, NamedArgs, NodeCommand, Output, QuarantineCommand,
+    ResolveArgs, RollbackArgs, TokenCommand, UserCommand,
 };
 use crate::ctl::client::Client;
 use crate::ctl::error::Problem;
-use crate::ctl::output::show::{self, show};
+use crate::ctl::output::show::show;
 use crate::ctl::output::{changes, quarantine, tables};
 
 /// Does what the command line says. Answers go to `out`, warnings to `err`.
@@ -31,6 +35,7 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
     match cli.command {
         Command::Completions { shell } => return pages::completions(shell, out),
         Command::Function(FunctionCommand::Package(command)) => return package::run(command, cli.output, out),
+        Command::Explain { path } => return explain::run(&path, cli.output, out),
         Command::Man { directory } => return pages::man(&directory),
         _ => {}
     }
@@ -48,17 +53,36 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
         }
         Command::Peers => session.peers().await,
         Command::Apply(args) => session.apply(args).await,
-        Command::Get(args) => session.get(args).await,
+        Command::List(args) => session.get(args).await,
+        Command::Get(GetArgs { kind, name, domain }) => {
+            session
+                .get(ListArgs {
+                    kinds: [kind].into(),
+                    name,
+                    domain,
+                    selector: None,
+                    watch: false,
+                })
+                .await
+        }
+        Command::DeleteMany(args) => session.delete_many(args).await,
         Command::Describe(args) => session.describe(args).await,
         Command::Delete(args) => session.delete(args).await,
         Command::History(args) => session.history(args).await,
-        Command::Diff(DiffArgs { domain, at }) => {
+        Command::Diff(DiffArgs { domain, at })
+        | Command::Compare(CompareArgs {
+            domain: Some(domain),
+            at: Some(at),
+            ..
+        }) => {
             let answer: Diff = session
                 .client
                 .get(&format!("/v1/domains/{domain}/diff?at={at}"))
                 .await?;
             session.show(&answer, changes::diff)
         }
+        Command::Compare(args) => session.compare(args).await,
+        Command::Node(NodeCommand::List) => session.nodes().await,
         Command::Rollback(RollbackArgs { domain, to, dry_run }) => {
             let request = Rollback {
                 to: to.to_string(),
@@ -165,12 +189,27 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
                 .await?;
             session.show(&answer, |token| token.token.clone())
         }
-        Command::User(UserCommand::Create(args)) => {
+        Command::User(UserCommand::List) => {
+            let users: Vec<UserInfo> = session.client.get("/v1/users").await?;
+            session.show(&users, |it| user::table(it))
+        }
+        Command::User(UserCommand::Revoke { name }) => {
+            let answer: UserRevoked = session.client.delete(&format!("/v1/users/{name}")).await?;
+            session.show(&answer, |it| format!("user {} revoked", it.name))?;
+            session.warn(&answer.warnings)
+        }
+        Command::User(UserCommand::Create(mut args)) => {
+            if args.out == Path::new("NAME.pem") {
+                args.out = format!("{}.pem", args.name).into();
+            }
             let created = user::create(&session.client, &args).await?;
             session.show(&created, Created::told)
         }
         // Done above, without a daemon.
-        Command::Completions { .. } | Command::Man { .. } | Command::Function(FunctionCommand::Package(_)) => Ok(()),
+        Command::Completions { .. }
+        | Command::Man { .. }
+        | Command::Explain { .. }
+        | Command::Function(FunctionCommand::Package(_)) => Ok(()),
     }
 }
 
@@ -210,22 +249,6 @@ impl<O: Write, E: Write> Session<'_, O, E> {
         self.show(&answer, |drops| tables::drops(drops))
     }
 
-    async fn apply(&mut self, args: ApplyArgs) -> Result<(), Problem> {
-        let request = Apply {
-            manifests: files::read(&args.files)?,
-            objects: Vec::new(),
-            wait: args.wait,
-            dry_run: args.dry_run,
-        };
-        let only_if = args.only_if.as_ref();
-        let path = format!("/v1/apply{}", replicas('?', args.replicas));
-        let answer: Applied = self.client.post_if(&path, &request, only_if).await?;
-        if args.dry_run {
-            return self.show(&answer, |answer| dry_run(&tables::applied(answer)));
-        }
-        self.applied(answer, args.replicas)
-    }
-
     fn applied(&mut self, answer: Applied, replicas: usize) -> Result<(), Problem> {
         self.show(&answer, tables::applied)?;
         self.warn(&answer.warnings)?;
@@ -238,42 +261,9 @@ impl<O: Write, E: Write> Session<'_, O, E> {
         }
     }
 
-    async fn get(&mut self, args: GetArgs) -> Result<(), Problem> {
-        let Some(name) = args.name else {
-            let answer: Vec<Object> = self.client.get(&list_path(args.kind, args.domain.as_ref())).await?;
-            return match self.output {
-                Output::Yaml => show::documents(self.out, &answer),
-                Output::Table | Output::Json => self.show(&answer, |objects| tables::objects(objects)),
-            };
-        };
-        let object = NamedArgs {
-            kind: args.kind,
-            name,
-            domain: args.domain,
-        };
-        let answer: Object = self
-            .client
-            .get(&format!("{}?programmed=false", object_path(&object)?))
-            .await?;
-        self.show(&answer, |object| tables::objects(std::slice::from_ref(object)))
-    }
-
     async fn describe(&mut self, args: NamedArgs) -> Result<(), Problem> {
         let answer: Object = self.client.get(&object_path(&args)?).await?;
         self.show(&answer, tables::object)
-    }
-
-    async fn delete(&mut self, args: DeleteArgs) -> Result<(), Problem> {
-        let (path, more) = (object_path(&args.object)?, replicas('&', args.replicas));
-        let preview = if args.dry_run { "&dry_run=true" } else { "" };
-        let path = format!("{path}?cascade={}{more}{preview}", args.cascade);
-        let answer: Deleted = self.client.delete_if(&path, args.only_if.as_ref()).await?;
-        if args.dry_run {
-            return self.show(&answer, |answer| dry_run(&tables::deleted(answer)));
-        }
-        self.show(&answer, tables::deleted)?;
-        self.warn(&answer.warnings)?;
-        enough(args.replicas, answer.replicated)
     }
 
     async fn history(&mut self, args: HistoryArgs) -> Result<(), Problem> {

@@ -7,11 +7,12 @@ use membership::identity::NodeKey;
 use membership::pki::request;
 use serde::Serialize;
 
-use crate::api::types::{UserCertificate, UserRequest};
+use crate::api::types::{UserCertificate, UserInfo, UserRequest};
 use crate::ctl::args::UserArgs;
 use crate::ctl::client::Client;
 use crate::ctl::client::identity::{unusable, write};
 use crate::ctl::error::Problem;
+use crate::ctl::output::tables::grid;
 
 /// What was made.
 #[derive(Debug, Serialize)]
@@ -32,6 +33,23 @@ impl Created {
     }
 }
 
+pub(super) fn table(users: &[UserInfo]) -> String {
+    let rows = users.iter().map(|it| {
+        let domains = if it.domains.is_empty() {
+            "*".into()
+        } else {
+            it.domains.join(", ")
+        };
+        vec![
+            it.name.clone(),
+            format!("{:?}", it.role).to_lowercase(),
+            domains,
+            it.not_after.clone(),
+        ]
+    });
+    grid(&["NAME", "ROLE", "DOMAINS", "EXPIRES"], rows)
+}
+
 /// Makes an identity.
 pub(super) async fn create(client: &Client, args: &UserArgs) -> Result<Created, Problem> {
     if !args.force && args.out.symlink_metadata().is_ok() {
@@ -46,6 +64,8 @@ pub(super) async fn create(client: &Client, args: &UserArgs) -> Result<Created, 
         name: args.name.to_string(),
         request: request::make(&key, &args.name).map_err(|error| unmade(error.to_string()))?,
         ttl_s: args.ttl.as_secs(),
+        role: args.role,
+        domains: args.domains.iter().map(ToString::to_string).collect(),
     };
     let pem = key.to_pem().map_err(|error| unmade(error.to_string()))?;
     let made: UserCertificate = client.post("/v1/users", &asked).await?;

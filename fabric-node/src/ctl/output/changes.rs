@@ -7,6 +7,7 @@ use serde_json::Value;
 use similar::TextDiff;
 
 use super::tables::{grid, printable, section};
+use crate::api::types::Applied;
 use crate::api::types::changes::{
     Conflict, ConflictVersion, Conflicts, Diff, History, HistoryEntry, ObjectDiff, Resolved, RolledBack, Side,
     VersionState, VoidVersion, Written,
@@ -89,6 +90,22 @@ fn unified(diff: &Diff, object: &ObjectDiff) -> String {
         Some(side) => format!("{title}\t{} {} by {}", side.stamp, side.version, side.author),
     };
     lines(&text(then), &text(now), &label(then), &label(now))
+}
+
+/// The differences that a dry run found.
+pub(crate) fn pending(applied: &Applied) -> String {
+    let changed = applied.objects.iter().filter(|it| it.before != it.after).map(|it| {
+        let [old, new] = [&it.before, &it.after].map(|spec| {
+            spec.as_ref()
+                .map(|spec| manifest(&it.domain, &it.kind, &it.name, Some(spec)))
+                .unwrap_or_default()
+        });
+        let name = called(&it.kind, &it.domain, &it.name);
+        lines(&old, &new, &format!("{name}\tstored"), &format!("{name}\tmanifest"))
+    });
+    changed
+        .chain(applied.pruned.iter().map(|it| format!("- {it} would be pruned\n")))
+        .collect()
 }
 
 fn lines(old: &str, new: &str, old_label: &str, new_label: &str) -> String {

@@ -15,7 +15,7 @@ pub(crate) fn show<T: Serialize>(
     table: impl FnOnce(&T) -> String,
 ) -> Result<(), Problem> {
     match output {
-        Output::Table => write!(out, "{}", with_end(table(value)))?,
+        Output::Table | Output::Wide | Output::Name => write!(out, "{}", with_end(table(value)))?,
         Output::Json => writeln!(
             out,
             "{}",
@@ -29,11 +29,10 @@ pub(crate) fn show<T: Serialize>(
 
 /// Writes objects as YAML documents, the form in which `apply` reads many.
 pub(crate) fn documents<T: Serialize>(out: &mut impl Write, values: &[T]) -> Result<(), Problem> {
-    for (index, value) in values.iter().enumerate() {
-        let mark = if index == 0 { "" } else { "---\n" };
+    for value in values {
         write!(
             out,
-            "{mark}{}",
+            "---\n{}",
             serde_norway::to_string(value).map_err(io::Error::other)?
         )?;
     }

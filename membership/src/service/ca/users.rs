@@ -7,7 +7,7 @@ use rustls::ServerConfig;
 
 use super::enrollment;
 use crate::id::{Label, NodeId};
-use crate::pki::{PkiError, Roots, User, request, tls};
+use crate::pki::{PkiError, Role, Roots, User, request, tls};
 use crate::service::shared::state::State;
 use crate::wallclock;
 
@@ -37,13 +37,18 @@ pub enum UserError {
 }
 
 /// Makes the certificate of who made `request`.
-pub(crate) fn issue(state: &State, name: &Label, request: &str, life: Duration) -> Result<UserCertificate, UserError> {
+pub(crate) fn issue(
+    state: &State,
+    user: (&Label, Option<&Role>),
+    request: &str,
+    life: Duration,
+) -> Result<UserCertificate, UserError> {
     let cluster = state.roster().cluster().clone();
     let Some(authority) = enrollment::authority(state, &cluster) else {
         return Err(UserError::NotAnchor(cluster.anchors.nodes));
     };
     let public = request::public_key(request).map_err(UserError::Invalid)?;
-    let issued = authority.issue_user(name, &public, life, wallclock::since_epoch());
+    let issued = authority.issue_with_role(user, &public, life, wallclock::since_epoch());
     let certificate = issued.map_err(|error| match error {
         PkiError::Life => UserError::Invalid(error),
         error => UserError::Failed(error),

@@ -6,7 +6,11 @@ use super::*;
 use crate::types::text::decode;
 
 fn objects(text: &str) -> Vec<Object> {
-    parse("x", text).unwrap_or_else(|errors| panic!("{errors:?}\n{text}")).into_iter().map(|it| it.object).collect()
+    parse("x", text)
+        .unwrap_or_else(|errors| panic!("{errors:?}\n{text}"))
+        .into_iter()
+        .map(|it| it.object)
+        .collect()
 }
 
 fn manifest(kind: &str, spec: &str) -> String {
@@ -16,8 +20,14 @@ fn manifest(kind: &str, spec: &str) -> String {
 #[test]
 fn each_sample_gives_the_objects_of_its_clean_form() {
     let read = |path: &Path| objects(&decode(std::fs::read(path).unwrap()).unwrap());
-    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/inputs").read_dir().unwrap();
-    let samples: Vec<_> = files.map(|it| it.unwrap().path()).filter(|it| it.with_extension("clean.yaml").exists()).collect();
+    let files = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/inputs")
+        .read_dir()
+        .unwrap();
+    let samples: Vec<_> = files
+        .map(|it| it.unwrap().path())
+        .filter(|it| it.with_extension("clean.yaml").exists())
+        .collect();
     assert_eq!(samples.len(), 28);
     for path in samples {
         assert_eq!(read(&path), read(&path.with_extension("clean.yaml")), "{path:?}");
@@ -27,11 +37,26 @@ fn each_sample_gives_the_objects_of_its_clean_form() {
 #[test]
 fn the_spellings_hold_for_every_kind() {
     for (kind, written, clean) in [
-        ("gateway", "router: r, mode: NAT, nodes: 'A.example.com, b', nextHops: 192.0.2.1/24", "router: r, mode: nat, nodes: [a, b], nextHops: [192.0.2.1]"),
-        ("LoadBalancer", "addresses: 10.0.0.9, ports: {port: '53', protocol: Udp}, backends: {}", "addresses: [10.0.0.9], ports: [{port: 53, protocol: udp}], backends: {}"),
-        ("Endpoint", "network: n, allowedMacs: 5254.0012.3456, labels: {v: 1.10}", "network: n, allowedMacs: ['52:54:00:12:34:56'], labels: {v: '1.10'}"),
-        ("SecurityPolicy", "appliesTo: {}, ingress: [{action: deny, protocol: icmp, icmpType: echo-request}]",
-         "appliesTo: {}, ingress: [{action: deny, protocol: icmp, icmpType: 8}, {action: deny, protocol: icmpv6, icmpType: 128}]"),
+        (
+            "gateway",
+            "router: r, mode: NAT, nodes: 'A.example.com, b', nextHops: 192.0.2.1/24",
+            "router: r, mode: nat, nodes: [a, b], nextHops: [192.0.2.1]",
+        ),
+        (
+            "LoadBalancer",
+            "addresses: 10.0.0.9, ports: {port: '53', protocol: Udp}, backends: {}",
+            "addresses: [10.0.0.9], ports: [{port: 53, protocol: udp}], backends: {}",
+        ),
+        (
+            "Endpoint",
+            "network: n, allowedMacs: 5254.0012.3456, labels: {v: 1.10}",
+            "network: n, allowedMacs: ['52:54:00:12:34:56'], labels: {v: '1.10'}",
+        ),
+        (
+            "SecurityPolicy",
+            "appliesTo: {}, ingress: [{action: deny, protocol: icmp, icmpType: echo-request}]",
+            "appliesTo: {}, ingress: [{action: deny, protocol: icmp, icmpType: 8}, {action: deny, protocol: icmpv6, icmpType: 128}]",
+        ),
     ] {
         assert_eq!(objects(&manifest(kind, written)), objects(&manifest(kind, clean)));
     }
@@ -39,8 +64,16 @@ fn the_spellings_hold_for_every_kind() {
 
 #[test]
 fn forms_that_the_first_release_read_are_still_read() {
-    for spec in ["  subnets: [\n    10.0.0.0/24\n  ]", "  subnets: [\n10.0.0.0/24,\n]", "  subnets:\t[10.0.0.0/24]", "  {subnets: [10.0.0.0/24], mtu: }"] {
-        assert_eq!(objects(&format!("kind: Network\ndomain: d\nname: n\nspec:\n{spec}\n")), objects(&manifest("Network", "subnets: [10.0.0.0/24]")));
+    for spec in [
+        "  subnets: [\n    10.0.0.0/24\n  ]",
+        "  subnets: [\n10.0.0.0/24,\n]",
+        "  subnets:\t[10.0.0.0/24]",
+        "  {subnets: [10.0.0.0/24], mtu: }",
+    ] {
+        assert_eq!(
+            objects(&format!("kind: Network\ndomain: d\nname: n\nspec:\n{spec}\n")),
+            objects(&manifest("Network", "subnets: [10.0.0.0/24]"))
+        );
     }
 }
 
@@ -49,16 +82,43 @@ fn ambiguous_and_oversized_input_is_refused_in_one_short_line() {
     let policy = |spec: &str| manifest("SecurityPolicy", spec);
     let aliases: String = (0..4000).map(|it| format!(", k{it}: *s")).collect();
     for (text, expected) in [
-        (policy("appliesTo: {matchLabels: {app: web,\n app: db}}"), "line 2: duplicate field `app`"),
-        (r#"{"spec": {"labels": {"a": "1", "a": "2"}}}"#.into(), "duplicate field `a`"),
-        (policy("ingress: [{action: deny, from: [a]}]"), "a mapping with keys among selector, cidrs, not a list"),
-        (policy(r#"ingress: [{action: deny, protocol: "x\e[31m\n"}]"#), r"x\u{1b}[31m\n"),
-        (policy(&format!("priority: {}", "x".repeat(100_000))), "expected a whole number"),
-        (manifest("Endpoint", &format!("labels: {{a: &s {}{aliases}}}", "x".repeat(100_000))), "too large"),
+        (
+            policy("appliesTo: {matchLabels: {app: web,\n app: db}}"),
+            "line 2: duplicate field `app`",
+        ),
+        (
+            r#"{"spec": {"labels": {"a": "1", "a": "2"}}}"#.into(),
+            "duplicate field `a`",
+        ),
+        (
+            policy("ingress: [{action: deny, from: [a]}]"),
+            "a mapping with keys among selector, cidrs, not a list",
+        ),
+        (
+            policy(r#"ingress: [{action: deny, protocol: "x\e[31m\n"}]"#),
+            r"x\u{1b}[31m\n",
+        ),
+        (
+            policy(&format!("priority: {}", "x".repeat(100_000))),
+            "expected a whole number",
+        ),
+        (
+            manifest(
+                "Endpoint",
+                &format!("labels: {{a: &s {}{aliases}}}", "x".repeat(100_000)),
+            ),
+            "too large",
+        ),
         (format!("spec: {}", r#"["]","#.repeat(40_000)), "nested too deeply"),
         (manifest("FloatingIP", "address: 192.0.2.0/24"), "invalid IP address"),
-        ("kind: Domain\nspec:\n\tdescription: x".into(), "line 3: this line is indented with a tab"),
-        ("kind: Domain\nspec:\n\u{a0}\u{a0}description: x".into(), "line 3: this line has a no-break space"),
+        (
+            "kind: Domain\nspec:\n\tdescription: x".into(),
+            "line 3: this line is indented with a tab",
+        ),
+        (
+            "kind: Domain\nspec:\n\u{a0}\u{a0}description: x".into(),
+            "line 3: this line has a no-break space",
+        ),
     ] {
         let message = errors(&text).remove(0);
         assert!(message.contains(expected) && message.len() < 600, "{message}");

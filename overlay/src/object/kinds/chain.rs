@@ -8,7 +8,6 @@ use membership::id::Label;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::object::present::present;
 use super::domain::Description;
 use super::function::FunctionSpec;
 use super::policy::Selector;
@@ -16,6 +15,7 @@ use crate::function::{BUILTIN, FunctionManifest, Settings};
 use crate::object::Kind;
 use crate::object::bounded::Bounded;
 use crate::object::definition::{Cell, Column, Definition, Field};
+use crate::object::present::present;
 
 /// Most steps of an endpoint in one direction.
 pub const STEPS_MAX: usize = 8;
@@ -25,7 +25,8 @@ pub const STEPS_MAX: usize = 8;
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ChainSpec {
     /// The endpoints whose traffic passes it.
-    #[serde(deserialize_with = "present")] pub applies_to: Selector,
+    #[serde(deserialize_with = "present")]
+    pub applies_to: Selector,
     /// Which of their connections.
     #[serde(default)]
     pub direction: ChainDirection,

@@ -9,10 +9,7 @@ use crate::object::bounded::Bounded;
 
 /// DHCPv4, DHCPv6 and router advertisements.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(
-    deny_unknown_fields,
-    rename_all = "camelCase"
-)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Dhcp {
     /// Whether the network's hosts answer.
     pub enabled: bool,

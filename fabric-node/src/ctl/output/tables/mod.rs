@@ -40,7 +40,9 @@ pub(crate) fn grid(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>)
 
 /// Text from objects cannot steer the terminal.
 pub(crate) fn printable(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
+    text.chars()
+        .map(|c| if overlay::text::is_unprintable(c) { ' ' } else { c })
+        .collect()
 }
 
 fn or_none(text: Option<&str>) -> String {
@@ -187,7 +189,12 @@ pub(crate) fn applied(applied: &Applied) -> String {
             kind => format!("{kind} {}/{} {action}\n", object.domain, object.name),
         }
     };
-    applied.objects.iter().map(line).collect()
+    applied
+        .objects
+        .iter()
+        .map(line)
+        .chain(applied.pruned.iter().map(|it| format!("{it} pruned\n")))
+        .collect()
 }
 
 pub(crate) fn deleted(deleted: &Deleted) -> String {
@@ -222,7 +229,7 @@ pub(crate) fn detached(detached: &Detached) -> String {
 }
 
 /// A list of objects of one kind.
-pub(crate) fn objects(objects: &[Object]) -> String {
+pub(crate) fn objects(objects: &[Object], wide: bool) -> String {
     let Some(kind) = objects.first().and_then(|object| object.kind.parse::<Kind>().ok()) else {
         let row = |object: &Object| vec![object.kind.clone(), object.domain.clone(), object.name.clone()];
         return grid(&["KIND", "DOMAIN", "NAME"], objects.iter().map(row));
@@ -231,10 +238,24 @@ pub(crate) fn objects(objects: &[Object]) -> String {
     let (columns, skipped) = (kind.info().columns, usize::from(kind == Kind::Domain));
     let mut header = vec!["DOMAIN", "NAME"];
     header.extend(columns.iter().map(|(header, _)| *header).chain(["CONDITIONS"]));
+    let has = |field| wide && kind != Kind::Domain && kind.info().fields.iter().any(|it| it.name == field);
+    header.extend(
+        [("LABELS", "labels"), ("DESCRIPTION", "description")]
+            .into_iter()
+            .filter(|it| has(it.1))
+            .map(|it| it.0),
+    );
     let row = |object: &Object| {
         let mut row = vec![object.domain.clone(), object.name.clone()];
         row.extend(columns.iter().map(|(_, content)| cell(object, *content)));
         row.push(reasons(&object.status.conditions));
+        let labels = object.spec["labels"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(key, it)| format!("{key}={}", it.as_str().unwrap_or_default()));
+        row.extend(has("labels").then(|| joined(&Vec::from_iter(labels))));
+        row.extend(has("description").then(|| value(&object.spec, "description")));
         row.split_off(skipped)
     };
     grid(&header[skipped..], objects.iter().map(row))

@@ -124,7 +124,10 @@ impl fmt::Debug for PortRange {
 
 /// What people write with and without quotes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(untagged, expecting = "expected a number or a word, as in `protocol: tcp, ports: [80, 8000-8999]`")]
+#[serde(
+    untagged,
+    expecting = "expected a number or a word, as in `protocol: tcp, ports: [80, 8000-8999]`"
+)]
 pub(super) enum Scalar {
     Number(u64),
     Text(String),

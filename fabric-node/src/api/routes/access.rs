@@ -1,0 +1,89 @@
+//! Checks revocation and roles for every route. A route that is not named here needs an admin. What an editor writes is checked
+//! once more, object by object, in `objects::privilege`.
+
+use axum::RequestExt as _;
+use axum::body::{Body, to_bytes};
+use axum::extract::{ConnectInfo, MatchedPath, RawPathParams, Request, State};
+use axum::http::header::CONTENT_LENGTH;
+use axum::middleware::Next;
+use axum::response::Response;
+use serde_json::Value;
+
+use super::{Daemon, query};
+use crate::api::backend::Author;
+use crate::api::types::changes::ConflictsQuery;
+use crate::api::types::error::{ApiError, Code};
+
+/// The client's certificate; empty on the unix socket.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Certificate(pub(crate) Vec<u8>);
+
+pub(super) async fn check(
+    State(daemon): Daemon,
+    ConnectInfo(author): ConnectInfo<Author>,
+    route: MatchedPath,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let forbidden = |message: String| Err(ApiError::new(Code::Forbidden, message));
+    if let (Author::Certified(name) | Author::Restricted(name, _), Some(Certificate(der))) =
+        (&author, request.extensions().get())
+        && daemon.is_revoked(name, der)
+    {
+        return forbidden(format!("this certificate of {name} is revoked"));
+    }
+    let Author::Restricted(_, role) = &author else {
+        return Ok(next.run(request).await);
+    };
+    let edits = !request.method().is_safe();
+    match (route.as_str(), edits) {
+        ("/v1/node" | "/v1/kinds" | "/v1/openapi.json", false) => return Ok(next.run(request).await),
+        ("/v1/domains" | "/v1/objects/{kind}" | "/v1/drops", false) => {}
+        ("/v1/conflicts", false) => query::<ConflictsQuery>(request.uri())?
+            .domain
+            .map_or(Ok(()), |it| author.check(&it, false))?,
+        ("/v1/apply" | "/v1/packages" | "/v1/progress/{id}", _) if role.edits => {}
+        (route, _) if route.starts_with("/v1/domains/{domain}/") => {
+            let parts = request
+                .extract_parts::<RawPathParams>()
+                .await
+                .map_err(|error| ApiError::bad_request(error.body_text()))?;
+            author.check(parts.iter().next().map_or("", |(_, domain)| domain), edits)?;
+        }
+        _ => return forbidden(format!("the role of {author} does not permit this")),
+    }
+    let (mut head, body) = next.run(request).await.into_parts();
+    let json = to_bytes(body, usize::MAX)
+        .await
+        .ok()
+        .and_then(|it| serde_json::from_slice(&it).ok());
+    let mut json = json.unwrap_or_default();
+    conceal(&mut json, &author);
+    head.headers.remove(CONTENT_LENGTH);
+    Ok(Response::from_parts(head, Body::from(json.to_string())))
+}
+
+/// Removes list items of other domains, and the names of other domains from conditions.
+fn conceal(json: &mut Value, author: &Author) {
+    match json {
+        Value::Array(items) => {
+            items.retain(|it| {
+                it.get("domain")
+                    .is_none_or(|domain| author.check(domain.as_str().unwrap_or_default(), false).is_ok())
+            });
+            items.iter_mut().for_each(|it| conceal(it, author));
+        }
+        Value::Object(fields) => {
+            if fields
+                .get("reason")
+                .is_some_and(|it| it == "VniConflict" || it == "AddressConflict")
+            {
+                fields
+                    .entry("message")
+                    .and_modify(|it| *it = "an older object has its VNI or address; ask an admin".into());
+            }
+            fields.values_mut().for_each(|it| conceal(it, author));
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,24 @@
+//! The routes that list and revoke users.
+
+use axum::Json;
+use axum::extract::{ConnectInfo, State};
+
+use super::{Answer, Daemon, Parts, label};
+use crate::api::backend::Author;
+use crate::api::types::{UserInfo, UserRevoked};
+
+/// The user certificates that are valid.
+#[utoipa::path(get, path = "/v1/users", operation_id = "list_users", responses((status = 200, body = [UserInfo])))]
+pub(super) async fn list(State(daemon): Daemon) -> Json<Vec<UserInfo>> {
+    Json(daemon.users())
+}
+
+/// Revokes all certificates of a user.
+#[utoipa::path(delete, path = "/v1/users/{name}", params(("name" = String, Path)), responses((status = 200, body = UserRevoked)))]
+pub(super) async fn revoke(
+    State(daemon): Daemon,
+    ConnectInfo(author): ConnectInfo<Author>,
+    Parts(name): Parts<String>,
+) -> Answer<UserRevoked> {
+    daemon.revoke(&author, &label(&name)?).await.map(Json)
+}

@@ -1,0 +1,80 @@
+//! Other unambiguous spellings of settings.
+
+use std::fmt;
+use std::marker::PhantomData;
+
+use membership::id::{IdError, Label};
+use serde::de::value::{SeqAccessDeserializer, StrDeserializer};
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+
+/// A node's name is the first part of a host name, in lower case.
+pub(super) fn node_name(text: &str) -> Result<Label, IdError> {
+    let is_address = text.parse::<std::net::IpAddr>().is_ok();
+    text.split('.')
+        .next()
+        .filter(|_| !is_address)
+        .unwrap_or(text)
+        .to_ascii_lowercase()
+        .parse()
+}
+
+pub(super) fn name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Label>, D::Error> {
+    node_name(&String::deserialize(deserializer)?)
+        .map(Some)
+        .map_err(Error::custom)
+}
+
+pub(super) fn any_case<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
+    T::deserialize(StrDeserializer::new(
+        &String::deserialize(deserializer)?.to_ascii_lowercase(),
+    ))
+}
+
+pub(super) fn level<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    Ok(["warning", "Warning", "WARNING"]
+        .iter()
+        .fold(String::deserialize(deserializer)?, |text, it| text.replace(it, "warn")))
+}
+
+/// A list, or its items in one string with commas.
+pub(super) fn list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
+    struct List<T>(PhantomData<T>);
+
+    impl<'de, T: Deserialize<'de>> Visitor<'de> for List<T> {
+        type Value = Vec<T>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a list")
+        }
+
+        fn visit_str<E: Error>(self, text: &str) -> Result<Vec<T>, E> {
+            text.split(',')
+                .map(|it| T::deserialize(StrDeserializer::new(it.trim())))
+                .collect()
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<Vec<T>, A::Error> {
+            Vec::deserialize(SeqAccessDeserializer::new(items))
+        }
+    }
+    deserializer.deserialize_any(List(PhantomData))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::Config;
+
+    #[test]
+    fn a_file_as_people_write_it_equals_its_clean_form() {
+        let written = "\u{feff}node.name = 'Host1.example.com'\nmesh = {listen = ':7790', advertise = '192.0.2.9'}\nlog = {level = 'warning', format = 'JSON'}";
+        let clean = "node.name = 'host1'\nmesh.advertise = ['192.0.2.9']\nlog = {level = 'warn', format = 'json'}";
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("a.toml");
+        std::fs::write(&file, Vec::from_iter(written.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
+        assert_eq!(
+            Config::load(Some(&file), Some(folder.path())).unwrap(),
+            Config::parse(&file, clean).unwrap()
+        );
+    }
+}

@@ -1,0 +1,104 @@
+//! The arguments of `get`, `delete` and `diff`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use membership::id::Label;
+use overlay::object::Kind;
+use overlay::object::policy::Selector;
+use serde_json::json;
+
+use crate::api::types::kinds;
+use crate::api::types::moment::Moment;
+use crate::api::types::version::Precondition;
+
+/// Arguments of `get`.
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// The kinds
+    #[arg(value_name = "KIND", value_parser = kind_list, help = format!("all, or any of these with commas: {}", kinds::help()))]
+    pub kinds: Box<[Kind]>,
+    /// Only this object, as NAME or DOMAIN/NAME
+    pub name: Option<Label>,
+    /// The domain; all domains if left out
+    #[arg(short, long)]
+    pub domain: Option<Label>,
+    /// Only endpoints with these labels, as app=web,tier!=db,rack,!test
+    #[arg(short = 'l', long, value_parser = selector, conflicts_with = "name")]
+    pub selector: Option<Selector>,
+    /// Keep printing the objects that change
+    #[arg(short, long)]
+    pub watch: bool,
+}
+
+/// Arguments of `delete`.
+#[derive(Debug, Args)]
+pub struct DeleteManyArgs {
+    /// The kind
+    #[arg(value_parser = kinds::parse, help = kinds::help(), required_unless_present = "files")]
+    pub kind: Option<Kind>,
+    /// The objects, as NAME or DOMAIN/NAME
+    #[arg(value_name = "NAME", required_unless_present = "files")]
+    pub names: Vec<Label>,
+    /// Their domain; not needed for a Domain
+    #[arg(short, long)]
+    pub domain: Option<Label>,
+    /// Delete the objects of these manifests, as far as they exist
+    #[arg(short, long = "file", value_name = "FILE|DIR|-", conflicts_with_all = ["kind", "domain", "only_if"])]
+    pub files: Vec<PathBuf>,
+    /// Include subdirectories
+    #[arg(short = 'R', long)]
+    pub recursive: bool,
+    /// Also delete the objects that depend on them
+    #[arg(long)]
+    pub cascade: bool,
+    /// Show what would be deleted, without deleting anything
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Wait until N other nodes have stored the deletion (at most 20 s, then exit code 75)
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    pub replicas: usize,
+    /// Only if the object has this version
+    #[arg(long = "if-version", value_name = "VERSION", value_parser = Precondition::version)]
+    pub only_if: Option<Precondition>,
+}
+
+/// Arguments of `diff`.
+#[derive(Debug, Args)]
+pub struct CompareArgs {
+    /// Show what applying these manifests would change
+    #[arg(short, long = "file", value_name = "FILE|DIR|-", conflicts_with_all = ["domain", "at"])]
+    pub files: Vec<PathBuf>,
+    /// Include subdirectories
+    #[arg(short = 'R', long)]
+    pub recursive: bool,
+    /// Include what `apply --prune` would delete
+    #[arg(long, conflicts_with = "at")]
+    pub prune: bool,
+    /// The domain to compare with its past
+    #[arg(short, long, required_unless_present = "files")]
+    pub domain: Option<Label>,
+    /// A time (2026-01-31T14:00:00Z), an age (15m), or a version
+    #[arg(long, value_name = "TIME|AGE|VERSION", required_unless_present = "files")]
+    pub at: Option<Moment>,
+}
+
+fn kind_list(text: &str) -> Result<Box<[Kind]>, String> {
+    if text == "all" {
+        Ok(Kind::ALL.into())
+    } else {
+        text.split(',').map(kinds::parse).collect()
+    }
+}
+
+fn selector(text: &str) -> serde_json::Result<Selector> {
+    let requirements = text.split(',').map(str::trim).map(|it| match (it.split_once('='), it.strip_prefix('!')) {
+        (Some((key, value)), _) => {
+            let operator = if key.ends_with('!') { "NotIn" } else { "In" };
+            json!({"key": key.trim_end_matches('!').trim(), "operator": operator, "values": [value.trim_start_matches('=').trim()]})
+        }
+        (None, Some(key)) => json!({"key": key, "operator": "DoesNotExist"}),
+        (None, None) => json!({"key": it, "operator": "Exists"}),
+    });
+    serde_json::from_value(json!({"matchExpressions": Vec::from_iter(requirements)}))
+}

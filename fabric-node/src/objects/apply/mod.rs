@@ -1,0 +1,226 @@
+//! Parses, admits and writes manifests. Whatever is wrong is found before anything is written.
+
+mod plan;
+mod request;
+mod write;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use membership::id::NodeId;
+use membership::record::BATCH_RECORDS_MAX;
+use membership::service::Mark;
+use overlay::admission::{Change, Outcome, admit};
+use overlay::catalogue::Catalogue;
+use overlay::manifest::Document;
+use overlay::object::Object;
+use serde_json::json;
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::time::Instant;
+
+use self::plan::{Plan, Pruned};
+use super::store::ObjectStore;
+use super::{privilege, replicas, version};
+use crate::api::backend::Author;
+use crate::api::types::error::ApiError;
+use crate::api::types::version::{Precondition, Version};
+use crate::api::types::{Action, Applied, AppliedObject, Apply, Programmed};
+use crate::display::title;
+
+/// How long `wait` waits.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// Manifests of so many bytes take long enough to delay other tasks.
+const LARGE: usize = 64 * 1024;
+
+/// The locks that keep a plan valid.
+type Locks<'a> = Vec<Box<dyn Send + 'a>>;
+
+/// Answers when `replicas` other nodes have the objects on disk.
+pub(crate) async fn apply(
+    store: &ObjectStore,
+    author: &Author,
+    mut request: Apply,
+    only_if: Option<Precondition>,
+    replicas: usize,
+) -> Result<Applied, ApiError> {
+    // Also what changes nothing: this node does not know what the others have.
+    store.membership.check_member()?;
+    let large = request.objects.len() > BATCH_RECORDS_MAX
+        || request.manifests.iter().map(|it| it.text.len()).sum::<usize>() > LARGE;
+    let documents = if large {
+        blocking(|| request::read(&request))
+    } else {
+        request::read(&request)
+    }?;
+    (request.manifests, request.objects) = Default::default();
+    let asked = request::asked(&documents, only_if)?;
+    request::check_cluster_version(store, &documents)?;
+    replicas::check(&store.sight, replicas)?;
+    documents
+        .iter()
+        .try_for_each(|it| author.check(it.object.domain.as_str(), true))?;
+    let (mut plans, locks) = plan(store, author, &documents, &request).await?;
+    let guarded = write::guarded(&plans, &documents, asked);
+    drop(documents);
+    let saw = version::check(store, &guarded)?;
+    let warnings = plans.iter().flat_map(|it| it.warnings(store)).collect();
+    if request.dry_run {
+        return Ok(Applied {
+            warnings,
+            ..report(store, plans, true)
+        });
+    }
+    let marks = write::write(
+        store,
+        &store.sight.author(author),
+        &mut plans,
+        (&guarded, saw),
+        request.progress_id,
+    )
+    .await;
+    store.progress.set(request.progress_id, None);
+    let (marks, mut applied) = (
+        marks?,
+        Applied {
+            warnings,
+            ..report(store, plans, false)
+        },
+    );
+    drop(locks);
+    applied.replicated = replicas::wait(&store.sight, &marks, replicas).await;
+    if request.wait {
+        let programmed = applied.programmed.insert(wait(store, &marks).await);
+        if !programmed.unreachable.is_empty() {
+            applied.warnings.push(format!(
+                "not reached: {}; they apply it when they are back",
+                programmed.unreachable.join(", ")
+            ));
+        }
+    }
+    Ok(applied)
+}
+
+async fn plan<'a>(
+    store: &'a ObjectStore,
+    author: &Author,
+    documents: &[Document],
+    request: &Apply,
+) -> Result<(Vec<Plan>, Locks<'a>), ApiError> {
+    let objects: Vec<Object> = documents.iter().map(|it| it.object.clone()).collect();
+    // An editor's permission depends on the stored objects, so they must not change meanwhile.
+    let exclusive = request.prune || objects.len() > BATCH_RECORDS_MAX || matches!(author, Author::Restricted(..));
+    let mut locks = Locks::new();
+    for domain in BTreeSet::from_iter(objects.iter().filter(|_| !request.dry_run).map(|it| &it.domain)) {
+        let lock = store.writes.domain(domain);
+        locks.push(if exclusive {
+            Box::new(lock.write_owned().await)
+        } else {
+            Box::new(lock.read_owned().await)
+        });
+    }
+    if exclusive || request.dry_run {
+        return Ok((
+            blocking(|| plan_on_snapshot(store, author, objects, documents, request.prune))?,
+            locks,
+        ));
+    }
+    let verdicts = if let Some((turn, verdicts)) = store
+        .writes
+        .beside(&objects, |look| store.sight.with_catalogue(look))
+        .await
+    {
+        locks.push(Box::new(turn));
+        verdicts
+    } else {
+        locks.push(Box::new(store.writes.lock().await));
+        store.sight.with_catalogue(|catalogue| admit(catalogue, &objects))
+    };
+    Ok((plan::plans(store, verdicts, Pruned::new(), documents)?, locks))
+}
+
+/// Another domain may take a VNI or an external address meanwhile. That is settled as for writes on two nodes.
+fn plan_on_snapshot(
+    store: &ObjectStore,
+    author: &Author,
+    objects: Vec<Object>,
+    documents: &[Document],
+    prune: bool,
+) -> Result<Vec<Plan>, ApiError> {
+    let mut catalogue = store.sight.with_catalogue(Catalogue::clone);
+    let pruned = if prune {
+        plan::prune(&mut catalogue, &objects)?
+    } else {
+        Pruned::new()
+    };
+    let deletions = pruned
+        .iter()
+        .flat_map(|(domain, all)| all.iter().map(move |(kind, name)| (domain, *kind, name, None)));
+    privilege::check(
+        store,
+        author,
+        objects
+            .iter()
+            .map(|it| (&it.domain, it.kind(), &it.name, Some(&it.spec)))
+            .chain(deletions),
+    )?;
+    let verdicts = admit(&catalogue, &objects);
+    drop(objects);
+    plan::plans(store, verdicts, pruned, documents)
+}
+
+/// Lets the runtime move its other tasks to another thread.
+fn blocking<T>(work: impl FnOnce() -> T) -> T {
+    if Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
+        tokio::task::block_in_place(work)
+    } else {
+        work()
+    }
+}
+
+fn report(store: &ObjectStore, plans: Vec<Plan>, with_specs: bool) -> Applied {
+    let mut changes: Vec<_> = plans
+        .iter()
+        .flat_map(|plan| plan.changes.iter().map(move |it| (plan, it)))
+        .collect();
+    changes.sort_by_key(|(_, it)| it.index);
+    let objects = changes
+        .into_iter()
+        .map(|(plan, change @ Change { object, .. })| AppliedObject {
+            before: with_specs
+                .then(|| plan.before.get(object.kind(), &object.name))
+                .flatten()
+                .map(|it| json!(it)),
+            after: with_specs.then(|| json!(object.spec)),
+            ..shown(change, version::held(store, &object.scope(), &object.key()))
+        });
+    let pruned = plans
+        .iter()
+        .flat_map(|it| it.pruned.iter().map(|(kind, name)| title(*kind, &it.domain, name)));
+    Applied {
+        objects: objects.collect(),
+        pruned: pruned.collect(),
+        ..Applied::default()
+    }
+}
+
+fn shown(change: &Change, version: Option<Version>) -> AppliedObject {
+    AppliedObject {
+        kind: change.object.kind().to_string(),
+        domain: change.object.domain.to_string(),
+        name: change.object.name.to_string(),
+        action: match change.outcome {
+            Outcome::Created => Action::Created,
+            Outcome::Configured => Action::Configured,
+            Outcome::Unchanged => Action::Unchanged,
+        },
+        version,
+        before: None,
+        after: None,
+    }
+}
+
+/// Waits for every node: each holds every domain and may attach an endpoint of it next.
+async fn wait(store: &ObjectStore, marks: &[Mark]) -> Programmed {
+    let nodes: BTreeSet<NodeId> = store.membership.members().into_iter().map(|member| member.id).collect();
+    store.waiter.everywhere(marks, &nodes, Instant::now() + WAIT_MAX).await
+}

@@ -1,0 +1,128 @@
+//! What an apply would write.
+
+use std::collections::BTreeMap;
+
+use membership::id::Label;
+use overlay::admission::order::{self, Batches};
+use overlay::admission::{self, Change, DeleteError, Outcome, Verdicts, selectors};
+use overlay::catalogue::{Catalogue, Contents};
+use overlay::manifest::Document;
+use overlay::name::DomainName;
+use overlay::object::{Kind, Object};
+
+use super::request::{admitted, title};
+use crate::api::types::error::ApiError;
+use crate::display;
+use crate::objects::store::ObjectStore;
+use crate::objects::{delete, read, version};
+
+pub(super) type Pruned = BTreeMap<DomainName, Vec<(Kind, Label)>>;
+
+/// One domain's part of an apply.
+pub(super) struct Plan {
+    pub(super) domain: DomainName,
+    pub(super) before: Contents,
+    pub(super) changes: Vec<Change>,
+    pub(super) pruned: Vec<(Kind, Label)>,
+    pub(super) order: Batches,
+}
+
+/// Finds the objects that the manifests lack, and removes them from the catalogue.
+pub(super) fn prune(catalogue: &mut Catalogue, objects: &[Object]) -> Result<Pruned, ApiError> {
+    let (mut parts, mut pruned) = (BTreeMap::<_, Vec<_>>::new(), Pruned::new());
+    objects
+        .iter()
+        .for_each(|it| parts.entry(&it.domain).or_default().push(it));
+    for (domain, given) in parts {
+        if !given.iter().any(|it| it.kind() == Kind::Domain) {
+            return Err(ApiError::refused(format!(
+                "pruning needs the whole domain, but the manifests lack Domain {domain}; nothing was changed"
+            )));
+        }
+        let gone = catalogue
+            .domain(domain)
+            .map_or(Ok(Vec::new()), |it| admission::prune(it, &given))
+            .map_err(|error| match error {
+                DeleteError::Needed { kind, name, dependants } if let [(user, user_name), ..] = &dependants[..] => {
+                    ApiError::refused(format!(
+                        "cannot prune {}: {user} {user_name} needs it; nothing was changed",
+                        display::title(kind, domain, &name)
+                    ))
+                }
+                error => ApiError::refused(error.to_string()),
+            })?;
+        gone.iter()
+            .for_each(|(kind, name)| catalogue.remove(domain, *kind, name));
+        pruned.insert(domain.clone(), gone);
+    }
+    Ok(pruned)
+}
+
+pub(super) fn plans(
+    store: &ObjectStore,
+    verdicts: Verdicts,
+    mut pruned: Pruned,
+    documents: &[Document],
+) -> Result<Vec<Plan>, ApiError> {
+    let plans = admitted(verdicts, documents)?.into_iter().map(|(domain, mut changes)| {
+        changes.iter_mut().for_each(|change| settle(store, change));
+        let before = store
+            .sight
+            .with_catalogue(|it| it.domain(&domain).cloned())
+            .unwrap_or_default();
+        let pruned = pruned.remove(&domain).unwrap_or_default();
+        Plan {
+            order: order::batches(&before, &changes, &pruned),
+            domain,
+            before,
+            changes,
+            pruned,
+        }
+    });
+    Ok(plans.collect())
+}
+
+/// Applying an object as it is shown settles a conflict about it, and so is a change then.
+fn settle(store: &ObjectStore, change: &mut Change) {
+    let (scope, key) = (change.object.scope(), change.object.key());
+    if change.outcome == Outcome::Unchanged
+        && store
+            .membership
+            .read(|replica| version::disagree(replica, &scope, &key))
+    {
+        change.outcome = Outcome::Configured;
+    }
+}
+
+impl Plan {
+    pub(super) fn warnings(&self, store: &ObjectStore) -> Vec<String> {
+        let (domain, unmatched) = (&self.domain, selectors::unmatched(&self.before, &self.changes));
+        let mut warnings: Vec<_> = unmatched
+            .iter()
+            .map(|(object, it)| {
+                format!(
+                    "{}: the selector {} matches no endpoint",
+                    title(object),
+                    serde_json::json!(it)
+                )
+            })
+            .collect();
+        if self.order.fenced && !self.before.endpoints.is_empty() {
+            warnings.push(format!("domain {domain}: more than one batch of changes affects policy, so its traffic is denied while they are written"));
+        }
+        let endpoints: Vec<_> = self
+            .pruned
+            .iter()
+            .filter(|(kind, _)| *kind == Kind::Endpoint)
+            .map(|(_, name)| name)
+            .collect();
+        if !endpoints.is_empty() {
+            warnings.extend(
+                read::attachments(store, domain, &endpoints)
+                    .iter()
+                    .map(|(name, at)| delete::warning(domain, name, at)),
+            );
+        }
+        warnings
+    }
+}

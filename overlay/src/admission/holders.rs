@@ -1,0 +1,75 @@
+//! Finds the endpoints that have a MAC or IP address.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use super::contents::Contents;
+use crate::object::EndpointSpec;
+use crate::types::name::{EndpointName, Mac, NetworkName};
+
+/// For fewer objects, scanning the endpoints is faster than indexing them.
+const INDEXED_FROM: usize = 16;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Held {
+    Mac(Mac),
+    Address(IpAddr),
+}
+
+pub(super) struct Holders(Option<BTreeSet<(Held, Option<EndpointName>)>>);
+
+impl Holders {
+    /// For checking so many objects.
+    pub(super) fn new(contents: &Contents, objects: usize) -> Self {
+        Self((objects >= INDEXED_FROM).then(|| {
+            contents
+                .endpoints
+                .iter()
+                .flat_map(|(name, spec)| entries(name, spec))
+                .collect()
+        }))
+    }
+
+    /// Adds the values that were chosen for an endpoint.
+    pub(super) fn add(&mut self, name: &EndpointName, spec: &EndpointSpec) {
+        if let Some(index) = &mut self.0 {
+            index.extend(entries(name, spec));
+        }
+    }
+
+    /// The holders in a network other than `name`, in order.
+    pub(super) fn others<'a>(
+        &'a self,
+        contents: &'a Contents,
+        (name, network): (&'a EndpointName, &'a NetworkName),
+        held: Held,
+    ) -> impl Iterator<Item = &'a EndpointName> {
+        let indexed = self
+            .0
+            .iter()
+            .flat_map(move |index| index.range((held, None)..).take_while(move |(it, _)| *it == held));
+        let scanned = contents
+            .endpoints
+            .iter()
+            .take_while(|_| self.0.is_none())
+            .filter(move |(_, spec)| all_held(spec).any(|it| it == held));
+        let all = indexed
+            .filter_map(|(_, name)| name.as_ref())
+            .chain(scanned.map(|(name, _)| name));
+        all.filter(move |other| {
+            *other != name && contents.endpoints.get(*other).is_some_and(|it| it.network == *network)
+        })
+    }
+}
+
+fn all_held(spec: &EndpointSpec) -> impl Iterator<Item = Held> {
+    spec.addresses
+        .iter()
+        .copied()
+        .map(Held::Address)
+        .chain(spec.mac.map(Held::Mac))
+}
+
+fn entries(name: &EndpointName, spec: &EndpointSpec) -> impl Iterator<Item = (Held, Option<EndpointName>)> {
+    all_held(spec).map(|held| (held, Some(name.clone())))
+}

@@ -1,0 +1,144 @@
+//! Splits a large change into atomic batches, so that no state in between allows traffic that both the old and the new state deny.
+//!
+//! 1. Deleted endpoints: each state is a part of the old one.
+//! 2. Everything that can change a verdict, as one batch. If that is too large, a policy that denies everything stands meanwhile.
+//! 3. New objects and changes without effect on policy: each state is a part of the new one.
+
+use membership::id::Label;
+use membership::record::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Body, Key};
+use serde_json::json;
+
+use super::contents::Contents;
+use super::{Change, Outcome, selectors};
+use crate::object::policy::Selector;
+use crate::object::{EndpointSpec, Kind, Spec};
+use crate::types::hash::Hash;
+
+/// The name of the policy that denies everything. It sorts first among those of the highest priority.
+pub const FENCE: &str = "0-apply-in-progress";
+/// Bytes of a record besides its body.
+const OVERHEAD: usize = 1024;
+
+/// A record; without a body, a deletion.
+pub type Write = (Key, Option<Body>);
+
+/// How to write the changes of one domain.
+#[derive(Debug)]
+pub struct Batches {
+    /// In order.
+    pub batches: Vec<Vec<Write>>,
+    /// The domain's traffic is denied during some of them.
+    pub fenced: bool,
+}
+
+/// Orders changes and deletions.
+#[must_use]
+pub fn batches(before: &Contents, changes: &[Change], deleted: &[(Kind, Label)]) -> Batches {
+    let [first, mut middle, last] = phases(before, changes, deleted);
+    let fence = |body| (Key::new(Kind::SecurityPolicy.as_str(), FENCE), body);
+    let fenced = !fits(middle.iter());
+    let mut batches = Vec::new();
+    // Only a repetition of an interrupted apply removes its fence.
+    let interrupted = || {
+        before
+            .policies
+            .iter()
+            .any(|(name, it)| name.as_str() == FENCE && Spec::SecurityPolicy(it.clone()) == fence_for(changes))
+    };
+    if fenced || interrupted() {
+        batches.extend(fenced.then(|| vec![fence(Some(fence_for(changes).encode()))]));
+        middle.push(fence(None));
+    }
+    if fits(first.iter().chain(&middle).chain(&last)) {
+        batches.extend(split([first, middle, last].concat()));
+    } else {
+        batches.extend([first, middle, last].into_iter().flat_map(split));
+    }
+    Batches { batches, fenced }
+}
+
+fn phases(before: &Contents, changes: &[Change], deleted: &[(Kind, Label)]) -> [Vec<Write>; 3] {
+    let mut changed: Vec<_> = changes
+        .iter()
+        .filter(|it| it.outcome != Outcome::Unchanged)
+        .map(|it| &it.object)
+        .collect();
+    changed.sort_by_key(|it| it.kind());
+    let kinds = [Kind::SecurityPolicy, Kind::Chain, Kind::LoadBalancer].into_iter();
+    let stored: Vec<_> = kinds
+        .flat_map(|kind| {
+            before
+                .names(kind)
+                .into_iter()
+                .filter_map(move |name| before.get(kind, name))
+        })
+        .collect();
+    let selectors: Vec<_> = stored
+        .iter()
+        .chain(changed.iter().map(|it| &it.spec))
+        .flat_map(selectors::of)
+        .collect();
+    let mut phases = [Vec::new(), Vec::new(), Vec::new()];
+    for (kind, name) in deleted {
+        phases[usize::from(*kind != Kind::Endpoint)].push((kind.key(name), None));
+    }
+    for object in changed {
+        let decides = match (before.get(object.kind(), &object.name), &object.spec) {
+            (Some(Spec::Endpoint(old)), Spec::Endpoint(new)) => !is_cosmetic(old, new, &selectors),
+            (old, new) => {
+                old.is_some()
+                    || matches!(
+                        new.kind(),
+                        Kind::Domain | Kind::SecurityPolicy | Kind::Function | Kind::Chain
+                    )
+            }
+        };
+        phases[if decides { 1 } else { 2 }].push((object.key(), Some(object.spec.encode())));
+    }
+    phases
+}
+
+fn is_cosmetic(old: EndpointSpec, new: &EndpointSpec, selectors: &[&Selector]) -> bool {
+    selectors
+        .iter()
+        .all(|it| it.selects(&old.labels) == it.selects(&new.labels))
+        && *new
+            == EndpointSpec {
+                labels: new.labels.clone(),
+                description: new.description.clone(),
+                ..old
+            }
+}
+
+/// Its description identifies the apply by the names of its objects.
+fn fence_for(changes: &[Change]) -> Spec {
+    let id = changes.iter().fold(0, |id, it| {
+        id ^ Hash::of(it.object.kind().as_str(), &[it.object.name.as_str()]).number()
+    });
+    let deny = json!([{"action": "deny", "description": format!("Repeat the interrupted apply ({id:x}) to remove this policy")}]);
+    let spec = json!({"priority": u16::MAX, "appliesTo": {}, "ingress": deny, "egress": deny});
+    Spec::SecurityPolicy(serde_json::from_value(spec).expect("a valid policy"))
+}
+
+fn size((_, body): &Write) -> usize {
+    OVERHEAD + body.as_ref().map_or(0, |it| it.bytes.len())
+}
+
+fn fits<'a>(writes: impl Iterator<Item = &'a Write> + Clone) -> bool {
+    writes.clone().count() <= BATCH_RECORDS_MAX && writes.map(size).sum::<usize>() <= BATCH_BYTES_MAX
+}
+
+fn split(writes: Vec<Write>) -> Vec<Vec<Write>> {
+    let (mut batches, mut bytes) = (Vec::<Vec<Write>>::new(), 0);
+    for write in writes {
+        bytes += size(&write);
+        match batches.last_mut() {
+            Some(batch) if batch.len() < BATCH_RECORDS_MAX && bytes <= BATCH_BYTES_MAX => batch.push(write),
+            _ => {
+                bytes = size(&write);
+                batches.push(vec![write]);
+            }
+        }
+    }
+    batches
+}

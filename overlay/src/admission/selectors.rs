@@ -1,0 +1,62 @@
+//! The label selectors of objects.
+
+use std::collections::BTreeSet;
+
+use super::contents::Contents;
+use super::{Change, Outcome};
+use crate::object::policy::{Peer, Selector};
+use crate::object::{Object, Spec};
+
+pub(super) fn of(spec: &Spec) -> Vec<&Selector> {
+    match spec {
+        Spec::SecurityPolicy(it) => {
+            let peers = it
+                .rules
+                .ingress()
+                .iter()
+                .chain(it.rules.egress())
+                .filter_map(|rule| match &rule.peer {
+                    Some(Peer::Selector(selector)) => Some(selector),
+                    _ => None,
+                });
+            peers.chain([&it.applies_to]).collect()
+        }
+        Spec::Chain(it) => vec![&it.applies_to],
+        Spec::LoadBalancer(it) => it.backends.selector.iter().collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// The selectors of changed objects that match no endpoint after the changes.
+#[must_use]
+pub fn unmatched<'a>(before: &Contents, changes: &'a [Change]) -> Vec<(&'a Object, &'a Selector)> {
+    let changed = changes
+        .iter()
+        .filter(|it| it.outcome != Outcome::Unchanged)
+        .map(|it| &it.object);
+    let mut selectors: Vec<_> = changed
+        .flat_map(|it| {
+            BTreeSet::from_iter(of(&it.spec))
+                .into_iter()
+                .map(move |selector| (it, selector))
+        })
+        .collect();
+    selectors.retain(|(_, selector)| !selector.is_empty());
+    if !selectors.is_empty() {
+        let given = changes.iter().filter_map(|it| {
+            if let Spec::Endpoint(spec) = &it.object.spec {
+                Some((&it.object.name, spec))
+            } else {
+                None
+            }
+        });
+        let mut seen = BTreeSet::new();
+        let labels: BTreeSet<_> = given
+            .chain(&before.endpoints)
+            .filter(|(name, _)| seen.insert(*name))
+            .map(|(_, it)| &it.labels)
+            .collect();
+        selectors.retain(|(_, selector)| !labels.iter().any(|it| selector.selects(it)));
+    }
+    selectors
+}
