@@ -5,7 +5,7 @@ use std::io::Read as _;
 
 use aya::programs::SchedClassifier;
 use aya::{Ebpf, EbpfLoader};
-use datapath_common::{KERNEL_STRICT, SLOT_PROGRAMS, Settings, banked};
+use datapath_common::{KERNEL_SHARED_GENEVE, KERNEL_SHARED_VXLAN, KERNEL_STRICT, SLOT_PROGRAMS, Settings, banked};
 
 use super::attach::Hook;
 use super::bpffs::Pins;
@@ -108,7 +108,9 @@ fn write_settings(maps: &mut Maps, kernel: &Kernel, local: Local) -> Result<(), 
         port: local.port.into(),
         geneve_port: local.geneve_port.into(),
         mark,
-        kernel: kernel.flags() | if local.strict_vxlan { KERNEL_STRICT } else { 0 },
+        kernel: kernel.flags()
+            | before.map_or(0, |it| it.kernel & (KERNEL_SHARED_VXLAN | KERNEL_SHARED_GENEVE))
+            | if local.strict_vxlan { KERNEL_STRICT } else { 0 },
         vxlan_device: before.map_or(0, |settings| settings.vxlan_device),
         geneve_device: before.map_or(0, |settings| settings.geneve_device),
     })

@@ -16,7 +16,7 @@ const EVERY: u32 = 60;
 /// When to look next.
 #[derive(Debug, Default)]
 pub(crate) struct Verify {
-    looks: u32,
+    pub(super) looks: u32,
 }
 
 impl Datapath {

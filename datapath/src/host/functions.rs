@@ -8,7 +8,7 @@ use overlay::name::DomainName;
 use super::datapath::Datapath;
 use crate::error::Error;
 use crate::function::steps::PackageSource;
-use crate::function::steps::status::{StepProblem, StepReport};
+use crate::function::steps::status::StepReport;
 use crate::function::{FailMode, FunctionError, FunctionHook, LoadedFunction};
 use crate::monitor::conntrack_gc::seconds;
 
@@ -44,13 +44,9 @@ impl Datapath {
         self.steps.packages = source;
     }
 
-    /// Makes [`Self::changed`] resolve, so that steps without a package are tried again.
+    /// Loads the functions whose package was missing.
     pub fn retry_packages(&mut self) -> Result<(), Error> {
-        self.refresh.changed |= self
-            .steps()?
-            .iter()
-            .any(|it| it.problem == Some(StepProblem::PackageMissing));
-        Ok(())
+        self.steps.retry(&self.state.maps)
     }
 
     /// The steps that run on this host.

@@ -27,6 +27,8 @@ const SETTLE: Duration = Duration::from_millis(50);
 const LOOK: Duration = Duration::from_secs(1);
 /// Besides what events tell: it is time to look.
 const LOOKS: u8 = 8;
+/// Looks between two lookups of all routes. No route event tells of a learned path MTU, or of a replaced nexthop object.
+const REROUTE: u32 = 10;
 
 /// Kernel events and timers that wait to be handled.
 #[derive(Debug)]
@@ -136,7 +138,7 @@ impl Datapath {
     }
 
     /// Follows what happened: underlay interfaces, routes, next hops. The tables of the domains stay.
-    pub(crate) async fn follow(&mut self, happened: u8) -> Result<(), Error> {
+    pub(crate) async fn follow(&mut self, mut happened: u8) -> Result<(), Error> {
         self.reconnect()?;
         self.recover()?;
         if happened & LINKS != 0 {
@@ -147,6 +149,9 @@ impl Datapath {
         if happened & LOOKS != 0 {
             self.look().await;
             self.steps.collect(&self.state)?;
+            if self.refresh.verify.looks.is_multiple_of(REROUTE) {
+                happened |= ROUTES;
+            }
         }
         if happened & (LINKS | ROUTES | NEIGHBOURS) == 0 {
             return Ok(());

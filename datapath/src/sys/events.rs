@@ -17,14 +17,16 @@ use crate::error::Error;
 
 /// An interface or an address came, went or changed.
 pub(crate) const LINKS: u8 = 1;
-/// A route came, went or changed.
+/// A route or routing rule came, went or changed.
 pub(crate) const ROUTES: u8 = 2;
 /// A neighbour came, went or changed.
 pub(crate) const NEIGHBOURS: u8 = 4;
 /// Everything: at the start and after a loss.
 const ALL: u8 = LINKS | ROUTES | NEIGHBOURS;
 
-const GROUPS: [MulticastGroup; 6] = [
+const GROUPS: [MulticastGroup; 8] = [
+    MulticastGroup::Ipv4Rule,
+    MulticastGroup::Ipv6Rule,
     MulticastGroup::Link,
     MulticastGroup::Neigh,
     MulticastGroup::Ipv4Ifaddr,
@@ -111,7 +113,7 @@ fn bits(payload: &NetlinkPayload<RouteNetlinkMessage>) -> u8 {
     match payload {
         NetlinkPayload::InnerMessage(message) => match message {
             Message::NewLink(_) | Message::DelLink(_) | Message::NewAddress(_) | Message::DelAddress(_) => LINKS,
-            Message::NewRoute(_) | Message::DelRoute(_) => ROUTES,
+            Message::NewRoute(_) | Message::DelRoute(_) | Message::NewRule(_) | Message::DelRule(_) => ROUTES,
             Message::NewNeighbour(_) | Message::DelNeighbour(_) => NEIGHBOURS,
             _ => 0,
         },

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use datapath_common::SEGMENT_GENEVE;
+use datapath_common::{KERNEL_SHARED_GENEVE, KERNEL_SHARED_VXLAN, SEGMENT_GENEVE};
 use membership::id::NodeId;
 use overlay::object::domain::Encapsulation;
 use rtnetlink::packet_route::link::{InfoGeneve, LinkAttribute};
@@ -52,6 +52,8 @@ struct Made {
     device: Device,
     /// 0 where there is a problem.
     ifindex: u32,
+    /// Another socket or device has the port.
+    shared: bool,
 }
 
 impl Devices {
@@ -109,7 +111,19 @@ impl DeviceSetup<'_> {
         let Some(mut settings) = self.state.maps.settings()? else {
             return Ok(());
         };
-        if (settings.vxlan_device, settings.geneve_device) != (vxlan_device, geneve_device) {
+        // A Geneve port that no domain uses belongs to others as well.
+        let shared = |it, flag| {
+            if self.devices.made.get(word(it)).is_none_or(|made| made.shared) {
+                flag
+            } else {
+                0
+            }
+        };
+        let kernel = settings.kernel & !(KERNEL_SHARED_VXLAN | KERNEL_SHARED_GENEVE)
+            | shared(Encapsulation::Vxlan, KERNEL_SHARED_VXLAN)
+            | shared(Encapsulation::Geneve, KERNEL_SHARED_GENEVE);
+        if (settings.vxlan_device, settings.geneve_device, settings.kernel) != (vxlan_device, geneve_device, kernel) {
+            settings.kernel = kernel;
             (settings.vxlan_device, settings.geneve_device) = (vxlan_device, geneve_device);
             self.state.maps.set_settings(settings)?;
         }
@@ -146,7 +160,11 @@ impl DeviceSetup<'_> {
             port,
             external: true,
         };
-        let (ifindex, problem) = match self.ready_device(&name, tunnel).await {
+        let ready = self.ready_device(&name, tunnel).await;
+        let shared = ready
+            .as_ref()
+            .is_err_and(|it| matches!(it.errno(), Some(nix::libc::EADDRINUSE | nix::libc::EEXIST)));
+        let (ifindex, problem) = match ready {
             Ok(ifindex) => (ifindex, None),
             Err(error) => (0, Some(problem(&error, &name, tunnel))),
         };
@@ -156,7 +174,11 @@ impl DeviceSetup<'_> {
             port,
             problem,
         };
-        let made = Made { device, ifindex };
+        let made = Made {
+            device,
+            ifindex,
+            shared,
+        };
         if self.devices.made.get(word(encapsulation)) != Some(&made) {
             let (name, problem) = (&made.device.name, &made.device.problem);
             match problem {

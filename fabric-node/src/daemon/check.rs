@@ -44,7 +44,7 @@ pub(super) async fn check(settings: Settings, output: Output, out: &mut impl Wri
                 ("kernel", kernel()),
                 ("modules", modules()),
                 ("bpffs", bpffs(&config.datapath.bpffs)),
-                ("underlay", underlay(&addresses).await),
+                ("underlay", underlay(config, &addresses).await),
                 ("clock", clock()),
             ];
             outcomes.extend(ports::check(&config).await);
@@ -162,12 +162,12 @@ fn bpffs(path: &Path) -> Outcome {
     }
 }
 
-async fn underlay(addresses: &Addresses) -> Outcome {
+async fn underlay(config: &Config, addresses: &Addresses) -> Outcome {
     let (least, overhead) = (
         u32::from(Mtu::MIN + Mtu::TUNNEL_OVERHEAD),
         u32::from(Mtu::TUNNEL_OVERHEAD),
     );
-    match preflight::underlay(addresses.ipv4, addresses.ipv6).await {
+    match preflight::underlay(addresses.ipv4.map(|it| host::local_ipv4(config, it)), addresses.ipv6).await {
         Ok(UnderlayMtu::Known(mtu) | UnderlayMtu::Guessed(mtu)) => match mtu < least {
             true => Outcome::Failed(format!(
                 "MTU {mtu} is too small: raise the interface's MTU to {least} or more"

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
+use crate::config::Config;
 use crate::config::resolve::Host;
 
 /// Asks the host.
@@ -19,6 +20,21 @@ pub(super) fn read() -> Host {
         Some(IpAddr::V4(_)) | None => None,
     };
     Host { name, ipv4, ipv6 }
+}
+
+/// The local IPv4 address of the tunnels. It differs from the published one behind 1:1 NAT: the host lacks its advertised address,
+/// and either listens on another one, or has only a private one for a public address.
+pub(super) fn local_ipv4(config: &Config, published: Ipv4Addr) -> Ipv4Addr {
+    if config.underlay.ipv4.is_some() || UdpSocket::bind((published, 0)).is_ok() {
+        return published;
+    }
+    match config.mesh.listen.0.ip() {
+        IpAddr::V4(listen) if !listen.is_unspecified() => listen,
+        _ => read()
+            .ipv4
+            .filter(|it| it.is_private() && !published.is_private())
+            .unwrap_or(published),
+    }
 }
 
 /// The source address of packets that way. Connecting a UDP socket sends nothing.

@@ -105,7 +105,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
     let kernel = datapath::Config {
         bpffs: config.datapath.bpffs.clone(),
         node: membership.id(),
-        ipv4: addresses.ipv4,
+        ipv4: addresses.ipv4.map(|it| host::local_ipv4(config, it)),
         ipv6: addresses.ipv6,
         port: config.underlay.port,
         geneve_port: config.underlay.geneve_port,

@@ -15,6 +15,7 @@ mod link;
 mod listen;
 pub(crate) mod queue;
 mod refusals;
+mod socket;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -22,7 +23,7 @@ pub(crate) mod tls;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -198,7 +199,7 @@ impl Mesh {
         } = settings;
         let server = tls::server(key, certificate, &roots)?;
         let bind = |error| MeshError::Bind(listen, error);
-        let socket = UdpSocket::bind(listen).map_err(bind)?;
+        let socket = socket::bind(listen).map_err(bind)?;
         let endpoint = Endpoint::new(tls::endpoint(key), Some(server), socket, Arc::new(TokioRuntime)).map_err(bind)?;
         let shared = Arc::new(Shared {
             own: key.id(),

@@ -10,6 +10,7 @@ mod history;
 mod ledger;
 mod load;
 mod owner;
+mod recovering;
 mod removal;
 mod rows;
 
@@ -21,6 +22,7 @@ use std::sync::Mutex;
 
 use redb::{Database, DatabaseError, Durability, ReadableDatabase, ReadableTable, WriteTransaction};
 
+pub(crate) use self::recovering::Recovering;
 use crate::id::{IdError, NodeId};
 use crate::replica::Change;
 
@@ -83,6 +85,8 @@ pub type Entry = (Vec<u8>, Vec<u8>);
 /// An open store. Clones are not needed: all calls take `&self` and commits queue up inside.
 #[derive(Debug)]
 pub struct Store {
+    /// The file, if [`Self::open`] opened it.
+    path: Option<PathBuf>,
     database: Database,
     /// How many keys of the anchor's ledger each node has, once somebody asked for one.
     held: Mutex<Option<BTreeMap<NodeId, usize>>>,
@@ -96,7 +100,10 @@ impl Store {
         file.create(true).truncate(false).write(true).mode(0o600);
         drop(file.open(path).map_err(redb::Error::Io)?);
         let database = Database::builder().set_cache_size(CACHE).create(path);
-        Self::with(database.map_err(|error| unopened(path, error))?)
+        Ok(Self {
+            path: Some(path.to_owned()),
+            ..Self::with(database.map_err(|error| unopened(path, error))?)?
+        })
     }
 
     /// Takes the file as it is, so that nobody else can open it. Fails if there is no store in it.
@@ -104,6 +111,7 @@ impl Store {
         let database = Database::builder().set_cache_size(CACHE).open(path);
         let database = database.map_err(|error| unopened(path, error))?;
         Ok(Self {
+            path: None,
             database,
             held: Mutex::default(),
         })
@@ -112,6 +120,7 @@ impl Store {
     /// A store on another kind of disk, as a simulated one.
     pub fn with(database: Database) -> Result<Self, StoreError> {
         let store = Self {
+            path: None,
             database,
             held: Mutex::default(),
         };

@@ -97,3 +97,7 @@ pub const KERNEL_DECAP_L3: u32 = 1;
 pub const KERNEL_TRACE: u32 = 2;
 /// VXLAN headers with reserved bits set are dropped, as Linux does; else these are ignored and counted.
 pub const KERNEL_STRICT: u32 = 4;
+/// Another program has the VXLAN port, and gets the packets of unknown senders and VNIs.
+pub const KERNEL_SHARED_VXLAN: u32 = 8;
+/// The same for Geneve.
+pub const KERNEL_SHARED_GENEVE: u32 = 16;

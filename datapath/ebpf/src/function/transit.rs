@@ -20,7 +20,7 @@ use crate::base::walk::Walk;
 use crate::base::{entry, tail_call};
 use crate::output::encap::{self, Tunnel};
 use crate::output::{kernel, send};
-use crate::stage::switch::segment_of;
+
 
 /// Makes the MAC address a locally administered one.
 const LOCAL: u8 = 2;
@@ -43,11 +43,11 @@ pub fn enter(packet: &mut Packet, walk: &mut Walk, from: u32) -> Result<Verdict,
     tail_call::next(packet, SLOT_DETOUR)
 }
 
-/// Sends the packet to a peer.
+/// Sends the packet to a peer. Like path probes, it uses VXLAN in every domain.
 #[inline(always)]
 pub fn to_tunnel(packet: &mut Packet, walk: &mut Walk, peer: u32, settings: &Settings) -> Result<Verdict, Reason> {
     walk.flow.flags = 0;
-    segment_of(walk, entry::segment(walk.detour.port.vni).ok_or(Reason::UnknownVni)?);
+    
     (walk.flow.vni, walk.flow.target) = (TRANSIT_STEP, peer);
     let (detour, load) = (&walk.detour, send::load(packet, walk)?);
     let [_, a, b, c] = detour.port.vni.to_be_bytes();

@@ -42,7 +42,22 @@ impl Steps {
             Some(same) if same.step == *step => same,
             old => self.allocate(maps, domain, step, old.map(|it| it.slot))?,
         };
-        if let StepAction::Function(call) = &step.action {
+        self.fill(maps, &mut installed).map(|()| installed)
+    }
+
+    /// Loads the functions whose package was missing.
+    pub(crate) fn retry(&mut self, maps: &Maps) -> Result<(), Error> {
+        let mut domains = std::mem::take(&mut self.domains);
+        let steps = domains.values_mut().flat_map(|it| it.chains.values_mut()).flatten();
+        let result = steps
+            .filter(|it| matches!(it.loaded, Err(StepProblem::PackageMissing)))
+            .try_for_each(|it| self.fill(maps, it));
+        self.domains = domains;
+        result
+    }
+
+    fn fill(&mut self, maps: &Maps, installed: &mut Installed) -> Result<(), Error> {
+        if let StepAction::Function(call) = &installed.step.action {
             installed.loaded = match self.load(call) {
                 Ok((program, counters)) => {
                     maps.step_programs
@@ -55,7 +70,7 @@ impl Steps {
                 Err(problem) => Err(problem),
             };
         }
-        Ok(installed)
+        Ok(())
     }
 
     fn allocate(&mut self, maps: &Maps, domain: u32, step: &Step, old: Option<u32>) -> Result<Installed, Error> {

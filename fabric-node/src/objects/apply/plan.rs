@@ -42,11 +42,11 @@ pub(super) fn prune(catalogue: &mut Catalogue, objects: &[Object]) -> Result<Pru
         let gone = catalogue
             .domain(domain)
             .map_or(Ok(Vec::new()), |it| admission::prune(it, &given))
-            .map_err(|error| match error {
+            .map_err(|error| match &error {
                 DeleteError::Needed { kind, name, dependants } if let [(user, user_name), ..] = &dependants[..] => {
                     ApiError::refused(format!(
                         "cannot prune {}: {user} {user_name} needs it; nothing was changed",
-                        display::title(kind, domain, &name)
+                        display::title(*kind, domain, name)
                     ))
                 }
                 error => ApiError::refused(error.to_string()),

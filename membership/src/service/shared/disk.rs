@@ -8,7 +8,7 @@ use std::thread;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::replica::Change;
-use crate::store::{Durable, Store, StoreError};
+use crate::store::{Recovering, Store, StoreError};
 
 /// Jobs that may wait; more make their senders wait.
 const WAITING: usize = 1_024;
@@ -37,7 +37,7 @@ impl From<StoreError> for DiskError {
 enum Job {
     /// Commit together; durable before the reply, where one is wanted.
     Change(Vec<Change>, Option<Reply>),
-    Run(Box<dyn FnOnce(&Store) + Send>),
+    Run(Box<dyn FnOnce(&mut Recovering) + Send>),
     /// Flush, close the file, reply, end.
     Close(oneshot::Sender<()>),
 }
@@ -54,7 +54,7 @@ impl Disk {
         let (jobs, queue) = mpsc::channel(WAITING);
         thread::Builder::new()
             .name("fabric-store".to_owned())
-            .spawn(move || work(store, queue, &failed))?;
+            .spawn(move || work(Recovering::new(store), queue, &failed))?;
         Ok(Self { jobs })
     }
 
@@ -77,7 +77,7 @@ impl Disk {
     ) -> Result<R, DiskError> {
         let (reply, answer) = oneshot::channel();
         // Whoever asked may have gone.
-        self.send(Job::Run(Box::new(move |store| drop(reply.send(f(store))))))
+        self.send(Job::Run(Box::new(move |store| drop(reply.send(store.run(f))))))
             .await?;
         answer.await.map_err(|_| DiskError::Closed)?.map_err(DiskError::from)
     }
@@ -95,11 +95,11 @@ impl Disk {
     }
 }
 
-fn work(store: Store, mut queue: mpsc::Receiver<Job>, failed: &dyn Fn(String)) {
+fn work(mut store: Recovering, mut queue: mpsc::Receiver<Job>, failed: &dyn Fn(String)) {
     let mut next = queue.blocking_recv();
     while let Some(job) = next.take() {
         match job {
-            Job::Run(run) => run(&store),
+            Job::Run(run) => run(&mut store),
             Job::Close(reply) => return close(store, reply),
             Job::Change(changes, reply) => {
                 let mut group = vec![(changes, reply)];
@@ -113,27 +113,25 @@ fn work(store: Store, mut queue: mpsc::Receiver<Job>, failed: &dyn Fn(String)) {
                         Err(_) => break,
                     }
                 }
-                commit(&store, group, failed);
+                commit(&mut store, group, failed);
             }
         }
         next = next.or_else(|| queue.blocking_recv());
     }
 }
 
-fn close(store: Store, reply: oneshot::Sender<()>) {
-    if let Err(error) = store.flush() {
+fn close(mut store: Recovering, reply: oneshot::Sender<()>) {
+    if let Err(error) = store.run(Store::flush) {
         tracing::error!("the store could not be flushed: {error}");
     }
     drop(store);
     let _gone = reply.send(());
 }
 
-fn commit(store: &Store, group: Vec<(Vec<Change>, Option<Reply>)>, failed: &dyn Fn(String)) {
+fn commit(store: &mut Recovering, group: Vec<(Vec<Change>, Option<Reply>)>, failed: &dyn Fn(String)) {
     let (changes, replies): (Vec<_>, Vec<_>) = group.into_iter().unzip();
-    let changes: Vec<Change> = changes.into_iter().flatten().collect();
-    let awaited = replies.iter().any(Option::is_some);
-    let durable = if awaited { Durable::Before } else { Durable::Later };
-    let outcome = store.commit(&changes, durable).map_err(DiskError::from);
+    let awaited = replies.iter().map(Option::is_some);
+    let outcome = store.commit(changes.into_iter().zip(awaited)).map_err(DiskError::from);
     if let Err(error) = &outcome {
         failed(error.to_string());
     }
