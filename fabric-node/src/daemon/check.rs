@@ -44,7 +44,7 @@ pub(super) async fn check(settings: Settings, output: Output, out: &mut impl Wri
                 ("kernel", kernel()),
                 ("modules", modules()),
                 ("bpffs", bpffs(&config.datapath.bpffs)),
-                ("underlay", underlay(config, &addresses).await),
+                ("underlay", underlay(&config, &addresses).await),
                 ("clock", clock()),
             ];
             outcomes.extend(ports::check(&config).await);
