@@ -1,23 +1,23 @@
-//! What a process of ours says by ending: the one table of exit codes (65 to 77 as in BSD's `sysexits.h`).
+//! Exit codes (65 to 77 as in BSD's `sysexits.h`).
 
 use std::process::ExitCode;
 
 /// How a command ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
-    /// What was asked holds.
+    /// Success.
     Done,
-    /// It was understood and not done; the text says why.
+    /// The request was valid but refused.
     Refused,
     /// The command line or the configuration is wrong.
     Usage,
-    /// A manifest is wrong; nothing of it was done.
+    /// A manifest is invalid; nothing was applied.
     InvalidManifest,
     /// No daemon answers.
     NoDaemon,
-    /// It may work later, unchanged.
+    /// A temporary failure.
     TryAgain,
-    /// The user may not.
+    /// Permission denied.
     Permission,
 }
 
@@ -45,5 +45,5 @@ impl From<Exit> for ExitCode {
 
 /// The part of the help texts that lists the codes.
 pub const HELP: &str = "Exit codes:
-  0 done, 1 refused, 2 wrong usage or configuration, 65 invalid manifest,
-  69 no daemon, 75 try again later, 77 no permission";
+  0 success, 1 refused, 2 invalid usage or configuration, 65 invalid manifest,
+  69 no daemon, 75 try again later, 77 permission denied";

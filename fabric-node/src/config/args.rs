@@ -16,15 +16,15 @@ use super::{API_PORT, Address, Config, Kept, Reached};
     propagate_version = true,
     arg_required_else_help = true
 )]
-#[command(about = "Runs this host's peer of a Fabric cluster")]
-#[command(after_help = "Start of a cluster:
+#[command(about = "Run this host's node of a Fabric cluster")]
+#[command(after_help = "Create a cluster:
   first host:   fabric-node init && systemctl start fabric-node && fabricctl token create
   other hosts:  fabric-node join TOKEN && systemctl start fabric-node
 
-Ports: UDP 7790 (mesh: QUIC), UDP 4789 (VXLAN) and UDP 6081 (Geneve) between all hosts; TCP 7791 (API) where it is set.
+Ports: UDP 7790 (mesh: QUIC), UDP 4789 (VXLAN) and UDP 6081 (Geneve) between all hosts; TCP 7791 (API) if enabled.
 
 Exit codes:
-  0 done, 1 refused, 2 wrong usage or configuration, 69 no daemon answers (leave), 75 try again later, 77 no permission")]
+  0 success, 1 refused, 2 invalid usage or configuration, 69 no daemon (leave), 75 try again later, 77 permission denied")]
 pub struct Cli {
     /// What to do
     #[command(subcommand)]
@@ -34,104 +34,104 @@ pub struct Cli {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Makes a cluster with this host as its first node
+    /// Create a cluster with this host as its first node
     #[command(after_help = "Example:
   fabric-node init --cluster-name prod --advertise 192.0.2.1
 
-Kept for `run`, in the data directory: --listen, --advertise, --api, --api-https. A key of the configuration file and a
-flag of `run` win over what was kept. Give --config and --data to every command, or to none.
-Done already, it changes nothing, says so and exits with 0.
+--listen, --advertise, --api and --api-https are saved in the data directory for `run`. The configuration file and flags
+of `run` override them. Pass the same --config and --data to every command.
+If the node is already initialized, this changes nothing and exits with 0.
 
-With --restore the cluster begins with the objects of a backup, under their authors and times. It is another cluster with
-an id of its own: nodes and users of the old one are not of it, and what hosts said (attachments, allocated IPv4
-addresses) is not in a backup. A node that is there already is left as it is, and that is an error then.")]
+--restore loads the objects of a backup, keeping their authors and times, and fails if a node already exists. The cluster
+gets a new ID: nodes must join again and users need new certificates. Attachments and allocated IPv4 addresses are not
+restored.")]
     Init {
-        /// Name of the cluster, for people [default: that of the backup, or fabric]
+        /// Display name of the cluster [default: the name in the backup, or fabric]
         #[arg(long, value_name = "NAME")]
         cluster_name: Option<Label>,
 
-        /// Begin with the objects of a file that `fabricctl backup` wrote
+        /// Restore objects from a file written by `fabricctl backup`
         #[arg(long, value_name = "FILE")]
         restore: Option<PathBuf>,
 
-        /// Where and as whom
+        /// Node settings
         #[command(flatten)]
         settings: Settings,
     },
 
-    /// Joins the cluster that issued the token
+    /// Join the cluster that issued the token
     #[command(after_help = "Example:
   fabric-node join \"$TOKEN\" --advertise 192.0.2.2
 
-Kept for `run`, in the data directory: --listen, --advertise, --api, --api-https. A key of the configuration file and a
-flag of `run` win over what was kept. Give --config and --data to every command, or to none.
-Make tokens with `fabricctl token create` on an anchor, by default one of the first three nodes.")]
+--listen, --advertise, --api and --api-https are saved in the data directory for `run`. The configuration file and flags
+of `run` override them. Pass the same --config and --data to every command.
+Create tokens with `fabricctl token create` on an anchor, by default one of the first three nodes.")]
     Join {
-        /// What `fabricctl token create` printed, or - to read it from standard input
+        /// A token from `fabricctl token create`, or - to read it from standard input
         token: String,
 
-        /// Where and as whom
+        /// Node settings
         #[command(flatten)]
         settings: Settings,
     },
 
-    /// Runs the node until SIGTERM; packets are forwarded on without it
+    /// Run the daemon until SIGTERM; forwarding continues after it stops
     #[command(
-        after_help = "What no flag and no key of the configuration file says is what `init` or `join` was given.
+        after_help = "Options set by neither a flag nor the configuration file use the values given to `init` or `join`.
 
 The API serves metrics for Prometheus at /metrics, on the socket and, with a user's certificate, over TLS:
   curl --unix-socket /run/fabric/api.sock http://localhost/metrics"
     )]
     Run {
-        /// Where and as whom
+        /// Node settings
         #[command(flatten)]
         settings: Settings,
     },
 
-    /// Removes all pins, links and devices that this node made; its key and store stay
+    /// Remove this node's eBPF pins, links and devices, keeping its key and store
     Purge {
-        /// A node whose data directory is gone and that does not run any more: /sys/fs/bpf/fabric has a folder for each
+        /// Purge a stopped node whose data directory is gone; IDs are listed in /sys/fs/bpf/fabric
         #[arg(long, value_name = "ID")]
         former: Option<NodeId>,
 
-        /// Where and as whom
+        /// Node settings
         #[command(flatten)]
         settings: Settings,
     },
 
-    /// Takes this node out of the cluster for good, by its running daemon
+    /// Leave the cluster permanently; the daemon must be running
     #[command(after_help = "Example:
   fabric-node leave && systemctl disable --now fabric-node && fabric-node reset --yes
 
-Its workloads reach none of other hosts from then on: move them before. The anchors must agree by majority; without one,
-remove the node later with `fabricctl node remove` on an anchor.")]
+Move this host's workloads first: they lose connectivity to other hosts. Leaving needs a quorum of the anchors. Without
+one, remove the node later with `fabricctl node remove` on an anchor.")]
     Leave {
-        /// Where and as whom
+        /// Node settings
         #[command(flatten)]
         settings: Settings,
     },
 
-    /// Forgets the node: `purge`, then its key, certificate and store are deleted; the host can join again as another node
+    /// Purge the node and delete its key, certificate and store, so that the host can join as a new node
     #[command(after_help = "Examples:
   systemctl stop fabric-node && fabric-node reset --yes
 
-The cluster is not told: `leave` first, or others see this one as dead, and let nobody join under its name, until somebody
-runs `fabricctl node remove` on an anchor.")]
+This does not notify the cluster, so run `leave` first. Otherwise the node is shown as dead and its name stays reserved
+until you run `fabricctl node remove` on an anchor.")]
     Reset {
-        /// Do it; without it, nothing is deleted
+        /// Confirm the deletion
         #[arg(long)]
         yes: bool,
 
-        /// Where and as whom
+        /// Node settings
         #[command(flatten)]
         settings: Settings,
     },
 
-    /// Prints the commented default configuration, the manual of all keys
+    /// Print the default configuration, with every key documented
     #[command(after_help = "Example:\n  fabric-node config > /etc/fabric/fabric-node.toml")]
     Config,
 
-    /// Checks the configuration, kernel features, bpffs, ports, MTU and clock; changes nothing
+    /// Check the configuration, kernel features, bpffs, ports, MTU and clock without changing anything
     #[command(after_help = "Example:
   fabric-node check --config new.toml
 
@@ -147,7 +147,7 @@ check fails. Warnings do not affect the exit code.")]
         settings: Settings,
     },
 
-    /// Writes a completion script to standard output
+    /// Print a shell completion script
     #[command(after_help = "Example:\n  fabric-node completions bash > /etc/bash_completion.d/fabric-node")]
     Completions {
         /// The shell
@@ -155,18 +155,18 @@ check fails. Warnings do not affect the exit code.")]
     },
 }
 
-/// Flags that win over the configuration file. `init` and `join` keep them for `run`.
+/// Flags that override the configuration file. `init` and `join` save them for `run`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct Settings {
-    /// Configuration file [default: /etc/fabric/fabric-node.toml, if it is there]
+    /// Configuration file [default: /etc/fabric/fabric-node.toml, if it exists]
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
 
-    /// Directory of key, certificate and store [default: /var/lib/fabric]
+    /// Directory for the key, certificate and store [default: /var/lib/fabric]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
 
-    /// Name of this node, for people [default: the host's]
+    /// Node name [default: the host name]
     #[arg(long, value_name = "NAME", value_parser = super::spelling::node_name)]
     pub name: Option<Label>,
 
@@ -178,7 +178,7 @@ pub struct Settings {
     )]
     pub listen: Option<Address>,
 
-    /// Where others reach it, best first, if not at --listen; the port is --listen's unless given; may be repeated
+    /// Address that other nodes connect to; repeat in order of preference [default: address and port of --listen]
     #[arg(long, value_name = "ADDRESS[:PORT]")]
     pub advertise: Vec<Reached>,
 
@@ -186,7 +186,7 @@ pub struct Settings {
     #[arg(long, value_name = "PATH")]
     pub api: Option<PathBuf>,
 
-    /// Address of the API for other hosts, over TLS; the port is 7791 unless given [default: none]
+    /// Serve the API over TLS on this address; the default port is 7791 [default: none]
     #[arg(long, value_name = "ADDRESS[:PORT]")]
     pub api_https: Option<Address<API_PORT>>,
 }

@@ -2,14 +2,14 @@
 
 use clap::ValueEnum;
 
-/// How answers are written.
+/// An output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Output {
-    /// For people
+    /// Human-readable text
     Table,
-    /// As the API gives it
+    /// The API response as JSON
     Json,
-    /// The same as YAML
+    /// The API response as YAML
     Yaml,
     /// A table, in `get` also with labels and descriptions
     Wide,

@@ -357,23 +357,23 @@ pub struct Function {
     pub digest: String,
 }
 
-/// When a function is asked.
+/// When a function runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum FunctionHook {
-    /// When a flow's way is decided
+    /// When a flow's forwarding decision is made
     Flow,
     /// For each packet
     Packet,
 }
 
-/// What becomes of a packet to which a function gives no answer.
+/// What happens to a packet if a function fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum FailMode {
-    /// It goes on as if there were no function
+    /// Skip the function
     Open,
-    /// It is dropped
+    /// Drop the packet
     Closed,
 }
 

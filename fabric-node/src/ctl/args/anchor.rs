@@ -5,28 +5,29 @@ use clap::Subcommand;
 /// `anchor …`.
 #[derive(Debug, Subcommand)]
 pub enum AnchorCommand {
-    /// Lists the anchors, how they look from here, and how many must agree
+    /// List the anchors, their state as seen from this node, and the quorum size
     #[command(after_help = "Examples:\n  fabricctl anchor list\n  fabricctl anchor list -o json | jq .majority")]
     List,
 
-    /// Makes a node an anchor as well; it gets the cluster's CA key
+    /// Promote a node to anchor and give it the cluster's CA key
     #[command(after_help = "Examples:
   fabricctl anchor add h4
 
-Works on the host of an anchor, over its unix socket. A majority of the anchors must agree. Three bear the loss of one,
-five of two; two bear none.")]
+Run this on an anchor, over the unix socket. It needs a quorum (majority) of the anchors. Three anchors tolerate one
+failure and five tolerate two; two tolerate none.")]
     Add {
-        /// Name or id of the node
+        /// Name or ID of the node
         node: String,
     },
 
-    /// Makes an anchor an ordinary node; it deletes its copy of the CA key
+    /// Demote an anchor to an ordinary node, which deletes its copy of the CA key
     #[command(after_help = "Examples:
   fabricctl anchor remove h1
 
-Works on the host of an anchor, over its unix socket. A majority of the anchors must agree, the one that goes included.")]
+Run this on an anchor, over the unix socket. It needs a quorum (majority) of the current anchors; the anchor being removed
+may be offline. You cannot remove the last anchor, or a healthy one if that would lose quorum.")]
     Remove {
-        /// Name or id of the anchor
+        /// Name or ID of the anchor
         node: String,
     },
 }

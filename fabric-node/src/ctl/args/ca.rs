@@ -7,43 +7,43 @@ use clap::{Args, Subcommand};
 /// `ca …`.
 #[derive(Debug, Subcommand)]
 pub enum CaCommand {
-    /// Shows the trusted roots, and how many nodes have a certificate of each
+    /// Show the trusted roots and how many nodes have a certificate from each
     #[command(after_help = "Examples:\n  fabricctl ca show\n  fabricctl ca show -o json | jq -r '.pending[]'")]
     Show,
 
-    /// Replaces the cluster's CA, in two steps and without a pause
+    /// Rotate the cluster's CA in two steps, without downtime
     #[command(after_help = "Examples:
-  fabricctl ca rotate               # a root is trusted beside the one that is; all nodes renew under it
-  fabricctl ca show                 # N of M nodes have
-  fabricctl ca rotate --finish      # the former root is not trusted any more
+  fabricctl ca rotate               # add a new root; the old one stays trusted while nodes renew
+  fabricctl ca show                 # check progress
+  fabricctl ca rotate --finish      # stop trusting the old root
 
-Works on the host of an anchor, over its unix socket. A majority of the anchors must agree, and must keep the key before
-anybody trusts it. Nodes that are away get their certificate when they come back. Join tokens and users' identity files
-that were made before do not know the latter root: make others with `token create` and `user create`.")]
+Run this on an anchor, over the unix socket. A quorum of the anchors must agree and store the new key. Offline nodes renew
+their certificates when they return. Existing join tokens and identity files lack the new root: replace them with
+`token create` and `user create`.")]
     Rotate(RotateArgs),
 
-    /// Writes the trusted roots to a file, without their keys
+    /// Export the trusted root certificates, without their keys
     #[command(after_help = "Examples:
   fabricctl ca export fabric-ca.pem
   openssl x509 -in fabric-ca.pem -noout -fingerprint -sha256
 
-For clients that check the certificates of nodes, as Prometheus does: every node answers to the name
-peer.CLUSTER-ID.fabric.internal. While the CA is replaced there are two certificates in it: export it again then.")]
+Use the file in clients that verify node certificates, such as Prometheus. Every node's certificate is valid for
+peer.CLUSTER-ID.fabric.internal. Export again during a CA rotation, when there are two roots.")]
     Export(ExportArgs),
 }
 
 /// Arguments of `ca rotate`.
 #[derive(Debug, Args)]
 pub struct RotateArgs {
-    /// Trust the former root no more; refused while nodes have no certificate of the latter
+    /// Stop trusting the old root; refused until all nodes have a certificate from the new one
     #[arg(long, conflicts_with = "cancel")]
     pub finish: bool,
 
-    /// With --finish: cut those nodes off until an anchor gives them a certificate when they come back
+    /// With --finish: disconnect nodes that have not renewed, until an anchor issues them a certificate
     #[arg(long, requires = "finish")]
     pub force: bool,
 
-    /// Trust the latter root no more; nodes renew under the former
+    /// Stop trusting the new root; nodes renew under the old one
     #[arg(long)]
     pub cancel: bool,
 }
@@ -51,10 +51,10 @@ pub struct RotateArgs {
 /// Arguments of `ca export`.
 #[derive(Debug, Args)]
 pub struct ExportArgs {
-    /// Where the certificates are written as PEM
+    /// Output file (PEM)
     pub file: PathBuf,
 
-    /// Replace FILE if it is there
+    /// Overwrite FILE if it exists
     #[arg(long)]
     pub force: bool,
 }

@@ -1,4 +1,4 @@
-//! Arguments of what looks back and takes back: history, differences, rollback, conflicts, backup.
+//! Arguments of `history`, `diff`, `rollback`, `conflicts` and `backup`.
 
 use std::path::PathBuf;
 
@@ -13,18 +13,18 @@ use crate::api::types::version::{Precondition, Version};
 /// Arguments of `history`.
 #[derive(Debug, Args)]
 pub struct HistoryArgs {
-    /// Only objects of this kind: Domain, Network, Endpoint, Router or SecurityPolicy
+    /// Show only objects of this kind
     #[arg(value_parser = kinds::parse)]
     pub kind: Option<Kind>,
 
-    /// Only the one of this name
+    /// Show only the object with this name
     pub name: Option<Label>,
 
-    /// In which domain; not needed for a Domain that is named
+    /// The domain; not needed for a named Domain
     #[arg(short, long)]
     pub domain: Option<Label>,
 
-    /// How many at most, newest first
+    /// Maximum number of entries
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub limit: u16,
 }
@@ -32,11 +32,11 @@ pub struct HistoryArgs {
 /// Arguments of `diff`.
 #[derive(Debug, Args)]
 pub struct DiffArgs {
-    /// Of which domain
+    /// The domain
     #[arg(short, long)]
     pub domain: Label,
 
-    /// A time (2026-01-31T14:00:00Z), an age (15m), or a version, which stands for the moment it was written
+    /// A time (2026-01-31T14:00:00Z), an age (15m), or a version (the time it was written)
     #[arg(long, value_name = "TIME|AGE|VERSION")]
     pub at: Moment,
 }
@@ -44,15 +44,15 @@ pub struct DiffArgs {
 /// Arguments of `rollback`.
 #[derive(Debug, Args)]
 pub struct RollbackArgs {
-    /// Which domain
+    /// The domain
     #[arg(short, long)]
     pub domain: Label,
 
-    /// A time (2026-01-31T14:00:00Z), an age (15m), or a version, which stands for the moment it was written
+    /// A time (2026-01-31T14:00:00Z), an age (15m), or a version (the time it was written)
     #[arg(long, value_name = "TIME|AGE|VERSION")]
     pub to: Moment,
 
-    /// Tell what would be done, or what stands in the way, and do nothing
+    /// Show the changes, or what blocks them, without writing anything
     #[arg(long)]
     pub dry_run: bool,
 }
@@ -61,11 +61,11 @@ pub struct RollbackArgs {
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct ConflictsArgs {
-    /// Only of this domain
+    /// Show only this domain
     #[arg(short, long)]
     pub domain: Option<Label>,
 
-    /// Something else than to list them
+    /// Without a subcommand, list the conflicts
     #[command(subcommand)]
     pub command: Option<ConflictsCommand>,
 }
@@ -73,11 +73,11 @@ pub struct ConflictsArgs {
 /// `conflicts …`.
 #[derive(Debug, Subcommand)]
 pub enum ConflictsCommand {
-    /// Settles a conflict by one of the versions that disagree
+    /// Resolve a conflict by choosing one of its versions
     #[command(after_help = "Examples:
   fabricctl conflicts resolve network front -d red --take v5f0e2c9a7b114d32
 
-The version is written again, in knowledge of all that disagree. To mix them, apply a manifest instead.")]
+The chosen version is written again and supersedes all conflicting versions. To merge them, apply a manifest instead.")]
     Resolve(ResolveArgs),
 }
 
@@ -88,18 +88,18 @@ pub struct ResolveArgs {
     #[arg(value_parser = kinds::parse, help = kinds::help())]
     pub kind: Kind,
 
-    /// Its name
+    /// The object's name
     pub name: Label,
 
-    /// Its domain; not needed for a Domain
+    /// The object's domain; not needed for a Domain
     #[arg(short, long)]
     pub domain: Option<Label>,
 
-    /// Which of the versions it is to have, as `fabricctl conflicts` lists them
+    /// The version to keep, as listed by `fabricctl conflicts`
     #[arg(long, value_name = "VERSION")]
     pub take: Version,
 
-    /// Only if the object still has this version, which is made from all that disagree
+    /// Resolve only if the object still has this version, which identifies the set of conflicting versions
     #[arg(long = "if-version", value_name = "VERSION", value_parser = Precondition::version)]
     pub only_if: Option<Precondition>,
 }
@@ -107,10 +107,10 @@ pub struct ResolveArgs {
 /// Arguments of `backup`.
 #[derive(Debug, Args)]
 pub struct BackupArgs {
-    /// Where it is written, with mode 0600
+    /// Output file, created with mode 0600
     pub file: PathBuf,
 
-    /// Replace FILE if it is there
+    /// Overwrite FILE if it exists
     #[arg(long)]
     pub force: bool,
 }

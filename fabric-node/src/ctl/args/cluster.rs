@@ -5,7 +5,7 @@ use clap::Subcommand;
 /// `cluster …`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Shows which wire versions the nodes speak, and raises the cluster version
+    /// Show the wire versions that the nodes support, or raise the cluster version
     #[command(after_help = "Examples:
   fabricctl cluster upgrade
   fabricctl cluster upgrade --finish

@@ -39,24 +39,23 @@ use crate::api::types::{FailMode, FunctionHook, kinds};
 pub use crate::config::output::Output;
 use crate::exit;
 
-/// Hands of the operator: asks the node on this host, or another one, which speaks for the whole cluster.
+/// The command-line client of a Fabric cluster.
 #[derive(Debug, Parser)]
 #[command(name = "fabricctl", version, propagate_version = true, arg_required_else_help = true)]
 #[command(
-    about = "Controls a Fabric cluster through the node on this host, or through any other with --api https://HOST"
+    about = "Control a Fabric cluster through the local node, or through any other with --api https://HOST"
 )]
 #[command(after_help = exit::HELP)]
 pub struct Cli {
-    /// Where the API is: unix:PATH, or https://HOST or https://HOST:PORT of any node that serves it; the port is 7791
-    /// unless given
+    /// API address: unix:PATH, or https://HOST[:PORT] (default port 7791)
     #[arg(long, global = true, env = "FABRIC_API", value_name = "URL", default_value_t = Api::default())]
     pub api: Api,
 
-    /// With https: the file that `fabricctl user create` wrote
+    /// Identity file for https, from `fabricctl user create`
     #[arg(long, global = true, env = "FABRIC_IDENTITY", value_name = "FILE")]
     pub identity: Option<PathBuf>,
 
-    /// How answers and errors are written
+    /// Output format for results and errors
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value_t = Output::Table)]
     pub output: Output,
 
@@ -68,7 +67,7 @@ pub struct Cli {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Shows this node, its cluster, its datapath and what is wrong
+    /// Show the state of this node, its cluster and its datapath, and any alarms
     #[command(
         after_help = "Examples:\n  fabricctl status\n  fabricctl status -o json | jq .alarms\n  fabricctl status --wait --timeout 2m
 
@@ -85,24 +84,27 @@ it has any), and no alarm says that it cannot forward or accept changes."
         timeout: Duration,
     },
 
-    /// Shows the other nodes of the cluster
+    /// List the other nodes of the cluster
     #[command(
         after_help = "Examples:\n  fabricctl peers\n  fabricctl peers -o json | jq '.[] | select(.state != \"live\")'"
     )]
     Peers,
 
-    /// Creates and changes objects from manifests, all of a domain or nothing of it
+    /// Create or update objects from manifests
     #[command(after_help = "Examples:
   fabricctl apply -f red.yaml --wait
   fabricctl apply -f tenants/
   generate | fabricctl apply -f -
   fabricctl get network front -d red -o yaml > front.yaml; $EDITOR front.yaml; fabricctl apply -f front.yaml
-  fabricctl apply -f front.yaml --if-version none          # only if it is not there yet
+  fabricctl apply -f front.yaml --if-version none          # only if it does not exist
 
-A manifest that has a `version`, as `get -o yaml` writes it, is applied only if the object still has that version, and
-else refused with what is there. Leave `version` out to write over whatever is there.
+A manifest with a `version`, as written by `get -o yaml`, is applied only if the object still has that version. Omit
+`version` to overwrite unconditionally.
 
-A manifest is YAML or JSON with any number of documents:
+An apply is atomic per domain for up to 256 changes. Larger applies are written in batches; repeat an interrupted one to
+complete it. If the changes that affect policy exceed one batch, the domain's traffic is denied while they are written.
+
+Manifests are YAML or JSON, up to 48 MiB and 200,000 documents per apply:
   kind: Network
   domain: red
   name: front
@@ -110,7 +112,7 @@ A manifest is YAML or JSON with any number of documents:
     subnets: [10.0.0.0/24, \"fd00:1::/64\"]")]
     Apply(ApplyArgs),
 
-    /// Lists objects of a kind
+    /// List objects of a kind
     #[command(
         after_help = "Examples:\n  fabricctl get domains\n  fabricctl get endpoints -d red\n  fabricctl get network front -d red -o yaml\n  fabricctl get all -d red -o yaml\n  fabricctl get endpoints -l app=web -o wide -w"
     )]
@@ -127,13 +129,13 @@ A manifest is YAML or JSON with any number of documents:
         path: String,
     },
 
-    /// Shows one object with its conditions and the hosts on which it is in force
+    /// Show an object, its conditions and the hosts that have applied it
     #[command(
         after_help = "Examples:\n  fabricctl describe endpoint web-1 -d red\n  fabricctl describe policy web -d red"
     )]
     Describe(NamedArgs),
 
-    /// Deletes an object; refused while others depend on it
+    /// Delete objects that no other object depends on
     #[command(
         after_help = "Examples:\n  fabricctl delete endpoint web-1 -d red\n  fabricctl delete -f red.yaml\n  fabricctl delete domain red --cascade\n  fabricctl delete network lan -d red --if-version v5f0e2c9a7b114d32"
     )]
@@ -143,18 +145,17 @@ A manifest is YAML or JSON with any number of documents:
     #[command(skip)]
     Delete(DeleteArgs),
 
-    /// Shows what was written when and by whom, newest first
+    /// Show the change history, newest first
     #[command(after_help = "Examples:
   fabricctl history -d red
   fabricctl history network front -d red
   fabricctl history -d red --limit 1000 -o json | jq '.entries[] | select(.author | startswith(\"alice@\"))'
 
-A node shows the versions that it merged and still remembers: of each domain the 10,000 that were replaced last, at most
-8 MiB. What was replaced by others while it was away never got there: STATE and WHAT say where something is missing.
-Times are those of the writers' clocks.")]
+Each node keeps the last 10,000 replaced versions per domain, up to 8 MiB. It lacks versions that were both written and
+replaced while it was offline; the STATE and WHAT columns mark such gaps. Times come from the writing node's clock.")]
     History(HistoryArgs),
 
-    /// Compare the stored objects with manifests, or with their past
+    /// Compare the stored objects with manifests or with an earlier state
     #[command(after_help = "Examples:
   fabricctl diff -f red.yaml
   fabricctl diff -d red --at 15m
@@ -168,43 +169,43 @@ Times are those of the writers' clocks.")]
     #[command(skip)]
     Diff(DiffArgs),
 
-    /// Writes the objects of a domain as they were
+    /// Restore the objects of a domain to an earlier state
     #[command(after_help = "Examples:
   fabricctl rollback -d red --to 15m --dry-run
   fabricctl rollback -d red --to v5f0e2c9a7b114d32
 
-All at once: objects that were there are written as they were, others are deleted, in your name; at most 256. It is a
-change like any other, in the history, and can be taken back itself. Refused with what stands in the way: endpoints that
-would go and are attached, what other domains have taken meanwhile, and objects of which this node does not know what
-they were.")]
+A rollback atomically restores earlier versions and deletes newer objects, up to 256 changes. It appears in the history
+under your name and can itself be rolled back. It is refused if it would delete an attached endpoint, needs a resource
+that another domain now uses, or needs a version missing from this node's history.")]
     Rollback(RollbackArgs),
 
-    /// Shows objects that were written on several nodes at once, how to settle it, and void writes of removed nodes
+    /// List and resolve concurrent writes, and list discarded writes of removed nodes
     #[command(after_help = "Examples:
   fabricctl conflicts
   fabricctl conflicts -d red
   fabricctl conflicts resolve network front -d red --take v5f0e2c9a7b114d32
 
-Every node shows the same conflicts. Any write of an object by who saw its versions settles it: `fabricctl apply`, or
-`resolve`. Void is what a removed node took that no majority of the anchors saw: it counts nowhere, and is shown where it
-came to, so that somebody can write it again.")]
+Every node shows the same conflicts. Resolve one with `resolve`, or by applying the object again.
+
+Writes from a removed node that never reached a quorum of anchors are discarded (void). Nodes that received them list
+them, so that you can apply them again.")]
     Conflicts(ConflictsArgs),
 
-    /// Writes all objects of all domains into one file
+    /// Back up all objects of all domains to a file
     #[command(after_help = "Examples:
   fabricctl backup /var/backups/fabric-$(date +%F).jsonl
   fabricctl --api https://192.0.2.2 --identity alice.pem backup fabric.jsonl
 
-As they are at one moment on the node that is asked, with their versions' authors and times: lines of JSON with a digest
-at the end. The file is there when it is whole and was read back, and not before. It holds no key, nothing of the past, and
-nothing that hosts say of themselves. `fabric-node init --restore FILE` makes a new cluster of it.")]
+A backup is a snapshot of one node's objects with their authors and times, as JSON lines followed by a digest. The file
+appears only once it is complete and verified. It contains no keys, history or host state such as attachments.
+`fabric-node init --restore FILE` creates a new cluster from it.")]
     Backup(BackupArgs),
 
-    /// Binds workloads of this host to endpoints
+    /// Attach and detach workloads on this host
     #[command(subcommand, arg_required_else_help = true)]
     Endpoint(EndpointCommand),
 
-    /// Shows why packets were dropped on this node
+    /// Show this node's packet drops by reason
     #[command(after_help = "Examples:\n  fabricctl drops\n  fabricctl drops --watch")]
     Drops(DropsArgs),
 
@@ -212,45 +213,45 @@ nothing that hosts say of themselves. `fabric-node init --restore FILE` makes a 
     #[command(subcommand, arg_required_else_help = true)]
     Function(FunctionCommand),
 
-    /// Shows and changes who witnesses joins, removals and addresses
+    /// Manage anchors, the nodes that vote on joins, removals and address allocation
     #[command(subcommand, arg_required_else_help = true)]
     Anchor(AnchorCommand),
 
-    /// Shows, replaces and exports the CA that makes the certificates of nodes and users
+    /// Show, rotate and export the cluster's certificate authority (CA)
     #[command(subcommand, arg_required_else_help = true)]
     Ca(CaCommand),
 
-    /// Takes nodes out of the cluster
+    /// List, drain, undrain and remove nodes
     #[command(subcommand, arg_required_else_help = true)]
     Node(NodeCommand),
 
-    /// Shows and releases domains that crash what handles them on this host
+    /// List and release domains quarantined on this host after repeated crashes
     #[command(subcommand, arg_required_else_help = true)]
     Quarantine(QuarantineCommand),
 
-    /// Upgrades what the nodes speak with each other
+    /// Manage the cluster version
     #[command(subcommand, arg_required_else_help = true)]
     Cluster(ClusterCommand),
 
-    /// Makes join tokens
+    /// Create join tokens
     #[command(subcommand, arg_required_else_help = true)]
     Token(TokenCommand),
 
-    /// Lets people use the API from other hosts
+    /// Create, list and revoke user certificates for remote API access
     #[command(subcommand, arg_required_else_help = true)]
     User(UserCommand),
 
-    /// Writes a completion script to standard output
+    /// Print a shell completion script
     #[command(after_help = "Examples:\n  fabricctl completions bash > /etc/bash_completion.d/fabricctl")]
     Completions {
-        /// For which shell
+        /// The shell
         shell: clap_complete::Shell,
     },
 
-    /// Writes the man pages of fabric-node and fabricctl
+    /// Write the man pages of fabric-node and fabricctl
     #[command(hide = true)]
     Man {
-        /// Into which directory
+        /// Output directory
         directory: PathBuf,
     },
 }
@@ -270,7 +271,7 @@ pub struct ApplyArgs {
     #[arg(long)]
     pub prune: bool,
 
-    /// Return when all reachable hosts have it in force (30 s at most, then exit code 75)
+    /// Wait until all reachable hosts have applied the change (exit code 75 after 30 s)
     #[arg(long)]
     pub wait: bool,
 
@@ -278,11 +279,11 @@ pub struct ApplyArgs {
     #[arg(long)]
     pub dry_run: bool,
 
-    /// Return when N other nodes have it on their disks, too (20 s at most, then exit code 75; nothing is lost)
+    /// Wait until N other nodes have stored the change (exit code 75 after 20 s; the change is kept)
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub replicas: usize,
 
-    /// Only if the one object in it has this version, or, with none, is not there yet
+    /// Apply a single object only if it has this version, or with none, only if it does not exist
     #[arg(long = "if-version", value_name = "VERSION|none", value_parser = Precondition::version_or_none)]
     pub only_if: Option<Precondition>,
 }
@@ -294,10 +295,10 @@ pub struct GetArgs {
     #[arg(value_parser = kinds::parse, help = kinds::help())]
     pub kind: Kind,
 
-    /// Only this one
+    /// Show only this object
     pub name: Option<Label>,
 
-    /// In which domain; all domains if left out
+    /// The domain [default: all domains]
     #[arg(short, long)]
     pub domain: Option<Label>,
 }
@@ -309,10 +310,10 @@ pub struct NamedArgs {
     #[arg(value_parser = kinds::parse, help = kinds::help())]
     pub kind: Kind,
 
-    /// Its name
+    /// The object's name
     pub name: Label,
 
-    /// Its domain; not needed for a Domain
+    /// The object's domain; not needed for a Domain
     #[arg(short, long)]
     pub domain: Option<Label>,
 }
@@ -324,7 +325,7 @@ pub struct DeleteArgs {
     #[command(flatten)]
     pub object: NamedArgs,
 
-    /// Delete what depends on it as well
+    /// Also delete dependent objects
     #[arg(long)]
     pub cascade: bool,
 
@@ -332,11 +333,11 @@ pub struct DeleteArgs {
     #[arg(long)]
     pub dry_run: bool,
 
-    /// Return when N other nodes have that on their disks, too (20 s at most, then exit code 75; nothing is lost)
+    /// Wait until N other nodes have stored the change (exit code 75 after 20 s; the change is kept)
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub replicas: usize,
 
-    /// Only if it has this version
+    /// Delete only if the object has this version
     #[arg(long = "if-version", value_name = "VERSION", value_parser = Precondition::version)]
     pub only_if: Option<Precondition>,
 }
@@ -344,15 +345,15 @@ pub struct DeleteArgs {
 /// `endpoint …`.
 #[derive(Debug, Subcommand)]
 pub enum EndpointCommand {
-    /// Attaches an endpoint to a network namespace or an interface of this host
+    /// Attach an endpoint to a network namespace or an interface of this host
     #[command(after_help = "Examples:
-  fabricctl endpoint attach red/web-1 --netns web          # makes eth0 inside /run/netns/web
-  fabricctl endpoint attach red/vm-1 --interface tap0      # an interface that is there already
+  fabricctl endpoint attach red/web-1 --netns web          # creates eth0 in /run/netns/web
+  fabricctl endpoint attach red/vm-1 --interface tap0      # uses an existing interface
 
-Returns when all reachable hosts of the domain can reach it, after 1 s with a warning.")]
+Waits up to 1 s for the domain's reachable hosts to confirm the attachment, and warns if any does not.")]
     Attach(AttachArgs),
 
-    /// Detaches an endpoint from this host, or removes its standby port
+    /// Detach an endpoint from this host, or remove its standby port
     #[command(after_help = "Examples:\n  fabricctl endpoint detach red/web-1")]
     Detach {
         /// DOMAIN/NAME of the endpoint
@@ -377,11 +378,11 @@ pub struct AttachArgs {
     #[arg(value_name = "DOMAIN/NAME")]
     pub endpoint: EndpointRef,
 
-    /// Network namespace: a name under /run/netns, or a path as /proc/1234/ns/net
+    /// Network namespace: a name under /run/netns, or a path such as /proc/1234/ns/net
     #[arg(long, value_name = "NAME|PATH")]
     pub netns: Option<String>,
 
-    /// Name of the interface made inside the namespace [default: eth0]
+    /// Name of the interface to create in the namespace [default: eth0]
     #[arg(long, value_name = "NAME", conflicts_with = "interface")]
     pub ifname: Option<String>,
 
@@ -397,7 +398,7 @@ pub struct AttachArgs {
 /// Arguments of `drops`.
 #[derive(Debug, Args)]
 pub struct DropsArgs {
-    /// Go on and show what is added, once a second
+    /// Keep running and show new drops every second
     #[arg(long)]
     pub watch: bool,
 }
@@ -418,20 +419,20 @@ pub enum FunctionCommand {
         file: PathBuf,
     },
 
-    /// Loads a function from an object file, or swaps the one of this name without losing a packet (provisional)
+    /// Load a function from an object file, or replace it without packet loss (provisional)
     #[command(after_help = "Examples:
   fabricctl function load red/watch --hook packet watch.o
   fabricctl function load red/gate --hook flow --fail closed ./gate.o
 
-It is loaded on this host only, over its unix socket, behind the domain's others of its hook, and stays until it is
-removed, over restarts. datapath/sdk/README.md says how one is written. Interface and command are provisional.")]
+Requires the unix socket. The function is loaded on this host only, runs after the domain's other functions at its hook,
+and persists across restarts. See datapath/sdk/README.md to write one. The interface and this command are provisional.")]
     Load(FunctionArgs),
 
-    /// Lists the functions on this host in the order in which they are asked (provisional)
+    /// List the functions on this host in execution order (provisional)
     #[command(after_help = "Examples:\n  fabricctl function list\n  fabricctl function list -o json")]
     List,
 
-    /// Removes a function from this host without losing a packet (provisional)
+    /// Remove a function from this host without packet loss (provisional)
     #[command(after_help = "Examples:\n  fabricctl function remove red/watch")]
     Remove {
         /// DOMAIN/NAME of the function
@@ -447,15 +448,15 @@ pub struct FunctionArgs {
     #[arg(value_name = "DOMAIN/NAME")]
     pub function: EndpointRef,
 
-    /// Its object file, compiled for the target bpf
+    /// Object file, compiled for the bpf target
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
 
-    /// When it is asked
+    /// When the function runs
     #[arg(long, value_enum)]
     pub hook: FunctionHook,
 
-    /// What becomes of a packet when it fails
+    /// What happens to a packet if the function fails
     #[arg(long, value_enum, default_value = "closed")]
     pub fail: FailMode,
 }

@@ -8,19 +8,19 @@ pub enum NodeCommand {
     /// List all nodes, including this one
     #[command(after_help = "Examples:\n  fabricctl node list")]
     List,
-    /// Removes a node from the cluster for good
+    /// Remove a node from the cluster permanently
     #[command(after_help = "Examples:
   fabricctl node remove h4
-  fabricctl node remove --disown h4    # somebody else had it in hand
+  fabricctl node remove --disown h4    # the node was compromised
 
-Works on the host of an anchor, over its unix socket; a majority of the anchors must agree. The node is cut off at once, its
-attachments and addresses are free, its id does not return. What it wrote while nobody heard it is void. A host that is
-still there leaves with `fabric-node leave`, or forgets itself with `fabric-node reset`.")]
+Run this on an anchor, over the unix socket. It needs a quorum of the anchors. The node is disconnected immediately, its
+attachments and addresses are released, and its ID cannot be reused. Its writes that never reached a quorum are discarded.
+If the host still works, use `fabric-node leave` there instead; `fabric-node reset` erases its state.")]
     Remove {
-        /// Name or id of the node
+        /// Name or ID of the node
         node: String,
 
-        /// Void all objects that it ever wrote, too; what they replaced counts again, as far as it is remembered
+        /// Also discard everything the node ever wrote, restoring earlier versions where the history has them
         #[arg(long)]
         disown: bool,
     },

@@ -6,16 +6,16 @@ use membership::id::Label;
 /// `quarantine …`.
 #[derive(Debug, Subcommand)]
 pub enum QuarantineCommand {
-    /// Lists the domains that are left alone on this host, and what was written last in them
+    /// List the domains quarantined on this host and their latest changes
     #[command(after_help = "Examples:
   fabricctl quarantine list
   fabricctl quarantine list -o json | jq '.[].written_last'
 
-Handling a domain panicked, or ended this host's daemon, twice in a row. What is forwarded for the domain stays as it was.
-A change of the domain is tried once more by itself.")]
+A domain is quarantined when processing it panics or crashes the daemon twice in a row. Its installed forwarding state is
+kept. Processing is retried automatically after the domain changes.")]
     List,
 
-    /// Has a domain handled again on this host
+    /// Resume processing a quarantined domain
     #[command(after_help = "Examples:\n  fabricctl quarantine release red")]
     Release {
         /// The domain

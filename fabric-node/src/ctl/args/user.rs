@@ -11,14 +11,14 @@ use crate::api::types::UserRole;
 /// `token …`.
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Makes a token with which nodes can join the cluster; it is a secret
+    /// Create a secret token that lets nodes join the cluster
     #[command(after_help = "Examples:\n  fabric-node join \"$(ssh root@first fabricctl token create)\"")]
     Create {
-        /// How many nodes can join with it
+        /// Number of nodes that can join with the token
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
         uses: u32,
 
-        /// How long it is good for, as 10m, 1h, 2d
+        /// Lifetime, such as 10m, 1h or 2d
         #[arg(long, default_value = "1h", value_parser = humantime::parse_duration)]
         ttl: Duration,
     },
@@ -27,14 +27,14 @@ pub enum TokenCommand {
 /// `user …`.
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
-    /// Makes a key and a certificate with which NAME can use the API of every node over TLS
+    /// Create a user's key and certificate for API access over TLS
     #[command(after_help = "Examples:
   fabricctl user create alice --out alice.pem
   fabricctl user create bob --role editor --domain red --out bob.pem
   fabricctl --api https://192.0.2.2 --identity alice.pem status
 
-Works on the host of an anchor, by default one of the first three nodes, over its unix socket. The private
-key is made here and goes into FILE only. ")]
+Run this on an anchor (by default one of the first three nodes), over the unix socket. The private key is generated
+locally and stored only in FILE. Revoke the certificate with `fabricctl user revoke`.")]
     Create(UserArgs),
     /// List the valid certificates
     #[command(after_help = "Examples:\n  fabricctl user list")]
@@ -50,7 +50,7 @@ key is made here and goes into FILE only. ")]
 /// Arguments of `user create`.
 #[derive(Debug, Args)]
 pub struct UserArgs {
-    /// Who is recorded as the author of changes
+    /// User name, recorded as the author of changes
     pub name: Label,
 
     /// What the user may do [default: admin]
@@ -67,15 +67,15 @@ pub struct UserArgs {
     )]
     pub domains: Vec<Label>,
 
-    /// How long it is good for, as 8h, 24h, 30d; at most 90d
+    /// Lifetime, such as 8h or 30d; at most 90d
     #[arg(long, default_value = "24h", value_parser = humantime::parse_duration)]
     pub ttl: Duration,
 
-    /// Where key, certificate and the cluster's roots are written as PEM, with mode 0600
+    /// Output file for the key, certificate and cluster roots (PEM, mode 0600)
     #[arg(long, value_name = "FILE", default_value = "NAME.pem")]
     pub out: PathBuf,
 
-    /// Replace FILE if it is there
+    /// Overwrite FILE if it exists
     #[arg(long)]
     pub force: bool,
 }
