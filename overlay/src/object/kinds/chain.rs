@@ -20,20 +20,20 @@ use crate::object::present::present;
 /// Most steps of an endpoint in one direction.
 pub const STEPS_MAX: usize = 8;
 
-/// The content of a Chain.
+/// Steers the traffic of selected endpoints through functions and appliances.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ChainSpec {
-    /// The endpoints whose traffic passes it.
+    /// Selects the endpoints whose traffic passes through the chain.
     #[serde(deserialize_with = "present")]
     pub applies_to: Selector,
-    /// Which of their connections.
+    /// The direction of the connections to steer, as seen from the endpoint.
     #[serde(default)]
     pub direction: ChainDirection,
-    /// In the order in which the initiator's packets pass them.
+    /// The steps, in order from initiator to responder.
     #[schema(value_type = Vec<ChainStep>)]
     pub steps: Bounded<ChainStep, STEPS_MAX>,
-    /// For people.
+    /// A free-form description.
     #[serde(default, skip_serializing_if = "Description::is_empty")]
     #[schema(value_type = String)]
     pub description: Description,

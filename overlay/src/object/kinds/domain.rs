@@ -10,7 +10,7 @@ use crate::object::SpecError;
 use crate::object::bounded::Bounded;
 use crate::object::definition::{Cell, Column, Definition, Field};
 
-/// What happens to a packet inside a domain that no policy speaks of.
+/// The action for traffic that matches no policy rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum DefaultPolicy {
@@ -21,7 +21,7 @@ pub enum DefaultPolicy {
     Allow,
 }
 
-/// How a domain's packets travel between hosts.
+/// The tunnel protocol between hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Encapsulation {
@@ -32,18 +32,18 @@ pub enum Encapsulation {
     Geneve,
 }
 
-/// The content of a Domain.
+/// An isolated tenant with its own networks, endpoints and policies.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub struct DomainSpec {
-    /// For people.
+    /// A free-form description.
     #[schema(value_type = String)]
     pub description: Description,
-    /// Deny unless it says otherwise.
+    /// The action for traffic that matches no policy rule; deny if unset.
     pub default_policy: DefaultPolicy,
-    /// VXLAN unless it says otherwise.
+    /// The tunnel protocol between hosts; VXLAN if unset.
     pub encapsulation: Encapsulation,
-    /// The keys whose function packages it may run.
+    /// Public keys trusted to sign this domain's function packages.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub trusted_signers: Bounded<Signer, 32>,

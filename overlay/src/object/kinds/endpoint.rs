@@ -17,23 +17,23 @@ use crate::object::{Kind, SpecError};
 use crate::types::name::Mac;
 use crate::types::subnet::unusable_address;
 
-/// The content of an Endpoint.
+/// A workload's port on a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct EndpointSpec {
-    /// The network it is in.
+    /// The endpoint's network.
     #[schema(value_type = String)]
     pub network: Label,
-    /// Computed from (domain, name) when absent from the manifest; always there in a stored object.
+    /// The MAC address; derived from the domain and name if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub mac: Option<Mac>,
-    /// Fixed addresses. For each subnet of the network in which none is given, one is allocated: IPv6 is computed
-    /// when the object is stored, IPv4 is claimed by the host that attaches it.
+    /// Static addresses. Each subnet without one gets an address automatically: IPv6 when the endpoint is created,
+    /// IPv4 when it is attached.
     #[serde(default, skip_serializing_if = "Addresses::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub addresses: Addresses,
-    /// For selectors.
+    /// Key-value pairs that selectors match.
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     #[schema(value_type = std::collections::BTreeMap<String, String>)]
     pub labels: Labels,
@@ -41,11 +41,11 @@ pub struct EndpointSpec {
     #[serde(default, skip_serializing_if = "AllowedAddresses::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub allowed_addresses: AllowedAddresses,
-    /// Nodes it may be attached on.
+    /// The nodes on which the endpoint may be attached.
     #[serde(default, skip_serializing_if = "AllowedHosts::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub allowed_hosts: AllowedHosts,
-    /// Free text for people.
+    /// A free-form description.
     #[serde(default, skip_serializing_if = "Description::is_empty")]
     #[schema(value_type = String)]
     pub description: Description,

@@ -10,7 +10,7 @@ use super::domain::Description;
 use crate::object::Kind;
 use crate::object::definition::{Cell, Column, Definition, Field};
 
-/// The content of a FloatingIP.
+/// Maps an external address to an endpoint (1:1 NAT).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct FloatingIPSpec {
@@ -24,7 +24,7 @@ pub struct FloatingIPSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub endpoint: Option<Label>,
-    /// For people.
+    /// A free-form description.
     #[serde(default, skip_serializing_if = "Description::is_empty")]
     #[schema(value_type = String)]
     pub description: Description,

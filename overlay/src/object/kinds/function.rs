@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 use crate::function::{Digest, FunctionManifest, Package, PackageError, Signer};
 use crate::object::definition::{Cell, Column, Definition, Field};
 
-/// The content of a Function. It repeats the signer and manifest, so that chains can be checked without the package.
+/// A signed function package. The signer and manifest are copied here to validate chains without the package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FunctionSpec {
@@ -16,7 +16,7 @@ pub struct FunctionSpec {
     /// The key that signed it.
     #[schema(value_type = String)]
     pub signer: Signer,
-    /// What it declares.
+    /// The package's manifest.
     pub manifest: FunctionManifest,
 }
 

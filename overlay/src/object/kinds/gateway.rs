@@ -13,7 +13,7 @@ use crate::object::bounded::{Bounded, Ranged};
 use crate::object::definition::{Cell, Column, Definition, Field};
 use crate::types::prefix::Prefix;
 
-/// The content of a Gateway.
+/// Connects a router to an external network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct GatewaySpec {
@@ -57,7 +57,7 @@ pub struct GatewaySpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u16>)]
     pub max_port_blocks: Option<Ranged<1, 64>>,
-    /// For people.
+    /// A free-form description.
     #[serde(default, skip_serializing_if = "Description::is_empty")]
     #[schema(value_type = String)]
     pub description: Description,

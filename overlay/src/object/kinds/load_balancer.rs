@@ -16,25 +16,25 @@ use crate::object::definition::{Cell, Column, Definition, Field};
 /// A TCP or UDP port.
 pub type PortNumber = Ranged<1, 65_535>;
 
-/// The content of a LoadBalancer.
+/// Distributes TCP and UDP connections over backend endpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct LoadBalancerSpec {
-    /// Free addresses of a subnet or of a gateway's pool.
+    /// Virtual IPs: unused addresses of a subnet or of a gateway's pool.
     #[schema(value_type = Vec<String>)]
     pub addresses: Bounded<IpAddr, 8>,
     /// The ports that it serves.
     #[schema(value_type = Vec<ServicePort>)]
     pub ports: Bounded<ServicePort, 64>,
-    /// Where connections go.
+    /// The endpoints that receive connections.
     pub backends: Backends,
-    /// What the choice of a backend depends on.
+    /// Session affinity: the fields used to select a backend.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
     /// How backends are checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health_check: Option<HealthCheck>,
-    /// For people.
+    /// A free-form description.
     #[serde(default, skip_serializing_if = "Description::is_empty")]
     #[schema(value_type = String)]
     pub description: Description,
@@ -44,7 +44,7 @@ pub struct LoadBalancerSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ServicePort {
-    /// TCP if unset.
+    /// The transport protocol; TCP if unset.
     #[serde(default)]
     pub protocol: ServiceProtocol,
     /// The port that clients use.
@@ -80,14 +80,14 @@ pub struct HealthCheck {
     /// The protocol.
     #[serde(rename = "type")]
     pub kind: HealthCheckType,
-    /// The first TCP target port if unset.
+    /// The port to check; the first TCP target port if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u16>)]
     pub port: Option<PortNumber>,
     /// The path of an HTTP check; `/` if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
-    /// One second if unset.
+    /// The time between checks; 1s if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub interval: Option<Interval>,
@@ -106,7 +106,7 @@ pub enum ServiceProtocol {
     Udp = 17,
 }
 
-/// What the choice of a backend depends on.
+/// The fields used to select a backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Affinity {

@@ -14,43 +14,43 @@ use crate::types::name::{Mtu, Vni};
 use crate::types::prefix::Prefix;
 use crate::types::subnet::Subnet;
 
-/// What happens to a frame to a MAC address, or to a question for an IP address, that nobody in a network has.
+/// How to handle frames to unknown MAC addresses, and ARP or neighbor solicitations for unknown IP addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum UnknownUnicast {
-    /// It is dropped.
+    /// Drop them.
     #[default]
     Drop,
-    /// It goes to everybody in the network, as a broadcast does.
+    /// Flood them to all endpoints of the network.
     Flood,
 }
 
-/// The content of a Network. Subnets of one domain do not overlap.
+/// A virtual L2 network. Subnets within a domain must not overlap.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct NetworkSpec {
-    /// Where its workloads' addresses are from.
+    /// The IPv4 and IPv6 subnets for endpoint addresses.
     #[schema(value_type = Vec<String>)]
     pub subnets: Subnets,
-    /// Chosen by the fabric when absent from the manifest; always there in a stored object.
+    /// The virtual network identifier; allocated automatically if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u32>)]
     pub vni: Option<Vni>,
-    /// When absent, the smallest underlay MTU of all hosts less 70.
+    /// The MTU; if unset, the smallest underlay MTU of all hosts minus 70.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u16>)]
     pub mtu: Option<Mtu>,
-    /// Dropped unless it says otherwise.
+    /// Whether to drop or flood unknown unicast; drop if unset.
     #[serde(default)]
     pub unknown_unicast: UnknownUnicast,
-    /// Free text for people.
+    /// A free-form description.
     #[serde(default, skip_serializing_if = "Description::is_empty")]
     #[schema(value_type = String)]
     pub description: Description,
-    /// Off when absent.
+    /// DHCP and router advertisements; disabled if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dhcp: Option<Box<Dhcp>>,
-    /// Off when absent.
+    /// The built-in DNS resolver; disabled if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dns: Option<Dns>,
     /// Broadcast and multicast packets that each endpoint may send per second; 5,000 when absent.

@@ -16,18 +16,18 @@ use crate::object::{Kind, SpecError};
 use crate::types::prefix::Prefix;
 use crate::types::subnet::unusable_address;
 
-/// The content of a Router.
+/// Routes between networks of a domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct RouterSpec {
-    /// The networks it joins; a network has at most one router.
+    /// The connected networks; a network has at most one router.
     #[schema(value_type = Vec<String>)]
     pub networks: Joined,
-    /// Beside those to the subnets of its networks.
+    /// Static routes, in addition to the connected subnets.
     #[serde(default, skip_serializing_if = "Routes::is_empty")]
     #[schema(value_type = Vec<Raw>)]
     pub routes: Routes,
-    /// Free text for people.
+    /// A free-form description.
     #[serde(default, skip_serializing_if = "Description::is_empty")]
     #[schema(value_type = String)]
     pub description: Description,
@@ -237,7 +237,7 @@ impl From<Hops> for Vec<IpAddr> {
     }
 }
 
-/// A route as it is written.
+/// A static route: `prefix`, and either next hops in `via` or `blackhole: true`.
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
 #[schema(as = StaticRoute)]
 #[serde(deny_unknown_fields)]

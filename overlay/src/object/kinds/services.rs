@@ -11,7 +11,7 @@ use crate::object::bounded::Bounded;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Dhcp {
-    /// Whether the network's hosts answer.
+    /// Whether to serve DHCP and send router advertisements.
     pub enabled: bool,
     /// Resolvers to offer instead of the network's own.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
@@ -35,7 +35,7 @@ pub struct Dhcp {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Dns {
-    /// Whether the network's hosts answer.
+    /// Whether to answer DNS queries.
     pub enabled: bool,
     /// Resolvers for all other names, as `ADDRESS` or `ADDRESS:PORT`. The host queries them from its own address.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
@@ -122,7 +122,7 @@ impl From<Forwarder> for String {
     }
 }
 
-/// A static record as a manifest gives it.
+/// A static DNS record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct DnsRecord {
@@ -133,7 +133,7 @@ struct DnsRecord {
     kind: Option<String>,
     /// The data, as in a zone file but without quotes.
     value: String,
-    /// In seconds.
+    /// The time to live, in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ttl: Option<u32>,
 }

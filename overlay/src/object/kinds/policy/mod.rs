@@ -83,7 +83,7 @@ impl Rules {
     }
 }
 
-/// A SecurityPolicy as it is written.
+/// Stateful firewall rules for selected endpoints.
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct Raw {

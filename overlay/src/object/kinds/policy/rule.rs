@@ -19,11 +19,11 @@ use crate::types::prefix::Prefix;
 #[schema(as = PolicyAction)]
 #[serde(rename_all = "lowercase")]
 pub enum Action {
-    /// Lets it be.
+    /// Allow the connection.
     Allow,
-    /// Drops it.
+    /// Drop the connection.
     Deny,
-    /// Counts it and asks the next rule.
+    /// Count the connection and evaluate the next rule.
     Audit,
 }
 
@@ -106,7 +106,7 @@ pub enum Traffic {
     Number(u8),
 }
 
-/// A peer as it is written.
+/// The remote side of a connection: either `selector` or `cidrs`.
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
 #[schema(as = PolicyPeer)]
 #[serde(deny_unknown_fields)]
@@ -141,7 +141,7 @@ impl From<Peer> for RawPeer {
     }
 }
 
-/// A rule as it is written, of either direction.
+/// An ingress or egress rule.
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
 #[schema(as = PolicyRule)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]

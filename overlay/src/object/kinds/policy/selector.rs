@@ -12,15 +12,15 @@ use crate::object::SpecError;
 use crate::object::kinds::endpoint::{LabelKey, LabelValue, Labels};
 use crate::object::present::{optional, present};
 
-/// All of these must hold.
+/// Selects the endpoints that meet all of these conditions.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Selector {
-    /// Labels that the endpoint has.
+    /// Labels that the endpoint must have.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Labels::is_empty")]
     #[schema(value_type = std::collections::BTreeMap<String, String>)]
     pub match_labels: Labels,
-    /// What else holds of its labels.
+    /// Set-based label requirements.
     #[serde(
         default,
         deserialize_with = "present",
@@ -151,7 +151,7 @@ impl Deref for Values {
     }
 }
 
-/// A requirement as it is written.
+/// A label requirement.
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
 #[schema(as = Requirement)]
 #[serde(deny_unknown_fields)]
