@@ -142,7 +142,7 @@ impl Stubs {
                     interface,
                     program,
                     error = error.words(),
-                    "cannot see to it that it is attached"
+                    "cannot ensure that the program is attached"
                 ),
             }
         }

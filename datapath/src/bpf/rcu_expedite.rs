@@ -57,7 +57,7 @@ impl Drop for Hurry {
     fn drop(&mut self) {
         let undone = fs::write(&self.switch, "0").and_then(|()| fs::remove_dir(&self.marker));
         if let Err(error) = undone {
-            debug!(%error, "cannot tell the kernel to take its time again");
+            debug!(%error, "cannot turn off expedited RCU");
         }
     }
 }

@@ -32,7 +32,7 @@ pub enum FunctionError {
     #[error("this host has no room for another chain of functions: remove functions of other domains first")]
     NoRoom,
     /// The tables of another build are in force.
-    #[error("a build with other tables is in force until this one has taken over: try again in some seconds")]
+    #[error("a datapath upgrade is in progress: try again in a few seconds")]
     Succession,
     /// The file cannot be read.
     #[error("cannot read {path}: {source}")]
@@ -73,16 +73,16 @@ pub enum Refusal {
     #[error("it calls a function inside the kernel: functions call helpers only")]
     KernelFunction,
     /// It refers to something of the kernel or to a map that is not its own.
-    #[error("it refers to something that is not in its own file: functions have maps of their own only")]
+    #[error("it references an external symbol: functions may use only their own maps")]
     Foreign,
     /// It has instructions that functions do not have.
-    #[error("it has an instruction (code {0:#04x}) that functions do not have: compile it with a current compiler")]
+    #[error("it has an instruction (code {0:#04x}) that is not supported: compile it with a current compiler")]
     Instruction(u8),
     /// A map of a kind that functions do not have.
     #[error("its map {0} is of a kind that functions do not have: take a hash, an array, an LRU hash or a trie")]
     MapKind(String),
     /// A map with a name that others could know.
-    #[error("its map {0} is pinned: functions' maps are nobody else's")]
+    #[error("its map {0} is pinned: functions cannot share maps")]
     Pinned(String),
     /// It is large.
     #[error("{what} exceeds {most}: make it smaller")]
@@ -96,7 +96,7 @@ pub enum Refusal {
     #[error("it declares no licence: add a section `license`")]
     Licence,
     /// The kernel found that it writes packets or looks where it must not.
-    #[error("the kernel's verifier finds that it writes packets or looks where functions must not: {0}")]
+    #[error("the kernel's verifier finds that it writes packets or reads data that functions may not access: {0}")]
     Writes(String),
     /// The kernel refuses it.
     #[error("the kernel's verifier refuses it: {0}")]

@@ -67,7 +67,7 @@ impl Functions {
             let error = error.words();
             warn!(
                 slot,
-                error, "somebody took a function's program: load the function again"
+                error, "a function's program was removed externally: load the function again"
             );
         }
     }

@@ -204,7 +204,7 @@ impl Datapath {
             .filter_map(|(host, vtep)| Some((*host, self.local.tunnel(vtep)?)))
             .collect();
         for host in wanted.hosts.keys().filter(|host| !ends.contains_key(host)) {
-            warn!(%host, "no tunnel: it has no address family or not the port in common with this node");
+            warn!(%host, "no tunnel: the peer has a different tunnel port or no address family in common with this node");
         }
         let numbers = number_tunnels(&installed.peers, ends.values().map(|(_, remote)| *remote));
         let tunnels: BTreeMap<u32, Ends> = ends

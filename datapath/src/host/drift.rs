@@ -50,7 +50,7 @@ impl Datapath {
         self.refresh.verify.looks = 0;
         match self.verify() {
             Ok(differing) if differing.is_empty() => {}
-            Ok(differing) => warn!(tables = ?differing, "somebody else wrote into them: writing again"),
+            Ok(differing) => warn!(tables = ?differing, "eBPF maps were modified externally: repairing them"),
             Err(error) => warn!(error = error.words(), "cannot read the tables back"),
         }
     }

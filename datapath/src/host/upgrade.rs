@@ -96,7 +96,7 @@ impl Datapath {
     /// Lets packets go by this load's programs, unless another build's tables are in force.
     pub(crate) fn succeed(&mut self) -> Result<(), Error> {
         if self.succession.is_pending() {
-            info!("the tables of another build are in force until all domains are applied");
+            info!("the previous datapath stays active until all domains are applied");
             return Ok(());
         }
         enter(&self.stubs.ebpf, &mut self.state.maps, self.succession.bank)
@@ -121,14 +121,14 @@ fn carry(name: &str, former: &Path, path: &Path, replace: bool) -> Result<usize,
     let (Some(from), Some(to)) = (from, to) else {
         warn!(
             map = name,
-            "a build with other tables counted in a way that this one cannot read: it starts anew"
+            "the previous datapath's counters are incompatible: resetting them"
         );
         return Ok(0);
     };
     if from.key != to.key {
         warn!(
             map = name,
-            "a build with other tables had keys that this one cannot read: it starts anew"
+            "the previous datapath's keys are incompatible: starting with new ones"
         );
         return Ok(0);
     }

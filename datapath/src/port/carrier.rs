@@ -51,7 +51,7 @@ pub(crate) async fn wait(
             && let PortState::Programmed { name, .. } = state
         {
             *state = PortState::Waiting(format!(
-                "the kernel does not send by {name} yet, though it is up: it is busy with other interfaces"
+                "{name} is up but cannot transmit yet: the kernel is busy with other interfaces"
             ));
         }
     }

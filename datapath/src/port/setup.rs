@@ -261,7 +261,7 @@ impl Workbench<'_> {
         let ours = link.kind == Kind::Veth && (link.alias.is_empty() || link.alias == owner.alias());
         if !ours {
             return Err(Waiting(format!(
-                "{} is somebody else's interface: remove or rename it",
+                "{} is an interface that Fabric did not create: remove or rename it",
                 link.name
             )));
         }

@@ -273,7 +273,7 @@ pub(crate) async fn create(netlink: &Netlink, node: NodeId, name: &str, tunnel: 
 /// Why a device is not there, and what to do.
 fn problem(error: &Error, name: &str, tunnel: Tunnel) -> String {
     let (word, port) = (word(tunnel.encapsulation), tunnel.port);
-    let loses = "until then tunnelled TCP is not aggregated, and super-packets of workloads' own tunnels are dropped";
+    let loses = "until then tunnelled TCP is not aggregated, and GSO packets of workloads' own tunnels are dropped";
     match error.errno() {
         Some(nix::libc::EADDRINUSE) => {
             format!("UDP port {port} is in use: see `ss -ulpn` and `ip -d link show type {word}`; {loses}")

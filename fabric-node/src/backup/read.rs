@@ -49,7 +49,7 @@ pub enum BackupError {
     #[error("it cannot be read: {0}")]
     Io(#[from] io::Error),
     /// Something else.
-    #[error("it is no backup: make one with `fabricctl backup FILE`")]
+    #[error("not a backup file: create one with `fabricctl backup FILE`")]
     NotABackup,
     /// Made by a later release.
     #[error("it has format {0}, and this release reads up to {FORMAT}: use the release that wrote it, or a later one")]
@@ -58,7 +58,7 @@ pub enum BackupError {
     #[error("it was cut off behind line {0}: use another copy of it")]
     Truncated(usize),
     /// Its bytes are not those that were written.
-    #[error("it is damaged: its digest is not that of its content; use another copy of it")]
+    #[error("it is damaged: its digest does not match its content; use another copy of it")]
     Damaged,
     /// A line that cannot be understood, though it is what was written.
     #[error("line {line}: {why}")]

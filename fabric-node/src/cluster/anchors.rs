@@ -51,7 +51,7 @@ pub(crate) async fn remove(sight: &Sight, who: &str) -> Result<Anchors, ApiError
 pub(crate) async fn remove_node(sight: &Sight, who: &str, ask: RemoveQuery) -> Result<NodeRemoved, ApiError> {
     let own = sight.membership.id();
     if who == own.as_str() || who == sight.name() {
-        let message = format!("{who} is the node that you ask: to take it out, run `fabric-node leave` on its host");
+        let message = format!("{who} is the local node: to remove it, run `fabric-node leave` on its host");
         return Err(ApiError::refused(message));
     }
     let (names, before, attached) = (sight.names(), list(sight), attached(sight));
@@ -93,7 +93,8 @@ fn cut_off(workloads: Option<&Vec<String>>) -> Option<String> {
     let more = if workloads.len() > WORKLOADS_NAMED { ", …" } else { "" };
     let named = named.collect::<Vec<_>>().join(", ");
     Some(format!(
-        "{} workloads were attached there and reach none of other hosts until they are attached elsewhere: {named}{more}",
+        "{} workloads were attached there and cannot reach other hosts until they are attached elsewhere: \
+         {named}{more}",
         workloads.len()
     ))
 }
@@ -114,7 +115,8 @@ fn fewer(sight: &Sight, gone: NodeId) -> String {
         _ => "; `fabricctl anchor add NODE` makes another one".to_owned(),
     };
     format!(
-        "it was an anchor: of the {left} left, {majority} must be there for joins, removals and further allocated addresses{then}"
+        "it was an anchor: of the {left} left, {majority} must be online for joins, removals and address \
+         allocation{then}"
     )
 }
 

@@ -53,8 +53,9 @@ fn refusal(sight: &Sight, error: &RotateError) -> ApiError {
         RotateError::Pending(nodes) => {
             let names = called(nodes, &sight.names()).join(", ");
             ApiError::refused(format!(
-                "{names} have no certificate of the latter root yet: start them, or remove those that are gone for good; or \
-                 finish with --force, and they are cut off until an anchor gives them one when they come back"
+                "{names} have no certificate from the new root yet: start them, or remove those that are permanently \
+                 offline; or finish with --force, and they are cut off until an anchor gives them one when they come \
+                 back"
             ))
         }
         RotateError::NotKept { .. } | RotateError::NoKey => ApiError::try_again(message),

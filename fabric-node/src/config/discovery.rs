@@ -112,9 +112,7 @@ pub enum DiscoveryError {
     #[error("discovery.etcd has servers with http and with https: write all of them alike")]
     Mixed,
     /// Nobody could be told from the servers.
-    #[error(
-        "discovery.etcd has servers with https: say with discovery.ca_file by which root certificates they are known"
-    )]
+    #[error("discovery.etcd has servers with https: set discovery.ca_file to their root certificates")]
     NoCa,
     /// They would not be used, or a password be seen.
     #[error("discovery.etcd has servers with http: certificates and a user's password are for https only")]

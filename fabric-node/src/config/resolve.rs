@@ -33,7 +33,7 @@ pub struct Addresses {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResolveError {
     /// `listen` is a wildcard and there is no default route.
-    #[error("this host has no default route: say with --advertise ADDRESS (mesh.advertise) where others reach it")]
+    #[error("this host has no default route: set its address with --advertise ADDRESS (mesh.advertise)")]
     NoAdvertise,
     /// An address that nobody can dial.
     #[error("{0} cannot be advertised: it is a wildcard or multicast address, or its port is 0")]

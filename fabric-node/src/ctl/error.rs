@@ -96,7 +96,7 @@ pub enum Problem {
     #[error("{0}")]
     Usage(String),
     /// A Domain is in itself.
-    #[error("a domain is in no other one: leave --domain out")]
+    #[error("a Domain has no parent domain: leave --domain out")]
     OtherDomain,
     /// A file cannot be used.
     #[error("{path}: {message}")]

@@ -26,7 +26,7 @@ pub(super) fn follow(
             }
             match now(&membership) {
                 Ok(credentials) => drop(sender.send_replace(credentials)),
-                Err(error) => tracing::error!("the API goes on with the certificate that it had: {error}"),
+                Err(error) => tracing::error!("the API keeps its previous certificate: {error}"),
             }
         }
     });

@@ -263,7 +263,7 @@ async fn first_pass(reconcile: &Handle) {
         .await
         .is_err()
     {
-        tracing::warn!("not all domains could be brought into force at the start; see `fabricctl status`");
+        tracing::warn!("not all domains could be programmed at startup; see `fabricctl status`");
     }
 }
 

@@ -220,7 +220,7 @@ pub(super) async fn reset(config: &Config, yes: bool, out: &mut impl Write) -> R
     let alone = hold(data)?;
     if !yes {
         let message = format!(
-            "{} holds node {node}: its key and its records would be deleted for good; say --yes if that is meant",
+            "{} holds node {node}: its key and its records would be deleted permanently; confirm with --yes",
             data.display()
         );
         return Err(Failure::new(Exit::Refused, message));
@@ -229,7 +229,7 @@ pub(super) async fn reset(config: &Config, yes: bool, out: &mut impl Write) -> R
     service::forget(data, alone)?;
     quarantine::forget(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
     Kept::forget(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
-    writeln!(out, "node {node} is no more; next: fabric-node join TOKEN")?;
+    writeln!(out, "node {node} was reset; next: fabric-node join TOKEN")?;
     Ok(())
 }
 

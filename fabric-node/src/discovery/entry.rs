@@ -57,7 +57,7 @@ pub(super) fn read(value: &[u8]) -> Result<Vec<SocketAddr>, &'static str> {
     if value.len() > VALUE_MAX {
         return Err("it is too long");
     }
-    let entry: Entry = serde_json::from_slice(value).map_err(|_| "it has no addresses as nodes write them")?;
+    let entry: Entry = serde_json::from_slice(value).map_err(|_| "it has no valid addresses")?;
     let dialable = entry.addresses.into_iter().filter(dialable);
     let addresses: Vec<_> = dialable.take(ADDRESSES_MAX).collect();
     if addresses.is_empty() {

@@ -110,7 +110,7 @@ async fn follow(follower: Arc<Follower>) {
             .failed(why.clone(), Instant::now().into_std(), &mut rand::rng());
         follower.tell();
         if failed.log {
-            tracing::warn!("etcd does not serve this node, which goes on without it: {why}");
+            tracing::warn!("etcd is unavailable, continuing without it: {why}");
         } else {
             tracing::debug!("no session with etcd: {why}");
         }
@@ -143,15 +143,15 @@ impl Follower {
         };
         let problem = self.attempts().problem().map(|why| {
             let words = format!(
-                "etcd does not serve this node ({why}): a member whose addresses changed is found only if it finds this node, \
-                 or another one that both know; look at [discovery] and at etcd"
+                "etcd is unavailable ({why}): members whose addresses change may not be rediscovered; check \
+                 [discovery] and etcd"
             );
             alarm("etcd-unreachable", words)
         });
         let odd = self.book.lock().unwrap_or_else(PoisonError::into_inner).odd();
         let odd = odd.map(|odd| {
             let words = format!(
-                "etcd holds what is not taken below {}: {odd}; delete it there",
+                "etcd has invalid entries under {}: {odd}; delete them",
                 self.folder.path()
             );
             alarm("etcd-entries", words)

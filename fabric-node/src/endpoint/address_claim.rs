@@ -36,8 +36,8 @@ pub(super) async fn witnesses(local: &LocalEndpoints, view: &View, name: &Label)
     while !local.membership.is_majority_there() && view.unaddressed(name).iter().any(needs_anchors) {
         if Instant::now() >= given_up {
             let message = format!(
-                "{}/{name} needs an address that a majority of the anchors witnesses, and too few can be reached (`fabricctl anchor \
-                 list`); try again, or give it one in spec.addresses",
+                "{}/{name} needs an address allocated by a majority of the anchors, but too few can be reached \
+                 (`fabricctl anchor list`); try again, or give it one in spec.addresses",
                 view.domain
             );
             return Err(ApiError::try_again(message));
@@ -156,7 +156,8 @@ async fn claim_in(
             {
                 let host = called(&[holder], &local.sight.names()).concat();
                 let message = format!(
-                    "{domain}/{name} had {address}, which {host} holds for it: that claim may count again soon"
+                    "{domain}/{name} had {address}, which {host} holds for it: that lease may become valid again \
+                     soon"
                 );
                 return Err(ApiError::try_again(message));
             }

@@ -76,7 +76,7 @@ impl Lacking {
             match helped.await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::warn!(%domain, %endpoint, %error, "it has no address still"),
-                Err(_) => tracing::error!(%domain, %endpoint, "it has no address still: looking for one panicked"),
+                Err(_) => tracing::error!(%domain, %endpoint, "the endpoint still has no address: allocation panicked"),
             }
         }
     }

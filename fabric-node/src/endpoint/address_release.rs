@@ -58,7 +58,7 @@ impl Crashed {
         match &looked {
             Ok(_) => drop(self.0.remove(domain)),
             Err(_) => {
-                tracing::error!(%domain, "its addresses are not given back until it changes: looking at it panicked");
+                tracing::error!(%domain, "address release panicked; the domain's addresses stay leased until it changes");
                 self.0.insert(domain.clone(), root);
             }
         }
@@ -99,7 +99,7 @@ pub(crate) async fn run(local: Arc<LocalEndpoints>, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => return,
             looked = looked => if let Err(error) = looked {
-                tracing::warn!(%error, "addresses that nobody has cannot be given back yet");
+                tracing::warn!(%error, "unused addresses cannot be released yet");
             }
         }
     }
@@ -184,7 +184,7 @@ impl Looks {
                     body: Some(body),
                 }),
                 Ok(_) => {}
-                Err(error) => tracing::error!(%domain, %error, "the claim of an address cannot be said"),
+                Err(error) => tracing::error!(%domain, %error, "cannot publish an address claim"),
             }
         }
         for (domain, writes) in writes {

@@ -155,7 +155,7 @@ async fn take_back(local: &LocalEndpoints, domain: &Label, name: &Label, said: &
         .await?;
     drop(turn);
     if !local.waiter.here(&[mark], Instant::now() + HERE_MAX).await {
-        tracing::warn!(%domain, endpoint = %name, "a failed attach is taken back, but not in force yet");
+        tracing::warn!(%domain, endpoint = %name, "a failed attach was rolled back, but the datapath is not updated yet");
     }
     Ok(())
 }

@@ -102,7 +102,7 @@ impl Own {
                     membership.write_facts(Scope::System, vec![write]).await?;
                     tracing::info!(%address, "this host's tunnel address is claimed");
                 }
-                Err(error) => tracing::error!(%address, %error, "the claim of a tunnel address cannot be said"),
+                Err(error) => tracing::error!(%address, %error, "cannot publish a tunnel address claim"),
             }
         }
         Ok(())

@@ -207,7 +207,7 @@ fn no_such_version(what: &str, held: &Siblings, take: &Version) -> ApiError {
         .map(|record| version::of_record(record).to_string())
         .collect();
     ApiError::not_found(format!(
-        "{take} is none of the versions of {what} that disagree; they are {}",
+        "{take} is not one of the conflicting versions of {what}; they are {}",
         versions.join(", ")
     ))
 }
@@ -257,7 +257,7 @@ fn admissible(
     }
     Err(ApiError {
         code: Code::Refused,
-        message: format!("that version of {what} cannot be taken beside the other objects; nothing was changed"),
+        message: format!("that version of {what} is incompatible with the other objects; nothing was changed"),
         details,
     })
 }

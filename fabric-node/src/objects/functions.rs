@@ -19,7 +19,7 @@ pub(crate) async fn load(reconcile: &Handle, load: FunctionLoad) -> Result<Funct
     };
     if !load.path.is_absolute() {
         let message = format!(
-            "{} is not an absolute path on this host: write it from the root on",
+            "{} is not an absolute path on this host: it must start with /",
             load.path.display()
         );
         return Err(ApiError::bad_request(message));

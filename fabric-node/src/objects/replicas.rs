@@ -36,7 +36,7 @@ fn possible(keepers: &Keepers, names: &BTreeMap<NodeId, Label>, wanted: usize) -
         ),
     };
     Err(ApiError::refused(format!(
-        "it cannot be on the disks of {wanted} other nodes: {why}; nothing was changed"
+        "cannot replicate to {wanted} other nodes: {why}; nothing was changed"
     )))
 }
 

@@ -98,7 +98,7 @@ async fn write(store: &ObjectStore, author: &str, domain: &Label, changes: Vec<C
         .await;
     written.map(drop).map_err(|error| match error {
         WriteError::Changed(key) => ApiError::try_again(format!(
-            "{} was changed at this moment; nothing was changed: try again",
+            "{} was changed concurrently; nothing was changed: try again",
             named(domain, &key)
         )),
         other => other.into(),
@@ -108,7 +108,7 @@ async fn write(store: &ObjectStore, author: &str, domain: &Label, changes: Vec<C
 fn refuse(domain: &Label, changes: &Changes, details: Vec<Detail>) -> Result<(), ApiError> {
     let count = changes.changes.len();
     if !details.is_empty() {
-        let message = format!("domain {domain} is not taken back: this stands in the way; nothing was changed");
+        let message = format!("domain {domain} cannot be rolled back; nothing was changed");
         return Err(ApiError {
             code: Code::Refused,
             message,
@@ -133,8 +133,8 @@ fn obstacle(domain: &Label, key: &Key, message: impl Into<String>) -> Detail {
 }
 
 fn unknown(domain: &Label, changes: &Changes) -> Vec<Detail> {
-    let why = "what it was then is not known on this node: it was replaced while this node was away, or is forgotten; ask \
-               another node, or go back less far";
+    let why = "its earlier version is not known on this node: it was replaced while this node was offline, or has expired from \
+     the history; try another node, or a later time";
     changes.unknown.iter().map(|key| obstacle(domain, key, why)).collect()
 }
 

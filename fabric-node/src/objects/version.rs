@@ -102,7 +102,7 @@ fn refusal(store: &ObjectStore, wrong: &[Guarded]) -> ApiError {
     ApiError {
         code: Code::PreconditionFailed,
         message:
-            "changed by somebody else: look at what is there (`fabricctl get … -o yaml`) and repeat the change on that"
+            "changed by somebody else: fetch the current version (`fabricctl get … -o yaml`) and repeat the change"
                 .to_owned(),
         details: wrong.iter().map(|it| detail(store, it)).collect(),
     }

@@ -273,8 +273,8 @@ impl Reconciler {
         if !without.is_empty() {
             tracing::error!(
                 ?without,
-                "nothing of these domains is forwarded here until they can be brought into force: it was waited for them \
-                 long enough, while a build with other tables was in force for all"
+                "the datapath upgrade timed out waiting for these domains; their traffic is not forwarded here until \
+                 they are programmed"
             );
         }
         self.datapath.take_over().map_err(|error| error.to_string())
@@ -443,7 +443,7 @@ impl Reconciler {
             return Ok(());
         }
         for (write, _) in &writes {
-            tracing::info!(%domain, endpoint = %write.key.name, "attached elsewhere, deleted or detached: not said to be here");
+            tracing::info!(%domain, endpoint = %write.key.name, "attached elsewhere, deleted or detached: withdrawing the local attachment");
         }
         let written = self.membership.write_facts_instead(scope, writes).await;
         written.map(drop).map_err(|error| error.to_string())

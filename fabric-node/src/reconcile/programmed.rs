@@ -147,7 +147,7 @@ impl Waiter {
             },
             Err(membership::service::CallError::NotConnected(_)) => State::Unreachable,
             Err(error) => {
-                tracing::debug!(%host, %error, "not told whether it is in force");
+                tracing::debug!(%host, %error, "no confirmation that the change is applied");
                 State::Pending
             }
         }

@@ -65,7 +65,8 @@ pub(crate) async fn publish(
     }
     if said.is_some_and(|said| said.addresses().eq(vtep.addresses())) && is_contested(membership, sight) {
         tracing::warn!(
-            "another host says that it has this host's tunnel address: the MTU of the tunnels is said when that is over"
+            "another host claims this host's tunnel address: the tunnel MTU is published when the conflict is \
+             resolved"
         );
         return Ok(Some(HOLD));
     }

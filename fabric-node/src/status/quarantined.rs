@@ -70,8 +70,8 @@ fn alarm(held: &Quarantined) -> Alarm {
     Alarm {
         name: "quarantine".to_owned(),
         message: format!(
-            "domain {domain} is left as it was on this host: handling it ended in a crash {crashes} times ({why}){}; change \
-             what is wrong with it, or `fabricctl quarantine release {domain}`",
+            "domain {domain} is quarantined on this host: handling it ended in a crash {crashes} times ({why}){}; \
+             fix its objects, or run `fabricctl quarantine release {domain}`",
             last.unwrap_or_default()
         ),
     }

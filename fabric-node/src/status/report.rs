@@ -275,11 +275,11 @@ fn of_membership(alarm: membership::service::Alarm) -> Alarm {
 fn alarms(force: &Force) -> Vec<Alarm> {
     let vtep = force.vtep.iter().map(|why| Alarm {
         name: "tunnel-address".to_owned(),
-        message: format!("this host cannot say where its tunnels end: {why}"),
+        message: format!("this host cannot publish its tunnel addresses: {why}"),
     });
     let domains = force.failures.iter().map(|(domain, why)| Alarm {
         name: "not-programmed".to_owned(),
-        message: format!("domain {domain} could not be brought into force here and is tried again: {why}"),
+        message: format!("domain {domain} could not be programmed here and will be retried: {why}"),
     });
     vtep.chain(domains).collect()
 }
@@ -292,8 +292,8 @@ fn succession(waits: Duration, force: &Force) -> Option<Alarm> {
     let why = match (&force.take_over, force.unapplied.first()) {
         (Some(why), _) => why.clone(),
         (None, Some(domain)) => format!(
-            "domain {domain} could not be brought into force here (not-programmed); after {} s this build takes over \
-             without it, and then nothing of it is forwarded here, unless it can bring none into force",
+            "domain {domain} could not be programmed here (not-programmed); after {} s the upgrade completes without \
+             it and its traffic stops on this host, unless no domain can be programmed",
             TAKE_OVER_WITHOUT.as_secs()
         ),
         (None, None) => "it is bringing domains into force".to_owned(),
@@ -301,8 +301,8 @@ fn succession(waits: Duration, force: &Force) -> Option<Alarm> {
     Some(Alarm {
         name: "takeover-pending".to_owned(),
         message: format!(
-            "for {} s this build has not taken over from one with other tables, which stay in force as they were when the \
-             daemon started: {why}",
+            "the datapath upgrade has been pending for {} s; the previous datapath forwards with the state it had \
+             when the daemon started: {why}",
             waits.as_secs()
         ),
     })

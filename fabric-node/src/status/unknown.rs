@@ -76,7 +76,8 @@ impl Unknown {
         Some(Alarm {
             name: "unknown-kinds".to_owned(),
             message: format!(
-                "records of a later release are kept and handed on as they are, but have no effect on this node: {}; upgrade it",
+                "records of a later release are stored and replicated unchanged, but have no effect on this node: \
+                 {}; upgrade it",
                 named.join(", ")
             ),
         })

@@ -403,7 +403,7 @@ impl Backend for Fleet {
         self.note(format!("rotate {:?} force {} by {author}", asked.step, asked.force));
         match asked.step {
             CaStep::Begin => Ok(ca(&["h2", "h3"])),
-            CaStep::Finish if !asked.force => Err(ApiError::refused("h3 have no certificate of the latter root yet")),
+            CaStep::Finish if !asked.force => Err(ApiError::refused("h3 have no certificate from the new root yet")),
             CaStep::Finish | CaStep::Cancel => Ok(ca(&[])),
         }
     }

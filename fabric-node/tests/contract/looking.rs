@@ -103,7 +103,7 @@ pub(super) fn rolled_back(domain: &Label, dry_run: bool) -> Result<RolledBack, A
     if domain.as_str() == "busy" {
         return Err(ApiError {
             code: Code::Refused,
-            message: text("domain busy is not taken back: this stands in the way; nothing was changed"),
+            message: text("domain busy cannot be rolled back; nothing was changed"),
             details: vec![Detail {
                 object: Some(text("Endpoint busy/web-1")),
                 message: text(

@@ -102,7 +102,7 @@ fn check(token: &Token, key: &NodeKey, name: &Label, grant: Grant, now: Duration
     }
     match leaf.name {
         Some(other) if other != *name => Err(JoinError::Local(format!(
-            "this host was let in as {other} before, and its answer was lost: join with --name {other}"
+            "this host was admitted as {other} before, and the reply was lost: join with --name {other}"
         ))),
         _ => Ok(grant),
     }

@@ -109,7 +109,7 @@ pub(crate) enum Denied {
     )]
     NameTaken(Label, NodeId),
     /// The digest of more nodes would not fit gossip.
-    #[error("the cluster has {0} nodes, and a cell holds no more")]
+    #[error("the cluster has {0} nodes, which is the maximum")]
     CellFull(usize),
     /// The anchor runs other software.
     #[error("the anchor speaks version {VERSION} of the join protocol, not {0}: use the same software on both")]

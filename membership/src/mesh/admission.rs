@@ -98,9 +98,11 @@ pub(super) fn told(error: &ConnectionError) -> String {
     let words = error.to_string();
     // rustls says so, and the other side closes with it.
     match words.contains("not valid for name") {
-        true => "another node answers there than the one that is looked for: two nodes advertise the same address, or a node was made \
-                 anew and its former self not removed (`fabricctl peers`, `fabricctl node remove`)"
-            .to_owned(),
+        true => {
+            "an unexpected node answers at that address: two nodes advertise the same address, or a node was reset and \
+         its old entry was not removed (`fabricctl peers`, `fabricctl node remove`)"
+                .to_owned()
+        }
         false => words,
     }
 }

@@ -62,7 +62,7 @@ fn no_place(shared: &Shared, peer: NodeId, connection: &Connection, close: Close
     };
     match counter {
         Some(counter) => {
-            let words = format!("node {peer} is not let in any more: the cluster record changed meanwhile");
+            let words = format!("node {peer} is no longer admitted: the cluster record changed meanwhile");
             shared.refuse(counter, connection.remote_address(), &words);
         }
         None => shared.counters.add(Counter::LinksDuplicate),
@@ -241,7 +241,7 @@ async fn receive_gossip_streams(shared: &Arc<Shared>, peer: NodeId, connection: 
             Some(read) = readers.join_next() => match read {
                 Ok(Ok(message)) => shared.gossip_came(peer, connection, message),
                 Ok(Err(FrameError::Malformed | FrameError::TooLarge(_))) => {
-                    let words = format!("node {peer} sent a stream that is no gossip, or more of it than any");
+                    let words = format!("node {peer} sent an invalid or oversized gossip stream");
                     shared.refuse(Counter::GossipInvalid, connection.remote_address(), &words);
                     invalid += 1;
                     if invalid > INVALID_STREAMS {

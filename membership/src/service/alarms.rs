@@ -61,7 +61,7 @@ pub(super) fn all(state: &State, mesh: &Mesh, gossip: &Gossip) -> Vec<Alarm> {
         ));
     }
     for node in gossip.muted() {
-        let why = "the gossip task ended on what it sent; it is not heard for 10 minutes: look at its version and logs";
+        let why = "its gossip crashed the gossip task and is ignored for 10 minutes: check its version and logs";
         alarms.push(alarm("peer-muted", format!("node {node}: {why}")));
     }
     alarms
@@ -75,8 +75,8 @@ fn alarm(name: &str, message: String) -> Alarm {
 }
 
 fn removed(state: &State) -> Option<Alarm> {
-    let why = "this node was removed from the cluster: nobody hears it any more, and its workloads reach none of other hosts. Stop it \
-               and run `fabric-node reset`; it can join again with a token";
+    let why = "this node was removed from the cluster: peers reject it, and its workloads cannot reach other hosts. Stop it \
+     and run `fabric-node reset`; it can join again with a token";
     state.is_out().then(|| alarm("node-removed", why.to_owned()))
 }
 
@@ -84,7 +84,7 @@ fn certificate(state: &State) -> Option<Alarm> {
     let (held, now) = (renewal::held(state), wallclock::since_epoch());
     let why = state.unrenewed().unwrap_or_else(|| "no anchor answered".to_owned());
     let then =
-        "it goes on asking; see that an anchor runs that can be reached and holds the CA key (`fabricctl anchor list`)";
+        "renewal will be retried; check that an anchor is reachable and holds the CA key (`fabricctl anchor list`)";
     if held.is_over(now) {
         let words =
             format!("this node's certificate has expired and peers refuse it; it was not renewed: {why}; {then}");
@@ -104,7 +104,7 @@ fn root(state: &State) -> Option<Alarm> {
     let left = not_after.saturating_sub(wallclock::since_epoch());
     (left < ROOT_EXPIRES_SOON).then(|| {
         let words = format!(
-            "the cluster's CA certificate ends in {}: replace it with `fabricctl ca rotate`",
+            "the cluster's CA certificate expires in {}: replace it with `fabricctl ca rotate`",
             for_people(left)
         );
         alarm("ca-expiring", words)
@@ -122,7 +122,7 @@ fn rotation(state: &State) -> Option<Alarm> {
         ca.members
     );
     let words = match &ca.pending[..] {
-        [] => format!("{all} have certificates of the later one; finish with `fabricctl ca rotate --finish`"),
+        [] => format!("{all} have certificates from the new root; finish with `fabricctl ca rotate --finish`"),
         pending => {
             let named: Vec<String> = pending
                 .iter()
@@ -131,7 +131,8 @@ fn rotation(state: &State) -> Option<Alarm> {
                 .collect();
             let more = if pending.len() > PENDING_NAMED { ", …" } else { "" };
             format!(
-                "{all} have certificates of the later one, {}{more} not yet: start those that do not run; `fabricctl ca show`",
+                "{all} have certificates from the new root, {}{more} not yet: start those that are stopped; \
+                 `fabricctl ca show`",
                 named.join(", ")
             )
         }
@@ -161,8 +162,8 @@ fn wire(state: &State) -> Option<Alarm> {
     let agreed = state.roster().standing().wire();
     (agreed > state.wire.max()).then(|| {
         let words = format!(
-            "the cluster speaks wire version {agreed} and this node only {}: nobody hears it any more, its workloads are \
-             forwarded with what it knew last; upgrade its software, or raise `max` under [wire]",
+            "the cluster speaks wire version {agreed} and this node only {}: peers reject it, and it forwards with \
+             its last known state; upgrade its software, or raise `max` under [wire]",
             state.wire
         );
         alarm("wire-version-too-old", words)
@@ -183,8 +184,8 @@ fn tombstones(state: &State) -> Option<Alarm> {
     (held.count > 0 && lasts && !awaited.is_empty()).then(|| {
         let names: Vec<&str> = awaited.iter().map(|member| member.record.name.as_str()).collect();
         let words = format!(
-            "deleted objects are remembered ({}, {} bytes) until these members confirm: {}; bring them back, or remove those that \
-             are gone for good",
+            "tombstones of deleted objects are kept ({}, {} bytes) until these members confirm: {}; bring them back, \
+             or remove those that are gone for good",
             held.count,
             held.bytes,
             names.join(", ")
@@ -194,12 +195,12 @@ fn tombstones(state: &State) -> Option<Alarm> {
 }
 
 fn health(state: &State, now: Instant) -> Option<Alarm> {
-    let until = "until its ticks came in time for 10 s it decides nothing by how others look";
+    let until = "it does not act on peer liveness until its timers have been on time for 10 s";
     let doubt = state.health().doubt(now)?;
     Some(match doubt {
         Doubt::Late => alarm(
             "ticks-late",
-            format!("this node's own ticks came late: it was stopped, or has too little processor time; {until}"),
+            format!("this node's timers fired late: it was paused or is short of CPU; {until}"),
         ),
         Doubt::MassDeath { died, knew } => alarm(
             "mass-death",
@@ -230,8 +231,8 @@ fn anchors(state: &State, mesh: &Mesh, gossip: &Gossip) -> Option<Alarm> {
     (all - lost.len() < standing.majority()).then(|| {
         let named: Vec<String> = lost.iter().map(ToString::to_string).collect();
         let words = format!(
-            "{} of {all} anchors cannot be reached from here ({}): until a majority can, no node joins or is taken out, and \
-             hosts get no further allocated IPv4 addresses; start them, or look at the underlay",
+            "{} of {all} anchors cannot be reached from here ({}): until a majority can, no node joins or is \
+             removed, and hosts get no further allocated IPv4 addresses; start them, or check the underlay",
             lost.len(),
             named.join(", ")
         );
@@ -240,9 +241,12 @@ fn anchors(state: &State, mesh: &Mesh, gossip: &Gossip) -> Option<Alarm> {
 }
 
 fn gossip_ended(gossip: &Gossip) -> Option<Alarm> {
-    gossip
-        .ended()
-        .map(|why| alarm("gossip-ended", format!("gossip ended and is started again soon: {why}")))
+    gossip.ended().map(|why| {
+        alarm(
+            "gossip-ended",
+            format!("the gossip task stopped and will restart: {why}"),
+        )
+    })
 }
 
 /// The events of one peer.

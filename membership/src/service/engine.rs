@@ -98,8 +98,8 @@ impl Engine {
         let differing: Vec<Scope> = self.state.core().differing().cloned().collect();
         for scope in differing {
             let message = format!(
-                "this node and others went on holding different things in scope {scope} though each took in all that the other \
-                 has: an old disk was put back on one of them, or a member forges records; they are compared one by one"
+                "replicas of scope {scope} still differ after a full sync: a node's disk was restored from an old \
+                 copy, or a member forges records; comparing them record by record"
             );
             self.state.note("replicas-differ", message);
         }

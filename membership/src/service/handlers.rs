@@ -58,7 +58,7 @@ impl Slot {
             match join::serve(&connection, &desk).await {
                 Ok(Served::Joined(node)) => tracing::info!(%node, %from, "a node joined"),
                 Ok(Served::Renewed(node)) => {
-                    tracing::info!(%node, %from, "a member whom the mesh did not take got a further certificate");
+                    tracing::info!(%node, %from, "renewed the certificate of a member that the mesh had rejected");
                 }
                 Err(denied) => mesh.refuse(Counter::RefusedJoin, from, &denied.to_string()),
             }

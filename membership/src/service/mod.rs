@@ -154,8 +154,8 @@ pub enum WriteError {
     NotHere(String),
     /// This node was removed.
     #[error(
-        "this node was removed from the cluster, and nobody would hear of it: do it on another node; this host can join again after \
-         `fabric-node reset`"
+        "this node was removed from the cluster, so its changes would not replicate: use another node; this host can \
+         join again after `fabric-node reset`"
     )]
     Removed,
     /// This node is being removed.
@@ -383,7 +383,7 @@ impl Membership {
             inner.state.disk.close().await;
         };
         if tokio::time::timeout(SHUTDOWN, all).await.is_err() {
-            tracing::warn!("shutting down takes too long; what is on disk is whole");
+            tracing::warn!("shutdown timed out; the data on disk is consistent");
         }
     }
 }
@@ -410,8 +410,8 @@ pub enum StartError {
     /// Its store is gone. With an empty one the node would contradict what it said, and an anchor grant again what it
     /// granted to others.
     #[error(
-        "the store {0} is missing or empty, and a node must not run without what it said and granted: put the file back, or give the \
-         node up with `fabric-node reset --yes` and join again with a token"
+        "the store {0} is missing or empty, and a node must not run without its records and votes: restore the file, \
+         or reset the node with `fabric-node reset --yes` and join again with a token"
     )]
     NoStore(PathBuf),
     /// The file was another node's.

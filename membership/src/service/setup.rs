@@ -67,14 +67,14 @@ pub enum SetupError {
     NoMajority(String),
     /// An address of the token answered, but not as a node of the token's cluster.
     #[error(
-        "who answered is not of the token's cluster, or that cluster's CA was replaced since the token was made: {0}; make \
-         another token there with `fabricctl token create`"
+        "the responding node is not in the token's cluster, or that cluster's CA was replaced since the token was \
+         made: {0}; make another token there with `fabricctl token create`"
     )]
     Stranger(String),
     /// No address of the token answered.
     #[error(
-        "the host where the token was made could not be reached: {0}; see that fabric-node runs there and that UDP gets there from \
-         here"
+        "the host where the token was made could not be reached: {0}; check that fabric-node runs there and that its \
+         UDP port is reachable"
     )]
     Unreachable(String),
     /// A file of the data directory cannot be read or written.

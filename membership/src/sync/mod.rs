@@ -94,7 +94,7 @@ pub enum Effect {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Trouble {
     /// Two different things are signed under one number: its disk was copied or restored.
-    #[error("node {origin} contradicts itself in scope {scope}: its store was copied or restored")]
+    #[error("node {origin} published conflicting records in scope {scope}: its store was copied or restored")]
     Forked {
         /// Whose facts.
         origin: NodeId,
@@ -102,9 +102,7 @@ pub enum Trouble {
         scope: Scope,
     },
     /// A node writes more, or faster, than any node may.
-    #[error(
-        "node {origin} is over its quota: {why}; what it writes beyond is not taken in; look at that node, or remove it"
-    )]
+    #[error("node {origin} is over its quota: {why}; its excess writes are rejected; check that node, or remove it")]
     OverQuota {
         /// Who signed it.
         origin: NodeId,
@@ -112,7 +110,7 @@ pub enum Trouble {
         why: &'static str,
     },
     /// A peer does not take in what this node writes.
-    #[error("node {by} does not take in what this node writes: {why}")]
+    #[error("node {by} rejects this node's writes: {why}")]
     NotTaken {
         /// Who says so.
         by: NodeId,
@@ -121,8 +119,8 @@ pub enum Trouble {
     },
     /// A peer hands on less than an origin signed.
     #[error(
-        "node {from} keeps back some of what node {origin} says in scope {scope}: what is held of it here is older, until another peer \
-         hands it on; look at {from}, or remove it"
+        "node {from} withholds records of node {origin} in scope {scope}: the local copy is stale until another peer \
+         relays them; check {from}, or remove it"
     )]
     Withheld {
         /// Who answered.
@@ -133,9 +131,7 @@ pub enum Trouble {
         scope: Scope,
     },
     /// A peer asks more than any node has to.
-    #[error(
-        "node {from} asks for far more than it can lack, and is answered slowly from here on; look at that node, or remove it"
-    )]
+    #[error("node {from} sends excessive sync requests and is rate-limited; check that node, or remove it")]
     AsksTooMuch {
         /// Who.
         from: NodeId,

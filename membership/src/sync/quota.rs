@@ -34,9 +34,9 @@ const ANSWER_BURST: u32 = 128 * 1024 * 1024;
 const ANSWERS_PER_SECOND: u32 = 1024 * 1024;
 
 /// Why some of what a node wrote is not kept.
-const TOO_MANY_FACTS: &str = "it has more facts than a node may have, those in the last scopes are left out";
+const TOO_MANY_FACTS: &str = "it has too many facts; those in the last scopes are dropped";
 /// The same of objects.
-const TOO_MANY_OBJECTS: &str = "it has written more objects than a node may, the first ones are left out";
+const TOO_MANY_OBJECTS: &str = "it has written too many objects; the oldest are dropped";
 
 /// After something pulled was refused: how long its scope is not pulled, and its origin's facts are not asked for.
 const SATED: Duration = Duration::from_secs(10);
@@ -151,7 +151,7 @@ impl Sync {
             if way == Way::Pulled {
                 self.sate(change, origin, now + SATED);
             }
-            self.name_over_quota(origin, "it writes faster than others take it in", now);
+            self.name_over_quota(origin, "it exceeds the write rate limit", now);
         }
         paid
     }
@@ -211,7 +211,7 @@ impl Sync {
     /// Some versions of these writers are not kept, the same ones on every node: nothing has to be asked for later.
     pub(super) fn name_crowded(&mut self, writers: BTreeSet<NodeId>, now: Duration) {
         for writer in writers {
-            let why = "it has written too many versions of one object side by side";
+            let why = "it has written too many concurrent versions of one object";
             self.name_over_quota(writer, why, now);
         }
     }

@@ -370,7 +370,7 @@ impl Sync {
         let said = change.put.iter().map(Signed::value).find(|fact| fact.key == node);
         let certified = said.is_none_or(|fact| certified_key(fact, self.certify.as_ref()).is_some());
         if *scope == Scope::System && (!certified || change.removed.contains(&node)) {
-            return Err("a host takes back what certifies it");
+            return Err("a host withdraws its own certificate record");
         }
         Ok(())
     }

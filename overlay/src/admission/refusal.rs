@@ -61,10 +61,12 @@ impl std::error::Error for Refusal {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Rule {
     /// Two documents of one apply.
-    #[error("another document of this apply is the same object")]
+    #[error("this object is defined twice in the same apply")]
     Repeated,
     /// More than one batch of records holds.
-    #[error("{written} objects of one domain change; at most {BATCH_RECORDS_MAX} can in one apply: split it")]
+    #[error(
+        "this changes {written} objects; the limit for an atomic change is {BATCH_RECORDS_MAX} per domain: split it"
+    )]
     TooMany {
         /// How many would.
         written: usize,
@@ -226,7 +228,7 @@ pub enum Rule {
         prefix: Prefix,
     },
     /// A network would leave a router behind.
-    #[error("router {router} would not fit to it: {why}; change that in the same apply")]
+    #[error("router {router} would become invalid: {why}; change that in the same apply")]
     BreaksRouter {
         /// The router.
         router: Label,

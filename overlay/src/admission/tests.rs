@@ -180,7 +180,7 @@ fn rules_between_objects() {
         ),
         (
             "{kind: Domain, name: red}\n---\n{kind: Domain, name: red}",
-            &["1 name: another document of this apply is the same object"],
+            &["1 name: this object is defined twice in the same apply"],
         ),
         (
             "{kind: Endpoint, domain: red, name: a, spec: {network: lan, addresses: [10.0.0.9], mac: '02:00:00:00:00:01'}}\n---\n{kind: Endpoint, domain: red, name: b, spec: {network: lan, addresses: [10.0.0.9], mac: '02:00:00:00:00:01'}}",

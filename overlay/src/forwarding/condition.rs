@@ -79,7 +79,7 @@ pub(crate) enum Cause {
     AddressMissing(Subnet),
     #[error("{NOT_ATTACHED}")]
     NotAttached,
-    #[error("node {0} says it has it, but spec.allowedHosts does not name that node")]
+    #[error("node {0} claims this endpoint, but spec.allowedHosts does not name that node")]
     HostNotAllowed(NodeId),
     #[error(
         "host {0} has announced no usable tunnel address: it cannot be reached from others; see `fabricctl status` there"
@@ -109,7 +109,7 @@ pub(crate) enum Cause {
     NetworkJoined { network: Label, other: Label },
     #[error("{0} versions were written at the same time, and the last one is in force; apply it again to settle it")]
     RouterConflict(usize),
-    #[error("the route to {0} is not used: a subnet of its networks is the same; take it out of spec.routes")]
+    #[error("the route to {0} is not used: it duplicates a connected subnet; take it out of spec.routes")]
     RouteShadowed(Prefix),
     #[error(
         "{hop}, a next hop to {prefix}, is the address of no attached endpoint in its networks: it is not used; attach that endpoint or change spec.routes"

@@ -246,7 +246,7 @@ fn routers_and_policies_say_where_they_are_wrong() {
         ),
         (
             policy("").replace("{}", ""),
-            "line 5: spec.appliesTo: it is empty: write what it is, or leave the field out",
+            "line 5: spec.appliesTo: it is empty: give a value or omit the field",
         ),
         (
             policy("  priority: 70000\n"),
@@ -288,9 +288,9 @@ fn routers_and_policies_say_where_they_are_wrong() {
         (ingress("{action: allow, protocol: 256}"), "or a number from 0 to 255, not 256"),
         (
             ingress("{action: allow, ports: [80]}"),
-            "spec.ingress[1]: `ports` are of tcp, udp and sctp only; say which with `protocol`",
+            "spec.ingress[1]: `ports` apply only to tcp, udp and sctp; set `protocol`",
         ),
-        (ingress("{action: allow, protocol: 47, ports: [80]}"), "`ports` are of tcp, udp and sctp only"),
+        (ingress("{action: allow, protocol: 47, ports: [80]}"), "`ports` apply only to tcp, udp and sctp"),
         (ingress("{action: allow, protocol: tcp, ports: []}"), "`ports` is empty; leave it out for all ports"),
         (ingress("{action: allow, protocol: tcp, ports: }"), "spec.ingress[1].ports: it is empty"),
         (
@@ -300,9 +300,9 @@ fn routers_and_policies_say_where_they_are_wrong() {
         (ingress("{action: allow, protocol: tcp, ports: [80-90, 85]}"), "80-90 and 85 overlap"),
         (
             ingress("{action: allow, protocol: udp, icmpType: 8}"),
-            "`icmpType` and `icmpCode` are of protocol icmp only",
+            "`icmpType` and `icmpCode` apply only to protocol icmp",
         ),
-        (ingress("{action: allow, icmpType: 8}"), "are of protocol icmp only"),
+        (ingress("{action: allow, icmpType: 8}"), "apply only to protocol icmp"),
         (ingress("{action: allow, protocol: icmp, icmpCode: 0}"), "`icmpCode` needs an `icmpType`"),
         (
             ingress("{action: allow, protocol: icmp, icmpType: 256}"),

@@ -41,7 +41,7 @@ pub enum FactError {
     #[error("cannot be written: {0}")]
     Write(postcard::Error),
     /// A tunnel end nobody can send to.
-    #[error("a tunnel end needs a port and an address")]
+    #[error("a tunnel endpoint needs a port and an address")]
     NoTunnelEnd,
     /// Not usable as a tunnel address.
     #[error("{0} cannot be a tunnel address: {1}")]

@@ -157,7 +157,7 @@ impl Prober {
         match kept_in {
             Some((remote, error)) if self.lets_out => {
                 self.lets_out = false;
-                warn!(%remote, %error, "path probes are not let out: does a firewall on this host stop UDP to the tunnels' port?");
+                warn!(%remote, %error, "path probes cannot be sent: does a firewall on this host stop UDP to the tunnels' port?");
             }
             None if !self.lets_out => {
                 self.lets_out = true;

@@ -45,8 +45,7 @@ pub(super) async fn remove(
 
 pub(super) fn only_here(author: &Author) -> Result<(), ApiError> {
     if !matches!(author, Author::Local(_)) {
-        let message =
-            "who belongs to the cluster is decided over the unix socket of an anchor only: run it on that host";
+        let message = "cluster membership can be changed over the unix socket of an anchor only: run it on that host";
         return Err(ApiError::new(Code::Forbidden, message));
     }
     Ok(())

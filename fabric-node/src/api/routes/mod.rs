@@ -151,7 +151,9 @@ async fn limited(State(work): State<Work>, request: Request, next: Next) -> Resp
     };
     match tokio::time::timeout(TIME_MAX, response).await {
         Ok(Ok(response)) => response,
-        Ok(Err(_)) => ApiError::internal("the daemon failed over this request; its log tells more").into_response(),
+        Ok(Err(_)) => {
+            ApiError::internal("internal error while handling this request; see the daemon's log").into_response()
+        }
         Err(_) => ApiError::try_again(format!("not done within {} s", TIME_MAX.as_secs())).into_response(),
     }
 }

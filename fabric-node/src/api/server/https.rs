@@ -139,8 +139,8 @@ fn user(stream: &TlsStream<TcpStream>, roots: &Roots) -> Result<(Author, Certifi
 
 /// The one answer to who is no user.
 async fn not_a_user() -> impl IntoResponse {
-    let message = "the certificate is not of a user of the API: a node's does not count on other nodes; make one with \
-                   `fabricctl user create NAME --out FILE` on an anchor";
+    let message = "the certificate is not a user certificate, and node certificates give no API access; create one with `fabricctl \
+     user create NAME --out FILE` on an anchor";
     ([(header::CONNECTION, "close")], ApiError::new(Code::Forbidden, message))
 }
 

@@ -24,7 +24,8 @@ pub enum Moment {
 /// A text is no moment.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is no moment: write a time as 2026-01-31T14:00:00Z (UTC), an age as 15m or 2h, or a version as `fabricctl history` shows it"
+    "{0:?} is not a point in time: write a time as 2026-01-31T14:00:00Z (UTC), an age as 15m or 2h, or a version as \
+     `fabricctl history` shows it"
 )]
 pub struct NotAMoment(String);
 

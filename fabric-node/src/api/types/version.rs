@@ -26,7 +26,8 @@ pub struct Version(String);
 /// A text is no version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is no version: it is v and 16 hexadecimal digits, as `fabricctl get … -o yaml` and `fabricctl history` show it"
+    "{0:?} is not a version: expected v and 16 hexadecimal digits, as `fabricctl get … -o yaml` and `fabricctl \
+     history` show it"
 )]
 pub struct NotAVersion(String);
 
@@ -99,7 +100,7 @@ impl Precondition {
             (Some("*"), None) => Ok(Some(Self::Present)),
             (Some(tags), None) => tags.parse().map(Some),
             (_, Some(_)) => Err(ApiError::bad_request(
-                "of If-None-Match only * is known here (the object must not be there), and not together with If-Match",
+                "If-None-Match supports only * (the object must not exist) and cannot be combined with If-Match",
             )),
         }
     }
@@ -143,7 +144,8 @@ impl FromStr for Precondition {
         let wrong = |tag: &str| {
             let tag: String = tag.chars().take(64).collect();
             ApiError::bad_request(format!(
-                "If-Match: {tag} is no tag that an object has; write the ETag of `GET /v1/domains/DOMAIN/KIND/NAME` with its quotes"
+                "If-Match: {tag} is not a valid ETag; use the ETag of `GET /v1/domains/DOMAIN/KIND/NAME` with its \
+                 quotes"
             ))
         };
         let tags: Vec<&str> = tags.split(',').map(str::trim).collect();

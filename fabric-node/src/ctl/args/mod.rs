@@ -42,9 +42,7 @@ use crate::exit;
 /// The command-line client of a Fabric cluster.
 #[derive(Debug, Parser)]
 #[command(name = "fabricctl", version, propagate_version = true, arg_required_else_help = true)]
-#[command(
-    about = "Control a Fabric cluster through the local node, or through any other with --api https://HOST"
-)]
+#[command(about = "Control a Fabric cluster through the local node, or through any other with --api https://HOST")]
 #[command(after_help = exit::HELP)]
 pub struct Cli {
     /// API address: unix:PATH, or https://HOST[:PORT] (default port 7791)

@@ -62,7 +62,7 @@ pub(super) async fn make(client: &Client, args: &BackupArgs) -> Result<Made, Pro
     client.download("/v1/backup", &mut file).await?;
     let read = draft.check().map_err(|error| match error {
         backup::BackupError::Truncated(_) => {
-            Problem::Silent("the daemon broke off in the midst of the backup".to_owned())
+            Problem::Silent("the daemon closed the connection during the backup".to_owned())
         }
         other => wrong(format!("what the daemon sent {other}")),
     })?;

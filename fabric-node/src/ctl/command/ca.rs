@@ -80,10 +80,7 @@ pub(super) fn table(ca: &Ca) -> String {
 
 fn progress(ca: &Ca) -> String {
     let done = ca.nodes.saturating_sub(ca.pending.len());
-    let so_far = format!(
-        "{done} of {} nodes have a certificate of the root that issues",
-        ca.nodes
-    );
+    let so_far = format!("{done} of {} nodes have a certificate from the issuing root", ca.nodes);
     let rotating = ca.roots.len() > 1;
     match (&ca.pending[..], rotating) {
         ([], false) => so_far,

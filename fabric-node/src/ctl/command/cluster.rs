@@ -32,9 +32,7 @@ pub(super) fn table(upgrade: &Upgrade) -> String {
     let next = match upgrade.next {
         None => "This node speaks nothing newer.".to_owned(),
         Some(next) if upgrade.nodes.iter().any(|node| node.obstacle.is_some()) => {
-            format!(
-                "Version {next} is next, when nothing stands against it: upgrade, bring back or remove those nodes."
-            )
+            format!("Version {next} is blocked: upgrade, bring back or remove those nodes.")
         }
         Some(next) => {
             format!("All speak version {next}: `fabricctl cluster upgrade --finish` on the host of an anchor.")

@@ -140,7 +140,7 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
             let answer: NodeRemoved = session.client.delete(&path).await?;
             session.show(&answer, |removed| {
                 format!(
-                    "node {} ({}) is out of the cluster; its id does not return",
+                    "node {} ({}) is out of the cluster; its ID cannot be reused",
                     removed.name, removed.id
                 )
             })?;

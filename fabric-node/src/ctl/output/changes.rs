@@ -68,7 +68,7 @@ pub(crate) fn diff(diff: &Diff) -> String {
         text += &format!("{object}: what it was at {} is not known on this node\n", diff.at);
     }
     if diff.more {
-        text += "More objects differ than an answer holds.\n";
+        text += "The output is truncated: more objects differ.\n";
     }
     match text.is_empty() {
         true => format!("Domain {} is as it was at {}.\n", diff.domain, diff.at),
@@ -168,7 +168,7 @@ pub(crate) fn rolled_back(done: &RolledBack) -> String {
     };
     let lines: String = objects.iter().map(line).collect();
     match dry_run {
-        true => lines + &format!("Nothing was changed. Without --dry-run domain {domain} is taken back to {to}.\n"),
+        true => lines + &format!("Nothing was changed. Without --dry-run domain {domain} is rolled back to {to}.\n"),
         false => lines + &format!("Domain {domain} is as it was at {to}.\n"),
     }
 }
@@ -203,9 +203,9 @@ fn void(void: &[VoidVersion]) -> String {
     };
     let header = ["OBJECT", "VERSION", "TIME", "AUTHOR", "NODE", "WHAT"];
     let mut body = grid(&header, void.iter().map(row));
-    body += "The nodes that took these writes were removed before a majority of the anchors saw them: they count on no node.\n\
-             What is still wanted must be written again: `-o yaml` shows all of it, and `fabricctl apply -f FILE` writes.\n\
-             Other nodes may have kept others.\n";
+    body += "The nodes that accepted these writes were removed before a majority of the anchors saw them: the writes are \
+     discarded.\nTo keep one, show it with `-o yaml` and apply it with `fabricctl apply -f FILE`.\nOther nodes may \
+     list other writes.\n";
     section("Void", &body)
 }
 

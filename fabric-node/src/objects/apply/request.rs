@@ -71,7 +71,8 @@ pub(super) fn asked(
         (Some(only_if), 1) => asked.push((0, only_if)),
         (Some(_), count) => {
             return Err(ApiError::bad_request(format!(
-                "a version can be asked of one object, and these are {count}: write `version` into each manifest instead"
+                "a version precondition needs exactly one object, not {count}: write `version` into each manifest \
+                 instead"
             )));
         }
     }

@@ -219,7 +219,7 @@ impl Shared {
         ledger.crashed(domain, root, why, wallclock::since_epoch());
         self.keep(&ledger);
         if let Some(entry) = ledger.entries.get(domain).filter(|entry| entry.is_held()) {
-            tracing::error!(%domain, crashes = entry.crashes, why = entry.why, "in quarantine: it is not handled until it has changed and some time has passed, or it is released");
+            tracing::error!(%domain, crashes = entry.crashes, why = entry.why, "in quarantine: processing resumes some time after the domain changes, or when it is released");
         }
     }
 
@@ -279,7 +279,7 @@ fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
     let is_fit = std::fs::metadata(path).is_ok_and(|file| (1..=FILE_MAX).contains(&file.len()));
     let bytes = is_fit.then(|| std::fs::read(path)).and_then(Result::ok)?;
     let read = serde_json::from_slice(&bytes);
-    read.inspect_err(|error| tracing::warn!(path = %path.display(), %error, "this file is left out of account"))
+    read.inspect_err(|error| tracing::warn!(path = %path.display(), %error, "ignoring this file"))
         .ok()
 }
 

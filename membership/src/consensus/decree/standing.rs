@@ -65,7 +65,7 @@ fn first_wire() -> u16 {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Illegal {
     /// It is of another cluster, or of another version than the next, or names another one before it.
-    #[error("the cluster record changed meanwhile, or the decree is of another cluster")]
+    #[error("the cluster record changed meanwhile, or the change belongs to another cluster")]
     NotNext,
     /// Too few anchors sealed it.
     #[error("{0} valid seals, {1} are needed")]
@@ -80,7 +80,7 @@ pub enum Illegal {
     #[error("node {0} is the only anchor: make another one first, with `fabricctl anchor add`")]
     LastAnchor(NodeId),
     /// The list is full.
-    #[error("there are {ANCHORS_MAX} anchors, and no more can be: remove one first, with `fabricctl anchor remove`")]
+    #[error("there are {ANCHORS_MAX} anchors, which is the maximum: remove one first, with `fabricctl anchor remove`")]
     TooManyAnchors,
     /// A node that is out stays out.
     #[error("node {0} was removed; the host can join again as another node, with another token")]

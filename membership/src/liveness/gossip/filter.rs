@@ -58,7 +58,7 @@ pub(crate) enum Poison {
     #[error("it is of another cluster")]
     OtherCluster,
     /// It has keys and versions, which nodes here do not have.
-    #[error("it has keys, which no node says here")]
+    #[error("it contains unexpected gossip keys")]
     Keys,
 }
 

@@ -27,7 +27,7 @@ pub(crate) enum Offence {
     #[error("sent gossip that was refused: {0}")]
     Poison(Poison),
     /// It says of another node what that one does not say of itself. It may pass on another's word.
-    #[error("gossips of node {0} what that one does not say of itself")]
+    #[error("relays gossip about node {0} that contradicts that node's own")]
     Forged(NodeId),
 }
 

@@ -206,7 +206,7 @@ impl Task {
         let kept = tokio::task::spawn_blocking(move || home.next_generation(nanos)).await?;
         // A full disk must not make a node look dead, and the clock alone is higher than last time as a rule.
         let generation = kept.unwrap_or_else(|error| {
-            tracing::warn!("the number of this start was not kept: {error}");
+            tracing::warn!("cannot save the restart counter: {error}");
             nanos
         });
         let config = config::of(self.wire.own, self.wire.cluster, generation);

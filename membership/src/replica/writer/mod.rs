@@ -66,14 +66,14 @@ pub enum AuthorError {
     Full(usize),
     /// This host has too many facts in all scopes.
     #[error(
-        "this node has as many facts as a node may have, {FACTS_MAX} or {FACT_BYTES_MAX} bytes in all domains; others would leave \
-         some of them out: withdraw some, or have another host take them"
+        "this node has reached its quota of facts, {FACTS_MAX} or {FACT_BYTES_MAX} bytes in all domains; detach \
+         endpoints or move them to another host"
     )]
     FullOfFacts,
     /// This node has written too many objects.
     #[error(
-        "this node has written nearly as many objects as a node may, {VERSIONS_MAX} or {VERSION_BYTES_MAX} bytes in all domains; \
-         others would drop its first ones: delete some, or write through another node"
+        "this node has nearly reached its quota of written objects, {VERSIONS_MAX} or {VERSION_BYTES_MAX} bytes in \
+         all domains; peers would drop its oldest writes: delete some, or write through another node"
     )]
     FullOfObjects,
     /// Nothing to write.

@@ -66,7 +66,7 @@ pub(crate) fn load(home: &Home, cluster: ClusterId, files: Vec<AuthorityFiles>) 
         if is_pair(&files) {
             loaded.push(ready(cluster, files));
         } else {
-            tracing::warn!("a key of an authority does not belong to its certificate; it was deleted");
+            tracing::warn!("a CA key does not match its certificate and was deleted");
             home.drop_authority(&files.certificate)?;
         }
     }

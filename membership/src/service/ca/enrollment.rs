@@ -36,8 +36,8 @@ const KEY_PAUSE: Duration = Duration::from_millis(250);
 const PATIENCE: Duration = Duration::from_secs(8);
 
 /// Why a token is good for nothing any more.
-const NO_ANCHOR: &str = "the host where the token was made is no anchor any more; make another token on one that is (`fabricctl \
-                         anchor list`)";
+const NO_ANCHOR: &str = "the host where the token was made is no longer an anchor; make another token on one that is (`fabricctl anchor \
+ list`)";
 
 /// Makes a token and its text.
 pub(crate) async fn create(state: &State, uses: u32, ttl: Duration) -> Result<String, TokenError> {

@@ -212,7 +212,7 @@ async fn taken(state: &Arc<State>, mesh: &Mesh, why: Why, answer: Result<Bytes, 
     let certificate = answer?;
     let signer = state.trust.roots().signer(&certificate).cloned();
     if why == Why::Root && signer != authority::wanted(state) {
-        return Err("the key of the root that issues is not there yet".to_owned());
+        return Err("the issuing root's key is not available yet".to_owned());
     }
     take(state, mesh, certificate).await
 }

@@ -35,13 +35,13 @@ pub enum RotateError {
     #[error("{0}")]
     Decree(#[from] DecreeError),
     /// There are two roots already.
-    #[error("a rotation is under way: finish it with `fabricctl ca rotate --finish`, or give it up with `--cancel`")]
+    #[error("a rotation is under way: finish it with `fabricctl ca rotate --finish`, or abort it with `--cancel`")]
     UnderWay,
     /// There is one root.
     #[error("no rotation is under way: begin one with `fabricctl ca rotate`")]
     NotUnderWay,
     /// Too few anchors could keep the key.
-    #[error("{kept} of {anchors} anchors could keep the key, {} are needed; check that they run and can be reached: {why}", anchors / 2 + 1)]
+    #[error("{kept} of {anchors} anchors could store the key, {} are needed; check that they run and can be reached: {why}", anchors / 2 + 1)]
     NotKept {
         /// How many do.
         kept: usize,
@@ -56,7 +56,7 @@ pub enum RotateError {
     )]
     NoKey,
     /// These members would be left with a certificate that nobody takes.
-    #[error("members have certificates of the root that would go")]
+    #[error("members still have certificates from the root being removed")]
     Pending(Vec<NodeId>),
     /// The library or the disk refused.
     #[error("{0}")]

@@ -16,7 +16,7 @@ pub(crate) fn has_room(nodes: usize) -> bool {
 /// What an operator is told while the cell is getting full.
 pub(crate) fn filling(nodes: usize) -> Option<String> {
     let what = if has_room(nodes) {
-        "make another cluster for further hosts in time"
+        "create another cluster in time for additional hosts"
     } else {
         "no node can join"
     };

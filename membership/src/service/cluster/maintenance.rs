@@ -67,7 +67,7 @@ impl Warden {
         }
         trouble(state, "decrees-not-said", say(state).await);
         if let Err(why) = authority::fetch(state, mesh).await {
-            tracing::debug!("the key of the authority is not here yet: {why}");
+            tracing::debug!("the CA key is not available yet: {why}");
         }
         trouble(state, "authority-not-dropped", authority::tidy(state));
         self.release(state).await;

@@ -32,8 +32,7 @@ pub(crate) fn advertised(config: &Config, mesh: &Mesh, bootstrap: &Bootstrap) ->
         .copied();
     let found = source_address(bound, known).map(|ip| vec![SocketAddr::new(ip, bound.port())]);
     found.ok_or_else(|| {
-        let why =
-            "the node listens on all addresses, and none of them leads out: say with --advertise where others reach it";
+        let why = "the node listens on all addresses, but has no outbound route: set its address with --advertise";
         StartError::Other(why.to_owned())
     })
 }

@@ -60,11 +60,15 @@ pub enum DecreeError {
     #[error("more than one member is called {0}: give the id")]
     Ambiguous(String),
     /// The node must be there to become an anchor.
-    #[error("node {0} is not connected, or its software knows no decrees: start it, or upgrade it, and try again")]
+    #[error(
+        "node {0} is not connected, or its software does not support membership changes: start it, or upgrade it, and \
+     try again"
+    )]
     NotReady(NodeId),
     /// Some member is not there, or would not understand what the others say then.
     #[error(
-        "not all members can speak wire version {version}: {who}; upgrade them, bring back who is not there, or remove who is gone for good"
+        "not all members can speak wire version {version}: {who}; upgrade them, and start or remove those that are \
+         offline"
     )]
     Unspoken {
         /// The next version.
@@ -78,10 +82,7 @@ pub enum DecreeError {
     )]
     Newest(u16),
     /// Those that would be left could not decide anything.
-    #[error(
-        "too few of the others can be reached, and without this anchor nothing could be decided any more: first bring back those that \
-         are lost, or take them off the list"
-    )]
+    #[error("removing this anchor would lose quorum: first restore or remove the unreachable anchors")]
     Stranded(Vec<NodeId>),
     /// Too few anchors answered.
     #[error(
@@ -97,7 +98,7 @@ pub enum DecreeError {
     #[error("the anchors refused: {0}")]
     Refused(String),
     /// Others changed the record all the time.
-    #[error("other changes of the cluster record came first; try again")]
+    #[error("the cluster record was changed concurrently; try again")]
     Busy,
     /// The disk refused.
     #[error("the store could not be written: {0}")]
@@ -159,8 +160,8 @@ pub(crate) async fn keep(state: &State) -> Result<(), DiskError> {
 pub(crate) fn note(state: &State, taken: Taken) {
     if let Some(version) = taken.forked {
         let message = format!(
-            "the anchors decided two things for version {version} of the cluster record: was the disk of one copied or restored? \
-             All nodes follow one of them; look at `fabricctl anchor list`"
+            "the anchors committed conflicting values for version {version} of the cluster record: was the disk of \
+             one copied or restored? All nodes follow one of them; look at `fabricctl anchor list`"
         );
         state.note("decrees-forked", message);
     }

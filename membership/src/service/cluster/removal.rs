@@ -127,7 +127,7 @@ async fn rest(state: &State, mesh: &Mesh, node: NodeId, rests: bool) {
                 }
             });
             if heard.await.is_err() {
-                tracing::info!(%node, "not all that it wrote came here before its removal");
+                tracing::info!(%node, "some of the node's writes were not received before its removal");
             }
         }
         Ok(_) => {}

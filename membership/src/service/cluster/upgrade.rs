@@ -103,7 +103,7 @@ fn unspoken(record: &NodeRecord, version: u16) -> Option<String> {
     match Versions::try_from(record.wire) {
         Ok(spoken) if spoken.speaks(version) => None,
         Ok(spoken) => Some(format!("speaks {spoken}")),
-        Err(()) => Some("says what it speaks in a way that is not known here".to_owned()),
+        Err(()) => Some("announces its wire versions in an unknown format".to_owned()),
     }
 }
 

@@ -81,8 +81,8 @@ pub(crate) fn look_at_stamps(state: &State, change: &Change) {
     state.count("stamps_ahead", u64::try_from(ahead.len()).unwrap_or(u64::MAX));
     for writer in ahead.into_iter().collect::<BTreeSet<_>>() {
         let message = format!(
-            "node {writer} wrote objects with a time far ahead of this node's clock: where others write the same, its version is \
-             shown until somebody writes the object again; look at the clocks of both, or remove that node"
+            "node {writer} wrote objects with a time far ahead of this node's clock: its versions win conflicts \
+             until the objects are written again; check both clocks, or remove that node"
         );
         state.note("stamps-ahead", message);
     }

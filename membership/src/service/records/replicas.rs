@@ -146,7 +146,7 @@ async fn ask(mesh: &Mesh, node: NodeId, requests: &[Request], mut kept: usize) -
     while let Some(request) = requests.get(kept) {
         let keeps = rpc::ask_for(mesh, node, request, TRY + TRAVEL).await;
         let keeps = keeps.unwrap_or_else(|why| {
-            tracing::debug!(%node, why, "not told whether it has a write on its disk");
+            tracing::debug!(%node, why, "no confirmation that the peer stored a write");
             false
         });
         if !keeps {

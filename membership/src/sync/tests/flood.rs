@@ -85,7 +85,7 @@ fn a_flood_is_slowed_down_and_bounded_and_others_are_heard() {
             stage.now += Duration::from_millis(25);
         }
     }
-    assert_eq!(reasons, ["it writes faster than others take it in"].into());
+    assert_eq!(reasons, ["it exceeds the write rate limit"].into());
     let bytes = taken * 60 * 15_000;
     let most = (PUSHED_BYTES_PER_SECOND as usize) * 11;
     assert!(bytes <= most && bytes > most / 10 * 8, "{bytes} of {most}");
@@ -131,7 +131,7 @@ fn what_one_node_may_have_in_all_is_bounded() {
     }
     assert_eq!(
         reasons,
-        ["it has written more objects than a node may, the first ones are left out"].into()
+        ["it has written too many objects; the oldest are dropped"].into()
     );
     let usage = stage.honest.replica().usage(enemy.id());
     let most = limits.version_bytes;

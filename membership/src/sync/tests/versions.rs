@@ -227,9 +227,9 @@ fn who_is_over_its_quota_is_told_once_the_cluster_agreed_on_version_2() {
             .filter(|(node, it)| *node == 0 && matches!(it, Trouble::NotTaken { .. }))
             .map(|(_, it)| it.to_string())
             .collect();
-        let why = "it has written too many versions of one object side by side";
+        let why = "it has written too many concurrent versions of one object";
         let by = line.hosts[1].id();
-        let wanted = format!("node {by} does not take in what this node writes: {why}");
+        let wanted = format!("node {by} rejects this node's writes: {why}");
         assert_eq!(
             heard,
             told.then_some(wanted).into_iter().collect::<Vec<_>>(),

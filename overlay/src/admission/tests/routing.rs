@@ -86,7 +86,7 @@ fn a_network_changes_with_its_router() {
     assert_eq!(
         shown(&admit(&catalogue, &objects(moved))),
         [
-            "0 spec.subnets: router core would not fit to it: 10.0.0.5, a next hop to 0.0.0.0/0, is in no subnet of the router's networks; change that in the same apply"
+            "0 spec.subnets: router core would become invalid: 10.0.0.5, a next hop to 0.0.0.0/0, is in no subnet of the router's networks; change that in the same apply"
         ]
     );
     let with_router = format!(

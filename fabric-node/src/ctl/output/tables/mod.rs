@@ -315,7 +315,7 @@ pub(crate) fn object(object: &Object) -> String {
     ];
     if status.versions > 1 {
         let counts = match object.kind.as_str() {
-            "SecurityPolicy" => "this one is shown, in force is only what all of them allow",
+            "SecurityPolicy" => "this one is shown, but only traffic that all of them allow is permitted",
             _ => "this one counts",
         };
         let versions = status.versions;

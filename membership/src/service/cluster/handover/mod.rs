@@ -119,9 +119,8 @@ async fn take_one(state: &Arc<State>, mesh: &Mesh, before: &List, version: u64) 
             Err(error) => why = format!("{anchor}: {error}"),
         }
     }
-    let mut rows = joined(ledgers, before.nodes.len()).ok_or_else(|| {
-        format!("the claims that the anchors before witnessed could not be copied from enough of them ({why})")
-    })?;
+    let mut rows = joined(ledgers, before.nodes.len())
+        .ok_or_else(|| format!("the claim ledger could not be copied from enough of the previous anchors ({why})"))?;
     // An anchor may have given its ledger before it freed what those had claimed who are out.
     let out = state.roster().banished();
     rows.retain(|row| !out.contains(&row.holder));
@@ -152,7 +151,7 @@ async fn ledger_of(state: &Arc<State>, mesh: &Mesh, anchor: NodeId, list: u64) -
             return Err(format!("it has more than {CLAIMS_MAX} claims"));
         }
         after = match rows.last() {
-            Some(_) if page.more && rows.len() == before => return Err("it says the same again and again".to_owned()),
+            Some(_) if page.more && rows.len() == before => return Err("the handover makes no progress".to_owned()),
             Some(last) if page.more => Some((last.scope.clone(), last.key.clone())),
             _ => return Ok(rows),
         };

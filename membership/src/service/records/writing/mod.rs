@@ -170,8 +170,8 @@ pub(crate) async fn reclaim(state: &Arc<State>, theirs: FactBatch) {
         Ok(None) | Err(WriteError::Closed) => {}
         Ok(Some(_)) => {
             let message = format!(
-                "this node's store lacked what its peers hold of it in scope {scope}; all of it was said again: was an older copy of \
-                 the data directory restored?"
+                "this node's store lacked some of its own records in scope {scope}; they were republished: was an \
+                 older copy of the data directory restored?"
             );
             state.note("store-restored", message);
         }

@@ -67,7 +67,7 @@ async fn good_records_without_end_are_bounded_and_named_and_others_go_on() {
     // What is not long comes fast enough to be taken in at once, so that only its size is in the way.
     let (wanted, most, why) = match long {
         true => (1 << 30, VERSION_BYTES_MAX, ""),
-        false => (24 << 20, VERSION_BYTES_MAX / 64, "more objects than a node may"),
+        false => (24 << 20, VERSION_BYTES_MAX / 64, "too many objects"),
     };
     for peer in [&stage.a, &stage.b] {
         peer.0.state.core().allow(Limits {

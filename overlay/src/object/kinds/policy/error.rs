@@ -24,7 +24,7 @@ pub enum PolicyError {
     #[error("a protocol is any, tcp, udp, sctp, icmp, icmpv6 or a number from 0 to 255, not {0}")]
     Protocol(String),
     /// Ports of a protocol that has none, or of several.
-    #[error("`ports` are of tcp, udp and sctp only; say which with `protocol`")]
+    #[error("`ports` apply only to tcp, udp and sctp; set `protocol`")]
     PortsWithout,
     /// A list without elements would be read as "all" by some and as "none" by others.
     #[error("`ports` is empty; leave it out for all ports")]
@@ -36,7 +36,7 @@ pub enum PolicyError {
     #[error("{0} and {1} overlap")]
     PortsOverlap(PortRange, PortRange),
     /// Type or code of another protocol.
-    #[error("`icmpType` and `icmpCode` are of protocol icmp only")]
+    #[error("`icmpType` and `icmpCode` apply only to protocol icmp")]
     IcmpWithout,
     /// A code says nothing without its type.
     #[error("`icmpCode` needs an `icmpType`")]

@@ -6,7 +6,7 @@ alpha:
   hosts: {}
   conditions:
     Endpoint web:
-    - 'HostNotAllowed: node alpha2222222 says it has it, but spec.allowedHosts does not name that node'
+    - 'HostNotAllowed: node alpha2222222 claims this endpoint, but spec.allowedHosts does not name that node'
 beta:
   domain: red, Allow
   networks:
@@ -29,7 +29,7 @@ beta:
   hosts: {}
   conditions:
     Endpoint web:
-    - 'HostNotAllowed: node alpha2222222 says it has it, but spec.allowedHosts does not name that node'
+    - 'HostNotAllowed: node alpha2222222 claims this endpoint, but spec.allowedHosts does not name that node'
 gamma:
   domain: red, Allow
   networks: {}
@@ -38,4 +38,4 @@ gamma:
   hosts: {}
   conditions:
     Endpoint web:
-    - 'HostNotAllowed: node alpha2222222 says it has it, but spec.allowedHosts does not name that node'
+    - 'HostNotAllowed: node alpha2222222 claims this endpoint, but spec.allowedHosts does not name that node'

@@ -63,7 +63,7 @@ alpha:
     - 'HopMissing: 10.0.7.7, a next hop to 192.168.5.0/24, is the address of no attached endpoint in its networks: it is not used; attach that endpoint or change spec.routes'
     - 'NetworkDenied: its network gone is not in force'
     - 'NoNetwork: there is no network missing: only the others are joined; apply it, or take it out of spec.networks'
-    - 'RouteShadowed: the route to 10.0.1.0/24 is not used: a subnet of its networks is the same; take it out of spec.routes'
+    - 'RouteShadowed: the route to 10.0.1.0/24 is not used: it duplicates a connected subnet; take it out of spec.routes'
     - 'RouteUnreachable: there is no next hop to 192.168.5.0/24: its packets are refused; attach an endpoint that has one of the addresses in `via`'
 beta:
   domain: red, Allow
@@ -130,5 +130,5 @@ beta:
     - 'HopMissing: 10.0.7.7, a next hop to 192.168.5.0/24, is the address of no attached endpoint in its networks: it is not used; attach that endpoint or change spec.routes'
     - 'NetworkDenied: its network gone is not in force'
     - 'NoNetwork: there is no network missing: only the others are joined; apply it, or take it out of spec.networks'
-    - 'RouteShadowed: the route to 10.0.1.0/24 is not used: a subnet of its networks is the same; take it out of spec.routes'
+    - 'RouteShadowed: the route to 10.0.1.0/24 is not used: it duplicates a connected subnet; take it out of spec.routes'
     - 'RouteUnreachable: there is no next hop to 192.168.5.0/24: its packets are refused; attach an endpoint that has one of the addresses in `via`'
