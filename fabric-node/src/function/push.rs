@@ -21,6 +21,7 @@ const SEND_MAX: Duration = Duration::from_secs(3);
 const PARALLEL: usize = 32;
 
 pub(crate) async fn push(store: &ObjectStore, author: &Author, push: Push) -> Result<Applied, ApiError> {
+    author.check(&push.domain, true)?;
     let bytes = BASE64
         .decode(push.package.as_bytes())
         .map_err(|error| ApiError::bad_request(format!("package is not base64: {error}")))?;

@@ -265,6 +265,7 @@ impl Backend for Fleet {
             warnings: vec![text("not reached: h3")],
             programmed: request.wait.then_some(pending),
             replicated: replicated(replicas),
+            pruned: Default::default(),
         })
     }
 

@@ -238,7 +238,10 @@ fn traffic(
         ("tcp", ..) | ("6", true, _) => Traffic::Tcp(ports()?),
         ("udp", ..) | ("17", true, _) => Traffic::Udp(ports()?),
         ("sctp", ..) | ("132", true, _) => Traffic::Sctp(ports()?),
-        ("icmp", ..) | ("1" | "58" | "icmpv6" | "icmp6" | "ipv6-icmp", _, true) => Traffic::Icmp(icmp),
+        ("icmp", ..) => Traffic::Icmp(icmp),
+        // A type matches in both families, so one family may name only a type that the other does not use.
+        ("1", ..) if matches!(icmp, Some((0 | 5..128, _))) => Traffic::Icmp(icmp),
+        ("58" | "icmpv6" | "icmp6" | "ipv6-icmp", ..) if matches!(icmp, Some((128.., _))) => Traffic::Icmp(icmp),
         ("icmpv6" | "icmp6" | "ipv6-icmp", ..) => Traffic::Number(58),
         (number, ..) => Traffic::Number(number.parse().map_err(|_| PolicyError::Protocol(number.into()))?),
     };
