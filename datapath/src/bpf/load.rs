@@ -10,6 +10,7 @@ use datapath_common::{KERNEL_SHARED_GENEVE, KERNEL_SHARED_VXLAN, KERNEL_STRICT, 
 use super::attach::Hook;
 use super::bpffs::Pins;
 use super::features::Kernel;
+use super::lru;
 use super::maps::{self, Maps};
 use super::object::{self, OBJECT};
 use crate::error::Error;
@@ -29,7 +30,11 @@ pub(crate) struct Loaded {
 pub(crate) fn load(pins: &Pins, kernel: &Kernel, local: Local) -> Result<Loaded, Error> {
     pins.create()?;
     let bank = maps::spare_bank(pins)?;
+    let enlarged = lru::enlarged(aya::util::nr_cpus().unwrap_or(1));
     let mut loader = EbpfLoader::new();
+    for (name, size) in &enlarged {
+        loader.map_max_entries(name, *size);
+    }
     let pinned: Vec<_> = maps::of_object(pins).collect();
     for (name, path) in &pinned {
         loader.map_pin_path(name, path);

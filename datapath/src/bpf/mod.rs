@@ -5,6 +5,7 @@ pub(crate) mod bpffs;
 pub(crate) mod clsact;
 pub(crate) mod features;
 pub(crate) mod load;
+mod lru;
 pub(crate) mod maps;
 pub mod object;
 pub(crate) mod punt;

@@ -1,6 +1,7 @@
 //! Netlink, namespaces and system calls.
 
 pub(crate) mod bpf_syscall;
+mod dump;
 pub(crate) mod events;
 pub(crate) mod file;
 pub(crate) mod host_routes;

@@ -10,11 +10,12 @@ use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage, Address
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, State};
 use rtnetlink::packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState};
 use rtnetlink::packet_route::nsid::{NsidAttribute, NsidMessage};
-use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteVia};
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteMetric, RouteVia};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::{Handle, RouteMessageBuilder};
 use tokio::task::JoinHandle;
 
+use super::dump::dump;
 use super::tunnel::{self, Tunnel};
 use crate::error::Error;
 
@@ -139,18 +140,14 @@ impl Netlink {
 
     /// Every interface, by index.
     pub(crate) async fn links(&self) -> Result<BTreeMap<u32, Link>, Error> {
-        let links: Vec<_> = self
-            .handle
-            .link()
-            .get()
-            .execute()
-            .try_collect()
-            .await
-            .map_err(Error::netlink("list links"))?;
-        Ok(links
-            .into_iter()
-            .map(|message| parse_link(&message))
-            .map(|link| (link.ifindex, link))
+        let messages = dump(&self.handle, RouteNetlinkMessage::GetLink(LinkMessage::default())).await;
+        Ok(messages
+            .map_err(Error::netlink("list links"))?
+            .iter()
+            .filter_map(|message| match message {
+                RouteNetlinkMessage::NewLink(link) => Some((link.header.index, parse_link(link))),
+                _ => None,
+            })
             .collect())
     }
 
@@ -189,15 +186,15 @@ impl Netlink {
 
     /// Every address of every interface.
     pub(crate) async fn addresses(&self) -> Result<Vec<Owned>, Error> {
-        let addresses: Vec<_> = self
-            .handle
-            .address()
-            .get()
-            .execute()
-            .try_collect()
-            .await
-            .map_err(Error::netlink("list addresses"))?;
-        Ok(addresses.iter().filter_map(parse_address).collect())
+        let messages = dump(&self.handle, RouteNetlinkMessage::GetAddress(AddressMessage::default())).await;
+        Ok(messages
+            .map_err(Error::netlink("list addresses"))?
+            .iter()
+            .filter_map(|message| match message {
+                RouteNetlinkMessage::NewAddress(address) => parse_address(address),
+                _ => None,
+            })
+            .collect())
     }
 
     /// The addresses of an interface of a namespace that somebody else fills: what comes behind so many is not read.
@@ -210,7 +207,23 @@ impl Netlink {
 
     /// The kernel's route for packets from `local` to `remote`; `None` if there is none.
     pub(crate) async fn route(&self, local: IpAddr, remote: IpAddr) -> Result<Option<Route>, Error> {
-        let message = match (local, remote) {
+        let found = self.lookup(local, remote, RouteFlags::empty()).await?;
+        let Some(mut route) = found.as_ref().and_then(parse_route) else {
+            return Ok(None);
+        };
+        // Only a configured MTU counts: one learned from ICMP appears and expires without a notification.
+        if route.mtu.is_some() {
+            route.mtu = self
+                .lookup(local, remote, RouteFlags::FibMatch)
+                .await?
+                .as_ref()
+                .and_then(route_mtu);
+        }
+        Ok(Some(route))
+    }
+
+    async fn lookup(&self, local: IpAddr, remote: IpAddr, flags: RouteFlags) -> Result<Option<RouteMessage>, Error> {
+        let mut message = match (local, remote) {
             (IpAddr::V4(local), IpAddr::V4(remote)) => RouteMessageBuilder::<std::net::Ipv4Addr>::new()
                 .destination_prefix(remote, 32)
                 .source_prefix(local, 32)
@@ -221,8 +234,9 @@ impl Netlink {
                 .build(),
             _ => return Ok(None),
         };
+        message.header.flags |= flags;
         match self.handle.route().get(message).execute().try_next().await {
-            Ok(message) => Ok(message.as_ref().and_then(parse_route)),
+            Ok(message) => Ok(message),
             // No route, or our address is not there: both are a state of the host, not an error of the request.
             Err(rtnetlink::Error::NetlinkError(_)) => Ok(None),
             Err(e) => Err(Error::netlink(format!("look up the route to {remote}"))(e)),

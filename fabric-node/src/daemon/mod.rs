@@ -6,6 +6,7 @@ mod host;
 mod logs;
 mod node;
 mod notify;
+mod renumber;
 mod run;
 mod setup;
 

@@ -1,6 +1,7 @@
 //! `run`: starts the stages one after the other, serves, and stops in the opposite order. Packets are forwarded before,
 //! during and after.
 
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::node::Node;
-use super::{Failure, credentials, host, notify, setup};
+use super::{Failure, credentials, host, notify, renumber, setup};
 use crate::api::routes::router;
 use crate::api::server::https::{self, Credentials};
 use crate::api::server::refusals::Refusals;
@@ -57,10 +58,10 @@ pub(super) async fn run(config: Config) -> Result<(), Failure> {
         () = stop_signal(&mut signals) => Ok(None),
     };
     let ended = match started {
-        Ok(Some(running)) => running.until(&mut signals).await,
+        Ok(Some(running)) => running.until(&config, &mut signals).await,
         Ok(None) => {
             tracing::info!("stopped before it was up");
-            Ok(())
+            Ok(Stop::Signal)
         }
         Err(failure) => Err(failure),
     };
@@ -68,11 +69,24 @@ pub(super) async fn run(config: Config) -> Result<(), Failure> {
     if let Err(error) = std::fs::remove_file(&config.api.socket) {
         tracing::debug!(%error, "the socket could not be removed");
     }
-    ended
+    match ended? {
+        Stop::Signal => Ok(()),
+        Stop::Renumbered => Err(Failure::new(
+            Exit::TryAgain,
+            format!("cannot reinitialise: {}", renumber::reexecute()),
+        )),
+    }
+}
+
+/// Why the daemon stops without a failure.
+enum Stop {
+    Signal,
+    Renumbered,
 }
 
 /// What runs.
 struct Running {
+    used: Vec<IpAddr>,
     membership: Membership,
     reconcile: Handle,
     reconciler: Part,
@@ -100,6 +114,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         }
         error => error.into(),
     })?;
+    let used = renumber::in_use(config, &addresses);
     let waiter: Arc<OnceLock<Waiter>> = Arc::default();
     let membership = Membership::start(setup::membership_config(config, &host)?, handler(waiter.clone())).await?;
     let kernel = datapath::Config {
@@ -207,6 +222,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
     let server = tokio::spawn(serve_all(unix, https, (router, changes), refusals, stop_server.clone()));
     let stop_timeout = config.node.stop_timeout;
     Ok(Running {
+        used,
         membership,
         reconcile,
         reconciler: Part::new("the reconcile task", reconciler),
@@ -269,7 +285,7 @@ async fn first_pass(reconcile: &Handle) {
 
 impl Running {
     /// Fails if a part ended before it was told to.
-    async fn until(mut self, signals: &mut (Signal, Signal)) -> Result<(), Failure> {
+    async fn until(mut self, config: &Config, signals: &mut (Signal, Signal)) -> Result<Stop, Failure> {
         let reconcile = self.reconcile.clone();
         let watchdog = tokio::spawn(notify::watchdog(move || {
             let reconcile = reconcile.clone();
@@ -278,7 +294,8 @@ impl Running {
         notify::ready();
         tracing::info!(node = %self.membership.id(), "ready");
         let ended = tokio::select! {
-            () = stop_signal(signals) => Ok(()),
+            () = stop_signal(signals) => Ok(Stop::Signal),
+            () = renumber::changed(config, &self.used) => Ok(Stop::Renumbered),
             why = self.reconciler.ended() => Err(Failure::new(Exit::TryAgain, why)),
             why = self.claims.ended() => Err(Failure::new(Exit::TryAgain, why)),
             why = self.services.ended() => Err(Failure::new(Exit::TryAgain, why)),
@@ -289,7 +306,9 @@ impl Running {
         if let Err(failure) = &ended {
             tracing::error!(%failure, "stopping");
         }
-        notify::stopping();
+        if !matches!(ended, Ok(Stop::Renumbered)) {
+            notify::stopping();
+        }
         watchdog.abort();
         self.stop().await;
         ended

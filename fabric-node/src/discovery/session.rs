@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{
-    Certificate, Client, ConnectOptions, EventType, GetOptions, Identity, LeaseKeepAliveStream, LeaseKeeper,
-    PutOptions, TlsOptions, WatchOptions, WatchResponse, WatchStream,
+    Certificate, Client, ConnectOptions, EventType, GetOptions, Identity, PutOptions, TlsOptions, WatchOptions,
+    WatchResponse, WatchStream,
 };
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
@@ -86,7 +86,7 @@ async fn serve(follower: &Follower, server: &Server) -> Result<Infallible, Troub
     let options = WatchOptions::new().with_prefix().with_start_revision(revision + 1);
     let mut watcher = client.watch_client().max_decoding_message_size(MESSAGE_MAX);
     let mut watch: WatchStream = soon(watcher.watch(folder.path(), Some(options))).await?;
-    let (mut keeper, mut answers) = soon(client.lease_keep_alive(lease)).await?;
+
     follower.stands(&book);
 
     let mut beats = interval(BEAT);
@@ -94,7 +94,7 @@ async fn serve(follower: &Follower, server: &Server) -> Result<Infallible, Troub
     loop {
         tokio::select! {
             _ = beats.tick() => {
-                keep(&mut keeper, &mut answers).await?;
+                renew(&mut client, lease).await?;
                 // The watch may tell again what is in it already, to the same end.
                 if book.is_outdated() {
                     (book, _) = read(&mut client, folder).await?;
@@ -163,12 +163,11 @@ async fn read(client: &mut Client, folder: &Folder) -> Result<(Book, i64), Troub
     Ok((book, revision))
 }
 
-async fn keep(keeper: &mut LeaseKeeper, answers: &mut LeaseKeepAliveStream) -> Result<(), Trouble> {
-    soon(keeper.keep_alive()).await?;
-    match soon(answers.message()).await? {
-        None => Err(Trouble::Ended),
-        Some(answer) if answer.ttl() <= 0 => Err(Trouble::Expired),
-        Some(_) => Ok(()),
+/// Opens a stream for each renewal, because a stream keeps its token and ends when that expires.
+async fn renew(client: &mut Client, lease: i64) -> Result<(), Trouble> {
+    match soon(client.lease_keep_alive(lease)).await {
+        Err(Trouble::Etcd(etcd_client::Error::LeaseKeepAliveError(_))) => Err(Trouble::Expired),
+        renewed => renewed.map(drop),
     }
 }
 

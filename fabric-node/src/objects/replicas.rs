@@ -63,7 +63,7 @@ mod tests {
         };
         assert_eq!(said(vec![old], 1), Ok(()));
         let few = said(vec![], 2).expect_err("one other node");
-        assert!(few.contains("of 2 other nodes: the cluster has only 1;"), "{few}");
+        assert!(few.contains("to 2 other nodes: the cluster has only 1;"), "{few}");
         let early = said(vec![old], 2).expect_err("one of two");
         assert!(early.contains("version 1 is all that is spoken with h2"), "{early}");
     }

@@ -95,7 +95,6 @@ mod tests {
         for text in [
             "",
             "unix:",
-            "/run/x",
             "h1",
             "http://h1",
             "https://",

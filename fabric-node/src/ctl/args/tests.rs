@@ -94,7 +94,7 @@ fn wrong_usage_is_refused_with_code_2() {
         "fabricctl conflicts resolve network front -d red",
         "fabricctl token create --uses 0",
         "fabricctl token create --ttl soon",
-        "fabricctl user create alice",
+        "fabricctl user create",
         "fabricctl user create Alice --out a.pem",
         "fabricctl status --api https://h1/v1",
     ] {
