@@ -1,8 +1,8 @@
 # Manifest reference: every kind with every field. Apply it with `fabricctl apply -f deploy/examples/fields.yaml`.
 # Commented-out fields are optional and show a default or an example. Unknown fields are errors.
 #
-# A file holds up to 10,000 documents and 4 MiB, in any order. An apply is atomic per domain, and changes at most 256
-# objects in each. Unlisted objects are kept. Omitted fields revert to their defaults, except `vni` and `mac`.
+# A file holds up to 200,000 documents and 48 MiB, in any order. An apply is atomic per domain up to 256 changes.
+# Unlisted objects are kept without --prune. Omitted fields revert to their defaults, except `vni` and `mac`.
 # Names have 1 to 63 characters from a-z, 0-9 and '-'. With a top-level `version`, as written by `get -o yaml`, the
 # object is changed only if it still has that version.
 ---
@@ -133,7 +133,7 @@ spec:
       # Either an endpoint selector or up to 64 cidrs. Default: any source. `cidrs: []` matches nothing.
       from:
         cidrs: [10.0.0.0/8]
-      # any, tcp, udp, sctp, icmp or a number.
+      # any, tcp, udp, sctp, icmp, icmpv6 or a number.
       protocol: tcp
       # For tcp, udp and sctp: up to 16 destination ports or ranges. Default: all.
       ports: ["80", "8000-8999"]
@@ -141,7 +141,7 @@ spec:
     - action: allow
       protocol: icmp
       # Default: every type and code. icmp also covers ICMPv6, but the numbers are not translated:
-      # type 8 matches only IPv4 ping, and IPv6 ping needs a second rule with type 128.
+      # type 8 matches only IPv4 ping. The names echo-request and echo-reply match both families.
       icmpType: 8
       #icmpCode: 0
     - action: audit
