@@ -11,6 +11,7 @@ mod functions;
 mod groups;
 mod history;
 mod hostile;
+mod hosts;
 mod isolation;
 mod kills;
 mod moved;
@@ -21,6 +22,7 @@ mod redeploy;
 mod routed;
 mod services;
 mod survival;
+mod tenants;
 mod traffic;
 mod underlay6;
 mod upgrade;
@@ -49,12 +51,14 @@ const PARALLEL: &[Scenario] = &[
     ("compatibility", compatibility::main),
     ("functions", functions::main),
     ("hostile", hostile::main),
+    ("hosts", hosts::main),
     ("isolation", isolation::main),
     ("moved", moved::main),
     ("operator", operator::main),
     ("paths", paths::main),
     ("preflight", preflight::main),
     ("routed", routed::main),
+    ("tenants", tenants::main),
     ("traffic", traffic::main),
     ("underlay6", underlay6::main),
     ("upgrade", upgrade::main),

@@ -1,0 +1,144 @@
+//! The commands that kubectl users expect, and input as people provide it.
+
+use std::fs::{self, File};
+
+use anyhow::{Context as _, Result, ensure};
+use fabric_tests::deadline::eventually;
+use fabric_tests::lab::Lab;
+use fabric_tests::peer::Peer;
+
+use super::shell::Shell;
+use super::{document, manifest};
+
+pub(super) fn directory(lab: &Lab) -> Result<()> {
+    let shell = Shell::root(lab)?;
+    shell.write("d/a.yaml", manifest("tree", 1, "web"))?;
+    shell.write("d/B.YAML", document("Endpoint", "tree", "b", "network: lan"))?;
+    shell.write("d/sub/c.yml", document("Endpoint", "tree", "c", "network: lan"))?;
+    shell.ok("apply -f d")?;
+    shell.lists("endpoints -d tree", &["tree/b", "tree/e0"])?;
+    shell.write("d/a.yaml", manifest("tree", 1, "db"))?;
+    shell.exits(1, "diff -R -f d", &["-    app: web", "+    app: db", "+name: c"])?;
+    shell.exits(0, "apply -R -f d", &["tree/c created", "tree/e0 configured"])?;
+    shell.exits(0, "delete -R -f d --dry-run", &["Domain tree", "tree/c"])?;
+    shell.ok("diff -R -f d")?;
+    shell.ok("delete endpoint tree/b tree/e0")?;
+    shell.lists("endpoints -d tree", &["tree/c"])?;
+    shell.ok("delete -R -f d")?;
+    ensure!(!shell.ok("get all -o name")?.contains("tree"));
+    Ok(())
+}
+
+pub(super) fn prune(lab: &Lab) -> Result<()> {
+    let shell = Shell::root(lab)?;
+    shell.apply(&manifest("hedge", 2, "web"))?;
+    let before = shell.ok("get all -o name")?;
+    shell.write(
+        "part.yaml",
+        document("Network", "hedge", "lan", "subnets: [10.2.0.0/16]"),
+    )?;
+    shell.exits(1, "apply --prune -f part.yaml", &["lack Domain hedge"])?;
+    shell.apply(&manifest("hedge", 1, "web"))?;
+    shell.exits(1, "diff --prune -f m.yaml", &["hedge/e1"])?;
+    shell.exits(0, "apply --prune --dry-run -f m.yaml", &["hedge/e1"])?;
+    shell.exits(0, "apply --prune -f m.yaml", &["hedge/e1"])?;
+    ensure!(shell.ok("get all -o name")? == before.replace("hedge/e1\n", ""));
+    Ok(())
+}
+
+pub(super) fn lists(lab: &Lab) -> Result<()> {
+    let shell = Shell::root(lab)?;
+    shell.apply(&(manifest("list", 1, "web") + &document("Endpoint", "list", "bare", "network: lan")))?;
+    shell.lists("net,ep -d list", &["list/lan", "list/bare", "list/e0"])?;
+    for (selector, name) in [
+        ("app=web", "list/e0"),
+        ("app", "list/e0"),
+        ("app!=web", "list/bare"),
+        ("!app", "list/bare"),
+    ] {
+        shell.lists(&format!("all -d list -l {selector}"), &[name])?;
+    }
+    shell.exits(0, "get all -d list", &["Network", "10.2.0.0/16", "Endpoint", "bare"])?;
+    shell.exits(0, "get endpoint list/e0 -o wide", &["app=web"])?;
+    shell.exits(0, "describe endpoint list/e0", &["10.2.0.2"])?;
+    shell.exits(0, "history endpoint list/e0", &["created"])?;
+    shell.exits(2, "get endpoint list/e0 -d red", &[])?;
+    shell.exits(0, "explain network", &["subnets <list of string>"])?;
+    shell.exits(0, "explain policy.spec.ingress", &["action <", "deny"])?;
+    shell.exits(2, "explain network.absent", &["no field"])?;
+    shell
+        .exits(0, "node list", &["fab1", "fab2", "live", "192.0.2.2"])
+        .map(drop)
+}
+
+pub(super) fn watch(lab: &Lab) -> Result<()> {
+    let shell = Shell::root(lab)?;
+    shell.apply(&manifest("seen", 1, "web"))?;
+    let path = shell.folder.path().join("output");
+    let shows = |text: &str| {
+        eventually("the watch prints", || {
+            ensure!(fs::read_to_string(&path)? == text);
+            Ok(())
+        })
+    };
+    let mut watch = shell
+        .fabricctl("get endpoints -d seen -w -o name")?
+        .stdout(File::create(&path)?)
+        .spawn()?;
+    let result = shows("seen/e0\n")
+        .and_then(|()| shell.apply(&manifest("seen", 2, "web")))
+        .and_then(|_| shows("seen/e0\nseen/e1\n"));
+    watch.kill()?;
+    watch.wait()?;
+    result
+}
+
+pub(super) fn export(lab: &Lab) -> Result<()> {
+    let shell = Shell::root(lab)?;
+    shell.apply(include_str!("../../../deploy/examples/fields.yaml"))?;
+    let count = shell.ok("get all -o name")?.lines().count();
+    for format in ["yaml", "json"] {
+        let report = shell.apply(&shell.ok(&format!("get all -o {format}"))?)?;
+        ensure!(report.matches(" unchanged").count() == count, "{format}: {report}");
+    }
+    let export = shell.ok("get all -d example -o yaml")?;
+    shell.write("export.yaml", &export)?;
+    shell.ok("delete -f export.yaml")?;
+    let report = shell.apply(&export.replace("\nversion:", "\n#version:"))?;
+    ensure!(report.contains("Domain example created"), "{report}");
+    shell.ok("diff --prune -f export.yaml").map(drop)
+}
+
+pub(super) fn selector(lab: &Lab) -> Result<()> {
+    let shell = Shell::root(lab)?;
+    for (app, warns) in [("web", false), ("wbe", true)] {
+        let spec = format!("appliesTo: {{matchLabels: {{app: {app}}}}}, ingress: [{{action: deny}}]");
+        let report = shell.apply(&(manifest("typo", 1, "web") + &document("SecurityPolicy", "typo", "p", &spec)))?;
+        ensure!(report.contains("matches no endpoint") == warns, "{report}");
+    }
+    Ok(())
+}
+
+pub(super) fn utf16(lab: &Lab) -> Result<()> {
+    let (shell, plain) = (Shell::root(lab)?, manifest("windows", 1, "web"));
+    let text = format!("\u{feff}{}", plain.replace('\n', "\r\n"));
+    shell.write("m.yaml", Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes)))?;
+    shell.ok("apply -f m.yaml")?;
+    ensure!(shell.apply(&plain)?.matches(" unchanged").count() == 3);
+    Ok(())
+}
+
+pub(super) fn token(lab: &Lab) -> Result<()> {
+    let answer = lab.json("fab1", &["token", "create"])?;
+    let lines = answer["token"].as_str().context("no token")?.as_bytes().chunks(72);
+    let wrapped = Vec::from_iter(lines.map(String::from_utf8_lossy)).join("\r\n  ");
+    let peer = Peer::new(
+        &lab.netns("fab2"),
+        &lab.binaries()?,
+        "Late.example.com",
+        "192.0.2.2:7800",
+    )?;
+    let joined = peer.node(&["join", &format!("\u{feff}{wrapped}\n")])?;
+    ensure!(joined.status.success(), "{}", String::from_utf8_lossy(&joined.stderr));
+    Ok(())
+}

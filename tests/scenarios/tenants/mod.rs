@@ -1,0 +1,55 @@
+//! Managing tenants: roles, large applies and the everyday commands.
+
+mod commands;
+mod large;
+mod roles;
+mod routes;
+mod shell;
+
+use std::process::ExitCode;
+
+use fabric_tests::lab::Underlay;
+use fabric_tests::scenario::{on_lab, step};
+
+pub(crate) fn main() -> ExitCode {
+    let steps = vec![
+        step("every_route_checks_the_role", routes::walk),
+        step("operation_ids_are_unique", routes::unique_ids),
+        step("an_editor_cannot_apply_privileged_settings", roles::apply),
+        step(
+            "an_editor_cannot_delete_prune_or_roll_back_privileged_settings",
+            roles::indirect,
+        ),
+        step("a_revoked_certificate_stays_revoked_on_every_node", roles::revoke),
+        step("a_directory_is_applied_compared_and_deleted", commands::directory),
+        step("prune_deletes_only_unlisted_objects_of_the_domain", commands::prune),
+        step("objects_fields_and_nodes_are_listed", commands::lists),
+        step("watch_prints_changes", commands::watch),
+        step("an_export_applies_unchanged", commands::export),
+        step("an_unmatched_selector_warns", commands::selector),
+        step("a_utf16_manifest_is_read", commands::utf16),
+        step("a_large_apply_is_validated_before_it_is_written", large::apply),
+        step("a_large_relabelling_opens_no_traffic", large::relabel),
+        step("a_wrapped_token_joins", commands::token),
+    ];
+    on_lab("tenants", 2, Underlay::Ipv4, steps)
+}
+
+/// A domain with the network `lan` and the endpoints `e0`, `e1`, …, all labelled with `app`.
+pub(crate) fn manifest(domain: &str, endpoints: usize, app: &str) -> String {
+    let endpoints = (0..endpoints).map(|n| {
+        let spec = format!(
+            "network: lan, addresses: [10.2.{}.{}], labels: {{app: {app}}}",
+            n / 250,
+            n % 250 + 2
+        );
+        document("Endpoint", domain, &format!("e{n}"), &spec)
+    });
+    format!("---\n{{kind: Domain, name: {domain}, spec: {{defaultPolicy: allow}}}}\n")
+        + &document("Network", domain, "lan", "subnets: [10.2.0.0/16]")
+        + &String::from_iter(endpoints)
+}
+
+fn document(kind: &str, domain: &str, name: &str, spec: &str) -> String {
+    format!("---\n{{kind: {kind}, domain: {domain}, name: {name}, spec: {{{spec}}}}}\n")
+}

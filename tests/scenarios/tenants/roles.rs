@@ -1,0 +1,112 @@
+//! The limits of an editor, and revocation.
+
+use anyhow::{Context as _, Result, ensure};
+use fabric_tests::deadline::eventually;
+use fabric_tests::lab::Lab;
+
+use super::shell::Shell;
+use super::{document, manifest};
+
+const DENIED: i32 = 77;
+const PINNED: &str = "network: lan, allowedHosts: [fab1]";
+
+pub(super) fn apply(lab: &Lab) -> Result<()> {
+    let editor = Shell::user(lab, "erin --role editor -d shop,unborn")?;
+    Shell::root(lab)?.apply(&manifest("shop", 0, "web"))?;
+    editor.apply(&manifest("shop", 1, "web"))?;
+    let network = |extra| document("Network", "shop", "back", &format!("subnets: [10.3.0.0/24], {extra}"));
+    for (refused, cause) in [
+        (network("vni: 4711"), "spec.vni"),
+        (network("multicastRate: 9000"), "spec.multicastRate"),
+        (
+            network("dns: {enabled: true, forwarders: [192.0.2.1]}"),
+            "spec.dns.forwarders",
+        ),
+        (document("Endpoint", "shop", "e0", PINNED), "spec.allowedHosts"),
+        (
+            document(
+                "FloatingIP",
+                "shop",
+                "f",
+                "gateway: out, address: 203.0.113.17, endpoint: e0",
+            ),
+            "floating IPs",
+        ),
+        (
+            document("Domain", "shop", "shop", "encapsulation: geneve"),
+            "spec.encapsulation",
+        ),
+        (manifest("unborn", 0, "web"), "which domains exist"),
+        (manifest("blue", 0, "web"), "may not change"),
+    ] {
+        editor.write(
+            "m.yaml",
+            document("Endpoint", "shop", "allowed", "network: lan") + &refused,
+        )?;
+        editor.exits(DENIED, "apply -f m.yaml", &[cause])?;
+    }
+    editor.lists("all", &["shop", "shop/lan", "shop/e0"])
+}
+
+pub(super) fn indirect(lab: &Lab) -> Result<()> {
+    let (root, editor) = (Shell::root(lab)?, Shell::user(lab, "emil --role editor -d mill")?);
+    let rollback = |name| -> Result<String> {
+        let object = root.json(&format!("get endpoint mill/{name}"))?;
+        Ok(format!(
+            "rollback -d mill --to {}",
+            object["version"].as_str().context("no version")?
+        ))
+    };
+    let pinned = document("Endpoint", "mill", "pinned", PINNED);
+    root.apply(&manifest("mill", 1, "web"))?;
+    root.apply(&pinned)?;
+    let (before_pin, after_pin) = (rollback("e0")?, rollback("pinned")?);
+    editor.write("m.yaml", manifest("mill", 0, "web"))?;
+    for line in [
+        "delete endpoint mill/pinned",
+        "delete network mill/lan --cascade",
+        "delete domain mill --cascade",
+        "apply --prune -f m.yaml",
+        &before_pin,
+    ] {
+        editor.exits(DENIED, line, &["only an admin"])?;
+    }
+    editor.write("m.yaml", manifest("mill", 0, "web") + &pinned)?;
+    for line in ["delete endpoint mill/e0", "apply --prune -f m.yaml"] {
+        editor.lists("endpoints", &["mill/e0", "mill/pinned"])?;
+        editor.ok(line)?;
+        editor.lists("endpoints", &["mill/pinned"])?;
+        editor.ok(&after_pin)?;
+    }
+    root.apply(&document("Endpoint", "mill", "pinned", "network: lan"))?;
+    editor.exits(DENIED, &after_pin, &["spec.allowedHosts"]).map(drop)
+}
+
+pub(super) fn revoke(lab: &Lab) -> Result<()> {
+    let (admin, mut old) = (
+        Shell::user(lab, "alma")?,
+        Shell::user(lab, "rita --role editor -d red")?,
+    );
+    let role = || -> Result<Vec<_>> {
+        let users = admin.json("user list")?;
+        let users = users.as_array().context("no list")?.iter();
+        Ok(users
+            .filter(|it| it["name"] == "rita")
+            .map(|it| it["role"].clone())
+            .collect())
+    };
+    eventually("fab2 lists the user", || admin.exits(0, "user list", &["rita"]))?;
+    ensure!(role()? == ["editor"]);
+    old.lists("domains", &["red"])?;
+    admin.ok("user revoke rita")?;
+    old.exits(DENIED, "get domains", &["revoked"])?;
+    ensure!(role()?.is_empty());
+    let mut new = Shell::user(lab, "rita --role viewer -d blue")?;
+    for address in ["192.0.2.1", "192.0.2.2"] {
+        (old, new) = (old.via(address), new.via(address));
+        eventually("the new certificate works", || new.lists("domains", &["blue"]))?;
+        old.exits(DENIED, "get domains", &["revoked"])?;
+    }
+    ensure!(role()? == ["viewer"]);
+    Ok(())
+}
