@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# tests/bench.sh workloads: live migration, address failover, DHCP, DNS and CNI in a lab of three hosts.
+# tests/bench.sh workloads: live migration, address failover, DHCP, DNS, CNI and large applies in a lab of three hosts.
 # shellcheck disable=SC2154,SC2034 # set by bench.sh and the files beside this one, or for them
 
 # name  comparison  goal  description
@@ -14,33 +14,38 @@ readonly WORKLOAD_GOALS=(
     'dns_fabric_lost - - DNS: Fabric, queries lost'
     'dns_dnsmasq_lost - - DNS: dnsmasq, queries lost'
     'cni_ms <= 100 CNI: ADD, p99, ms'
+    'apply_tenth_s <= 1 apply --wait: a tenth of --objects endpoints, s'
+    'apply_all_s <= 12 apply --wait: --objects endpoints, s'
+    'apply_mb <= 300 peak memory of the daemon that takes both, MB'
+    'apply_other_ms <= 100 slowest apply to another domain meanwhile, ms'
 )
-readonly WORKLOAD_ROWS=(migration failover dhcp dns cni)
+readonly WORKLOAD_ROWS=(migration failover dhcp dns cni apply)
 # Queries per second of one client, below the limit of 5,000 per endpoint.
 readonly DNS_CLIENT_RATE=4500
 
 workloads_usage() {
     cat <<'USAGE'
 usage: tests/bench.sh workloads [--rounds 3] [--seconds 5] [--rows ROW,…] [--json FILE] [--markdown FILE]
-                                [--connections 10000] [--clients 32] [--endpoints 500]
+                                [--connections 10000] [--clients 32] [--endpoints 500] [--objects 100000]
 Measures the services for VMs and containers, and prints the median of the rounds beside each goal.
---rows         only these: migration, failover, dhcp, dns, cni
+--rows         only these: migration, failover, dhcp, dns, cni, apply (one round)
 --seconds      duration of a DHCP or DNS round
 --connections  TCP connections of the migrating guest
 --clients      endpoints that run dnsperf, at most 200
 --endpoints    endpoints that are attached before CNI ADD is timed
+--objects      endpoints in one apply
 --json         all samples and verdicts; --markdown: the table
 The exit code is 0 even if a goal is missed. Environment: FABRIC_BIN=DIR uses built binaries.
 USAGE
 }
 
 workloads() {
-    local json='' markdown='' rows='' connections=10000 clients=32 endpoints=500 row
+    local json='' markdown='' rows='' connections=10000 clients=32 endpoints=500 objects=100000 row
     rounds=3 seconds=5
     while (($#)); do
         case $1 in
             --rows | --json | --markdown) need_value "$@" ;;
-            --rounds | --seconds | --connections | --clients | --endpoints)
+            --rounds | --seconds | --connections | --clients | --endpoints | --objects)
                 [[ ${2:-} =~ ^[1-9][0-9]*$ ]] || usage_error "$1 takes a number from 1"
                 ;;
             -h | --help) workloads_usage && return 0 ;;
@@ -63,7 +68,9 @@ workloads() {
     ! wants dhcp || measure_workload dhcp --size $((seconds * 45))
     ! wants dns || measure_dns
     ! wants cni || measure_workload cni --size "$endpoints"
-    report_goals "{\"connections\": $connections, \"clients\": $clients, \"endpoints\": $endpoints}" "${WORKLOAD_GOALS[@]}"
+    ! wants apply || measure_apply
+    report_goals "{\"connections\": $connections, \"clients\": $clients, \"endpoints\": $endpoints, \"objects\": $objects}" \
+        "${WORKLOAD_GOALS[@]}"
 }
 
 # An interrupted fabric-load leaves its namespaces behind.
