@@ -1,4 +1,4 @@
-//! Conditions of real hosts: policy routing, a full disk, another VXLAN network, a VPN underlay and 1:1 NAT.
+//! Conditions of real hosts: policy routing, a full disk, another VXLAN network, a VPN underlay, 1:1 NAT and renumbering.
 
 use std::net::UdpSocket;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::{DEADLINE, eventually, within};
 use fabric_tests::lab::{Lab, Underlay};
 use fabric_tests::netns::{inside, output, run};
-use fabric_tests::scenario::{on_lab, step};
+use fabric_tests::scenario::{on, step};
 use fabric_tests::{api, flow};
 use serde_json::Value;
 use tun_rs::DeviceBuilder;
@@ -27,12 +27,14 @@ const HOSTS: [(&str, &str, &str); 2] = [
 pub(crate) fn main() -> ExitCode {
     let steps = vec![
         step("tunnels_follow_ip_rules", ip_rule),
+        step("only_a_configured_route_mtu_limits_tunnels", route_mtu),
         step("the_store_recovers_from_a_full_disk", full_disk),
         step("another_vxlan_network_keeps_its_port", other_vxlan),
         step("unicast_and_broadcast_cross_a_vpn", vpn),
         step("a_host_behind_nat_has_tunnels", nat),
+        step("a_renumbered_host_keeps_its_tunnels", renumber),
     ];
-    on_lab("hosts", 2, Underlay::Routed, steps)
+    on("hosts", || Lab::pair("hosts", Underlay::Routed), steps)
 }
 
 fn ip_rule(lab: &Lab) -> Result<()> {
@@ -68,6 +70,25 @@ fn ip_rule(lab: &Lab) -> Result<()> {
         })?;
     }
     ip(lab, "fab1", "link delete alt")
+}
+
+fn route_mtu(lab: &Lab) -> Result<()> {
+    let full_size = |netns, to| output(&lab.netns(netns), &format!("ping -c 1 -W 0.3 -M do -s 1402 {to}")).is_ok();
+    ip(lab, "underlay", "route add 198.18.2.1 dev fab2 mtu lock 1400")?;
+    ensure!(!full_size("fab1", "198.18.2.1"));
+    ip(lab, "underlay", "route delete 198.18.2.1")?;
+    ip(lab, "fab1", "route add default via 198.18.1.254 mtu 1450 table 101")?;
+    for (verb, passes) in [("add", false), ("delete", true)] {
+        ip(lab, "fab1", &format!("rule {verb} priority 101 table 101"))?;
+        eventually(format!("ip rule {verb}"), || {
+            ip(lab, "red-web-1", "route flush cache")?;
+            ensure!(full_size("red-web-1", "10.0.0.12") == passes);
+            Ok(())
+        })?;
+    }
+    let route = output(&lab.netns("fab1"), "ip route get 198.18.2.1")?;
+    ensure!(route.contains("mtu 1400"), "no learned MTU: {route}");
+    ip(lab, "fab1", "route flush cache")
 }
 
 fn full_disk(lab: &Lab) -> Result<()> {
@@ -132,8 +153,9 @@ fn other_vxlan(lab: &Lab) -> Result<()> {
 /// Like WireGuard's interface, a tun device has no Ethernet header.
 fn vpn(lab: &Lab) -> Result<()> {
     let mut ends = Vec::new();
+    // fab2 starts on the VPN, and fab1 moves to it while it runs.
+    lab.sh(&["stop", "fab2"])?;
     for (host, own, _) in HOSTS {
-        lab.sh(&["stop", host])?;
         ends.push(Arc::new(inside(&lab.netns(host), || {
             Ok(DeviceBuilder::new().name("vpn0").build_sync()?)
         })?));
@@ -142,8 +164,8 @@ fn vpn(lab: &Lab) -> Result<()> {
             host,
             &format!("address flush dev eth0; address add {own}/16 dev vpn0; link set vpn0 mtu 1420 up"),
         )?;
-        lab.sh(&["start", host])?;
     }
+    lab.sh(&["start", "fab2"])?;
     for (from, to) in ends.iter().cloned().zip(ends.iter().rev().cloned()) {
         let mut packet = [0; 1500];
         // Ends when the devices are deleted.
@@ -179,6 +201,19 @@ fn nat(lab: &Lab) -> Result<()> {
     lab.sh(&["start", "fab2"])?;
     lab.must_apply("fab2", &manifest("cloud", 1, "web"))?;
     eventually("replication", || lab.ctl("fab1", &["get", "domain", "cloud"]))?;
+    forwards(lab)
+}
+
+fn renumber(lab: &Lab) -> Result<()> {
+    let path = lab.host_folder("fab1").join("config.toml");
+    fs::write(&path, fs::read_to_string(&path)?.replace("198.18.1.1", "0.0.0.0"))?;
+    lab.sh(&["stop", "fab1"])?;
+    lab.sh(&["start", "fab1"])?;
+    ip(
+        lab,
+        "fab1",
+        "address flush dev eth0; address add 198.18.1.7/24 dev eth0; route add default via 198.18.1.254",
+    )?;
     forwards(lab)
 }
 

@@ -100,6 +100,15 @@ impl Lab {
         Self::start(None, name, hosts, &["--empty"])
     }
 
+    /// Two hosts with the demo's domains and only the workloads `red-web-1` and `red-web-2`. Skips the demo's checks.
+    pub fn pair(name: &str, underlay: Underlay) -> Result<Self> {
+        let lab = Self::start(None, name, 2, &["--empty", "--underlay", underlay.as_str()])?;
+        lab.must_apply("fab1", include_str!("../../deploy/examples/demo.yaml"))?;
+        lab.sh(&["attach", "fab1", "red/web-1"])?;
+        lab.sh(&["attach", "fab2", "red/web-2"])?;
+        lab.listed()
+    }
+
     /// A cluster at version 1, on the previous release if its binaries are available.
     pub fn before_upgrade(name: &str, hosts: usize) -> Result<Self> {
         Self::start(previous().as_deref(), name, hosts, &["--cluster-version", "1"])
@@ -107,7 +116,7 @@ impl Lab {
 
     fn start(binaries: Option<&Path>, name: &str, hosts: usize, flags: &[&str]) -> Result<Self> {
         let id = format!("t{}-{name}", std::process::id());
-        let mut lab = Self {
+        let lab = Self {
             id,
             hosts: Vec::new(),
             workloads: Vec::new(),
@@ -117,13 +126,17 @@ impl Lab {
         up.env(BINARIES, binaries.map_or_else(tested, |folder| Ok(folder.to_owned()))?);
         let status = up.status()?;
         ensure!(status.success(), "lab.sh up: {status}");
-        let list = run(lab.script().args(["list", "-o", "json"]))?;
+        lab.listed()
+    }
+
+    fn listed(mut self) -> Result<Self> {
+        let list = run(self.script().args(["list", "-o", "json"]))?;
         let list: Value = serde_json::from_slice(&list.stdout).context("list -o json")?;
-        lab.hosts = texts(&list["hosts"], "name")?;
+        self.hosts = texts(&list["hosts"], "name")?;
         for value in list["workloads"].as_array().context("no workloads")? {
-            lab.workloads.push(lab.read_workload(value)?);
+            self.workloads.push(self.read_workload(value)?);
         }
-        Ok(lab)
+        Ok(self)
     }
 
     fn read_workload(&self, value: &Value) -> Result<Workload> {

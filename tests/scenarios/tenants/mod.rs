@@ -8,8 +8,8 @@ mod shell;
 
 use std::process::ExitCode;
 
-use fabric_tests::lab::Underlay;
-use fabric_tests::scenario::{on_lab, step};
+use fabric_tests::lab::{Lab, Underlay};
+use fabric_tests::scenario::{on, step};
 
 pub(crate) fn main() -> ExitCode {
     let steps = vec![
@@ -32,7 +32,7 @@ pub(crate) fn main() -> ExitCode {
         step("a_large_relabelling_opens_no_traffic", large::relabel),
         step("a_wrapped_token_joins", commands::token),
     ];
-    on_lab("tenants", 2, Underlay::Ipv4, steps)
+    on("tenants", || Lab::pair("tenants", Underlay::Ipv4), steps)
 }
 
 /// A domain with the network `lan` and the endpoints `e0`, `e1`, …, all labelled with `app`.

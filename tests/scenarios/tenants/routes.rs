@@ -28,6 +28,7 @@ struct Operation {
 }
 
 pub(super) fn walk(lab: &Lab) -> Result<()> {
+    lab.sh(&["attach", "fab2", "blue/web-2"])?;
     for workload in ["red-web-2", "blue-web-2"] {
         // Gives both domains a drop counter.
         ensure!(output(&lab.netns(workload), "ping -c 1 -W 0.05 10.0.0.77").is_err());
