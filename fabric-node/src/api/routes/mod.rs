@@ -50,6 +50,8 @@ const BODY_TIME_MAX: Duration = Duration::from_secs(10);
 /// Longest time for one request.
 const TIME_MAX: Duration = Duration::from_secs(60);
 
+/// utoipa takes the name `Object` for its own free-form schema.
+type StoredObject = Object;
 pub(super) type Daemon = State<Arc<dyn Backend>>;
 pub(super) type Answer<T> = Result<Json<T>, ApiError>;
 
@@ -229,13 +231,13 @@ pub(super) async fn list_kinds() -> Json<Vec<KindInfo>> {
 
 /// The objects of a kind in all domains.
 #[utoipa::path(get, path = "/v1/objects/{kind}", params(("kind" = String, Path, description = "as in /v1/kinds")),
-    responses((status = 200, body = [Object]), (status = 404, body = ApiError)))]
+    responses((status = 200, body = [StoredObject]), (status = 404, body = ApiError)))]
 pub(super) async fn list_all(State(daemon): Daemon, Parts(kind): Parts<String>) -> Answer<Vec<Object>> {
     daemon.list(kind_of(&kind)?, None).await.map(Json)
 }
 
 /// All domains.
-#[utoipa::path(get, path = "/v1/domains", responses((status = 200, body = [Object])))]
+#[utoipa::path(get, path = "/v1/domains", responses((status = 200, body = [StoredObject])))]
 pub(super) async fn list_domains(State(daemon): Daemon) -> Answer<Vec<Object>> {
     daemon.list(Kind::Domain, None).await.map(Json)
 }
@@ -243,7 +245,7 @@ pub(super) async fn list_domains(State(daemon): Daemon) -> Answer<Vec<Object>> {
 /// The objects of a kind in a domain.
 #[utoipa::path(get, path = "/v1/domains/{domain}/{kind}",
     params(("domain" = String, Path), ("kind" = String, Path, description = "as in /v1/kinds")),
-    responses((status = 200, body = [Object]), (status = 404, body = ApiError)))]
+    responses((status = 200, body = [StoredObject]), (status = 404, body = ApiError)))]
 pub(super) async fn list(State(daemon): Daemon, Parts((domain, kind)): Parts<(String, String)>) -> Answer<Vec<Object>> {
     daemon.list(kind_of(&kind)?, Some(&label(&domain)?)).await.map(Json)
 }
@@ -251,7 +253,7 @@ pub(super) async fn list(State(daemon): Daemon, Parts((domain, kind)): Parts<(St
 /// One object, with the hosts on which it is in force.
 #[utoipa::path(get, path = "/v1/domains/{domain}/{kind}/{name}",
     params(("domain" = String, Path), ("kind" = String, Path), ("name" = String, Path), DescribeQuery),
-    responses((status = 200, body = Object, headers(("ETag" = String, description = "its version, for `If-Match`"))),
+    responses((status = 200, body = StoredObject, headers(("ETag" = String, description = "its version, for `If-Match`"))),
         (status = 404, body = ApiError)))]
 pub(super) async fn describe(
     State(daemon): Daemon,
@@ -268,7 +270,8 @@ pub(super) async fn describe(
 /// Deletes an object; with `cascade`, what depends on it as well.
 #[utoipa::path(delete, path = "/v1/domains/{domain}/{kind}/{name}",
     params(("domain" = String, Path), ("kind" = String, Path), ("name" = String, Path), DeleteQuery,
-        ("If-Match" = Option<String>, Header, description = "delete only this version of it")),
+        ("If-Match" = Option<String>, Header, description = "delete only this version of it",
+            pattern = "^([*]|\"v[0-9a-f]{16}\")$")),
     responses((status = 200, body = Deleted), (status = 404, body = ApiError),
         (status = 409, body = ApiError, description = "objects depend on it; `details` lists them"),
         (status = 412, body = ApiError, description = "it has another version; `details` has what is there")))]
@@ -291,8 +294,9 @@ pub(super) async fn delete(
 /// `version` is written only if it has that version, or is already as given; a header asks the same of the one object of
 /// a request.
 #[utoipa::path(post, path = "/v1/apply", request_body = Apply,
-    params(ApplyQuery, ("If-Match" = Option<String>, Header, description = "write only over this version"),
-        ("If-None-Match" = Option<String>, Header, description = "`*`: write only if it is not there")),
+    params(ApplyQuery, ("If-Match" = Option<String>, Header, description = "write only over this version",
+            pattern = "^([*]|\"v[0-9a-f]{16}\")$"),
+        ("If-None-Match" = Option<String>, Header, description = "`*`: write only if it is not there", pattern = "^[*]$")),
     responses((status = 200, body = Applied), (status = 422, body = ApiError, description = "a manifest is invalid"),
         (status = 412, body = ApiError, description = "an object has another version; `details` has what is there")))]
 pub(super) async fn apply(
@@ -312,7 +316,8 @@ pub(super) async fn apply(
 }
 
 /// The progress of the running apply that has this `progress_id`.
-#[utoipa::path(get, path = "/v1/progress/{id}", params(("id" = u32, Path)), responses((status = 200, body = Progress)))]
+#[utoipa::path(get, path = "/v1/progress/{id}", params(("id" = u64, Path, maximum = 4294967295.0)),
+    responses((status = 200, body = Progress)))]
 pub(super) async fn progress(State(daemon): Daemon, Parts(id): Parts<u32>) -> Json<Progress> {
     Json(daemon.progress(id))
 }
@@ -418,6 +423,12 @@ impl Content {
     /// The value; an empty body is `{}`.
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
         let bytes: &[u8] = if self.bytes.is_empty() { b"{}" } else { &self.bytes };
+        // Serde would read a struct from an array too.
+        if bytes.trim_ascii_start().starts_with(b"[") {
+            return Err(ApiError::bad_request(
+                "the body is not as expected: it must be a JSON object",
+            ));
+        }
         serde_json::from_slice(bytes)
             .map_err(|error| ApiError::bad_request(format!("the body is not as expected: {error}")))
     }

@@ -8,10 +8,10 @@ use utoipa::ToSchema;
 #[serde(deny_unknown_fields, default)]
 pub struct TokenRequest {
     /// How many nodes can join with it.
-    #[schema(minimum = 1)]
+    #[schema(minimum = 1, maximum = 800)]
     pub uses: u32,
     /// Its life in seconds.
-    #[schema(minimum = 1)]
+    #[schema(minimum = 1, maximum = 2_592_000)]
     pub ttl_s: u64,
 }
 
@@ -23,21 +23,28 @@ impl Default for TokenRequest {
 
 /// `POST /v1/users`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, default)]
+#[serde(deny_unknown_fields)]
 pub struct UserRequest {
     /// Who shall be recorded as the author of what is done with the certificate.
+    #[schema(pattern = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$")]
     pub name: String,
     /// A certificate request for an Ed25519 key (PKCS #10 as PEM). Of what it says only the key counts.
     pub request: String,
     /// The certificate's life in seconds; at most 90 days.
     #[schema(minimum = 1, maximum = 7_776_000)]
+    #[serde(default = "default_user_ttl")]
     pub ttl_s: u64,
     /// `admin` if unset.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<UserRole>,
     /// The domains of an editor or viewer.
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub domains: Vec<String>,
+}
+
+fn default_user_ttl() -> u64 {
+    UserRequest::default().ttl_s
 }
 
 impl Default for UserRequest {

@@ -83,6 +83,7 @@ pub struct HistoryQuery {
     /// Only objects of this name.
     pub name: Option<String>,
     /// How many entries at most; 100 unless given, 1000 at most.
+    #[param(minimum = 1, maximum = 1000)]
     pub limit: usize,
 }
 
@@ -150,11 +151,12 @@ pub struct Side {
 
 /// `POST /v1/domains/{domain}/rollback`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, default)]
+#[serde(deny_unknown_fields)]
 pub struct Rollback {
     /// A time (RFC 3339), an age (`15m`), or a version, which stands for the moment it was written.
     pub to: String,
     /// Tell what would be done, and what stands in its way, and do nothing.
+    #[serde(default)]
     pub dry_run: bool,
 }
 

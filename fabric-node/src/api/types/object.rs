@@ -12,6 +12,7 @@ use super::version::Version;
 
 /// An object with what is known of it. Without `status` it is a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = StoredObject)]
 pub struct Object {
     /// One of the kinds that `GET /v1/kinds` lists.
     pub kind: String,
@@ -128,6 +129,7 @@ pub struct Apply {
     pub prune: bool,
     /// A random number under which `/v1/progress/{id}` reports on this request.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = Int64, maximum = 4294967295.0)]
     pub progress_id: Option<u32>,
 }
 

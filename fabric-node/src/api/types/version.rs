@@ -20,7 +20,7 @@ const LISTED_MAX: usize = 16;
 /// all of them, so that who names it has seen all of them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(try_from = "String", into = "String")]
-#[schema(value_type = String, example = "v5f0e2c9a7b114d32")]
+#[schema(value_type = String, pattern = "^v[0-9a-f]{16}$", example = "v5f0e2c9a7b114d32")]
 pub struct Version(String);
 
 /// A text is no version.
