@@ -264,17 +264,17 @@ async fn refusals_end_with_their_code_and_say_why() {
         (
             "describe ep web-1".to_owned(),
             2,
-            "say in which domain with -d DOMAIN".to_owned(),
+            "specify the domain with -d DOMAIN".to_owned(),
         ),
         (
             "history network lan".to_owned(),
             2,
-            "say in which domain with -d DOMAIN".to_owned(),
+            "specify the domain with -d DOMAIN".to_owned(),
         ),
         (
             "rollback -d busy --to 15m".to_owned(),
             1,
-            "  Endpoint busy/web-1: it was not there then, and is attached on h1".to_owned(),
+            "  Endpoint busy/web-1: it did not exist then, and is attached on h1".to_owned(),
         ),
         (
             "conflicts resolve net lan -d red --take v3333333333333333 --if-version v0123456789abcdef".to_owned(),
@@ -304,7 +304,7 @@ async fn refusals_end_with_their_code_and_say_why() {
         (
             format!("apply -f {good} --wait"),
             75,
-            "not in force yet on h2".to_owned(),
+            "not applied yet on h2".to_owned(),
         ),
         (
             format!("apply -f {good} --replicas 3"),
@@ -339,7 +339,7 @@ async fn a_version_that_is_not_there_is_refused_with_what_is() {
         for line in [apply, delete].into_iter().take(if version == "none" { 1 } else { 2 }) {
             let done = daemon.ctl(&line).await;
             assert_eq!(done.code, code, "{line}: {done:?}");
-            let told = format!("  Network red/lan: its version is v5f0e2c9a7b114d32; asked for was {version}\n");
+            let told = format!("  Network red/lan: its version is v5f0e2c9a7b114d32; expected {version}\n");
             assert_eq!(done.err.contains(&told), code == 1, "{line}: {done:?}");
         }
     }

@@ -281,10 +281,7 @@ async fn an_identity_of_another_cluster_is_of_no_use() {
         let file = node.identity(name, &theirs.user(now()), theirs);
         let done = node.remote(&file, "status").await;
         assert_eq!((done.code, done.err.lines().count()), (77, 1), "{done:?}");
-        assert!(
-            done.err.contains("did not prove to be a node of the cluster"),
-            "{done:?}"
-        );
+        assert!(done.err.contains("could not be verified as a node"), "{done:?}");
     }
     // Who does not care whom it talks to is refused by the node.
     for (number, (theirs, alert)) in [(&other, "UnknownCA"), (&impostor, "DecryptError")]

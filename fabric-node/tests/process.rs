@@ -173,7 +173,7 @@ fn a_cluster_is_made_from_a_backup_or_not_at_all() {
     std::fs::write(&saved, &whole[..whole.len() - 1]).expect("written");
     let cut = init("none", &saved);
     assert_eq!(cut.status.code(), Some(1));
-    assert!(said(&cut).contains("fabric.jsonl: it was cut off"), "{}", said(&cut));
+    assert!(said(&cut).contains("fabric.jsonl: it is truncated"), "{}", said(&cut));
     assert!(!dir.path().join("none/node.json").exists());
 }
 

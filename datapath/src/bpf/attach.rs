@@ -137,7 +137,7 @@ impl Stubs {
             };
             let (interface, program) = (&link.name, hook.program());
             match repaired {
-                Ok(()) => warn!(interface, program, "somebody took it off: attached again"),
+                Ok(()) => warn!(interface, program, "the program was detached externally: reattached it"),
                 Err(error) => warn!(
                     interface,
                     program,

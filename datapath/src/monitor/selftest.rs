@@ -198,12 +198,12 @@ fn problem((ip, port): End, heard: &[u32]) -> Option<String> {
     if heard.is_empty() {
         return Some(format!(
             "tunnel packets to {ip} do not reach the tunnel device: does a rule of this host's firewall drop UDP port {port}? \
-            Super-packets of datagrams, and tunnels that arrive by an unexpected interface, are lost"
+            UDP GSO packets, and tunnels that arrive by an unexpected interface, are lost"
         ));
     }
     if segments < SEGMENTS as usize {
         return Some(format!(
-            "a super-packet of {SEGMENTS} datagrams to {ip}, UDP port {port}, does not arrive whole, {segments} came out of \
+            "a GSO packet of {SEGMENTS} datagrams to {ip}, UDP port {port}, does not arrive whole, {segments} came out of \
             the tunnel device: try `ethtool -K lo tx-udp-segmentation off`, and on the uplinks"
         ));
     }

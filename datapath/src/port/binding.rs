@@ -56,8 +56,8 @@ impl Surroundings<'_> {
         match binding {
             Binding::Interface { name } => {
                 let link = self.named(name);
-                let link =
-                    link.ok_or_else(|| Waiting(format!("there is no interface {name}: it attaches when there is")))?;
+                let link = link
+                    .ok_or_else(|| Waiting(format!("there is no interface {name}: it is attached once it exists")))?;
                 self.is_free(link)?;
                 Ok(Bound::Interface(link.clone()))
             }
@@ -145,7 +145,7 @@ pub(crate) fn name_is_taken(path: &Path, interface: &str) -> Waiting {
 fn open(path: &Path) -> Result<(Namespace, Identity), Waiting> {
     let words = |e: io::Error| match e.kind() {
         io::ErrorKind::NotFound => Waiting(format!(
-            "there is no network namespace {}: it attaches when there is",
+            "there is no network namespace {}: it is attached once it exists",
             path.display()
         )),
         _ => Waiting(format!("cannot open the network namespace {}: {e}", path.display())),

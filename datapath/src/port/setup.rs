@@ -162,7 +162,7 @@ impl Workbench<'_> {
         let network = &port.network;
         let segment = wanted.networks.get(network).ok_or_else(|| {
             Waiting(format!(
-                "its network {network} is not in force: look at the network's conditions"
+                "its network {network} is not applied: see the network's conditions"
             ))
         })?;
         let mtu = segment.mtu.into();

@@ -56,7 +56,7 @@ type Place = Option<(usize, u32)>;
 /// Has the kernel cut what SCTP sends by an interface into packets. Where it refuses, only bursts of SCTP are lost.
 pub(crate) fn cut_sctp(interface: &str) {
     if let Err(refused) = switch_sctp_off(interface) {
-        debug!(interface, %refused, "SCTP may send super-packets");
+        debug!(interface, %refused, "SCTP may send GSO packets");
     }
 }
 

@@ -55,7 +55,7 @@ pub enum BackupError {
     #[error("it has format {0}, and this release reads up to {FORMAT}: use the release that wrote it, or a later one")]
     Newer(u32),
     /// Its last line is missing.
-    #[error("it was cut off behind line {0}: use another copy of it")]
+    #[error("it is truncated after line {0}: use another copy of it")]
     Truncated(usize),
     /// Its bytes are not those that were written.
     #[error("it is damaged: its digest does not match its content; use another copy of it")]

@@ -45,7 +45,7 @@ pub enum Problem {
         why: String,
     },
     /// Who answers is not of the cluster.
-    #[error("{api} did not prove to be a node of the cluster that the identity is of: {why}")]
+    #[error("{api} could not be verified as a node of the identity's cluster: {why}")]
     Stranger {
         /// Which address.
         api: String,
@@ -73,7 +73,7 @@ pub enum Problem {
     #[error("the node is not healthy: {0}")]
     Unhealthy(String),
     /// It was done, but is not in force everywhere.
-    #[error("not in force yet on {0}")]
+    #[error("not applied yet on {0}")]
     NotInForce(String),
     /// It was done, but fewer other nodes than asked for have it on their disks.
     #[error(
@@ -87,7 +87,7 @@ pub enum Problem {
         have: usize,
     },
     /// A name of a thing in a domain, without the domain.
-    #[error("say in which domain with -d DOMAIN")]
+    #[error("specify the domain with -d DOMAIN")]
     NoDomain,
     /// `diff -f` found differences.
     #[error("the manifests differ from the stored objects")]

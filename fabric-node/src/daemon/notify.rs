@@ -32,6 +32,6 @@ pub(super) async fn watchdog<F: Future<Output = bool>>(alive: impl Fn() -> F) {
 
 fn tell(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        tracing::warn!(%error, "systemd cannot be told");
+        tracing::warn!(%error, "cannot notify systemd");
     }
 }

@@ -226,7 +226,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         membership,
         reconcile,
         reconciler: Part::new("the reconcile task", reconciler),
-        claims: Part::new("the task that gives addresses back", claims),
+        claims: Part::new("the address release task", claims),
         services: Part::new("DHCP and DNS", services),
         gateways: Part::new("the gateway task", gateways),
         server: Part::new("the API", server),
@@ -301,7 +301,7 @@ impl Running {
             why = self.services.ended() => Err(Failure::new(Exit::TryAgain, why)),
             why = self.gateways.ended() => Err(Failure::new(Exit::TryAgain, why)),
             why = self.server.ended() => Err(Failure::new(Exit::TryAgain, why)),
-            () = self.membership.stopped() => Err(Failure::new(Exit::TryAgain, "membership ended by itself")),
+            () = self.membership.stopped() => Err(Failure::new(Exit::TryAgain, "membership stopped unexpectedly")),
         };
         if let Err(failure) = &ended {
             tracing::error!(%failure, "stopping");
@@ -324,10 +324,10 @@ impl Running {
             tracing::warn!("the datapath was left in the midst of a change; the next start completes it");
         }
         if !self.claims.ends_within(self.stop_timeout).await {
-            tracing::warn!("addresses were being given back; the next start completes it");
+            tracing::warn!("address release was interrupted; the next start completes it");
         }
         self.membership.shutdown().await;
-        tracing::info!("stopped; packets are forwarded on");
+        tracing::info!("stopped; forwarding continues");
     }
 }
 
@@ -351,7 +351,7 @@ impl Part {
         let ended = task.await;
         self.task = None;
         match ended {
-            Ok(()) => format!("{} ended by itself", self.name),
+            Ok(()) => format!("{} stopped unexpectedly", self.name),
             Err(error) => format!("{} ended: {error}", self.name),
         }
     }
@@ -415,7 +415,7 @@ mod tests {
     #[tokio::test]
     async fn a_part_that_ended_by_itself_can_be_stopped() {
         let mut part = Part::new("a part", tokio::spawn(async {}));
-        assert_eq!(part.ended().await, "a part ended by itself");
+        assert_eq!(part.ended().await, "a part stopped unexpectedly");
         assert!(part.ends_within(Duration::ZERO).await, "it has ended");
     }
 

@@ -75,7 +75,7 @@ impl Lacking {
             let helped = AssertUnwindSafe(address_claim::complete(local, &domain, &endpoint, before)).catch_unwind();
             match helped.await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::warn!(%domain, %endpoint, %error, "it has no address still"),
+                Ok(Err(error)) => tracing::warn!(%domain, %endpoint, %error, "the endpoint still has no address"),
                 Err(_) => tracing::error!(%domain, %endpoint, "the endpoint still has no address: allocation panicked"),
             }
         }

@@ -143,7 +143,7 @@ impl Looks {
                 local.membership.write_facts(scope.clone(), vec![write]).await?;
             }
             local.membership.give_up(&scope, &key).await?;
-            tracing::info!(?scope, key, "given up: no endpoint has this address");
+            tracing::info!(?scope, key, "released: no endpoint has this address");
         }
         Ok(weak)
     }

@@ -68,7 +68,7 @@ impl Own {
                 membership.write_facts(Scope::System, vec![write]).await?;
             }
             membership.give_up(&Scope::System, key).await?;
-            tracing::info!(key, "given up: this host does not have this tunnel address");
+            tracing::info!(key, "released: this host does not have this tunnel address");
         }
         Ok(())
     }

@@ -66,11 +66,11 @@ impl Work {
 
     fn register(&self, registry: &mut Registry) {
         let (compile, apply) = (self.compile.clone(), self.apply.clone());
-        let help = "Time to find out what this host has to do for a domain that changed";
+        let help = "Time to compile a changed domain";
         registry.register("compile_seconds", help, compile);
-        let help = "Time to make the datapath do it";
+        let help = "Time to apply a domain to the datapath";
         registry.register("apply_seconds", help, apply);
-        let help = "Map operations that this took";
+        let help = "Map operations performed to apply domains";
         registry.register("operations", help, self.operations.clone());
     }
 }
@@ -104,18 +104,18 @@ impl Said {
         let labels = [("id", &*node.id), ("name", &*node.name), ("version", &*node.version)];
         page.gauges("node", "This node; always 1", [(labels, 1.0)])?;
         let up = node.uptime_s as f64;
-        page.gauge("uptime_seconds", "Since the daemon started", up)?;
+        page.gauge("uptime_seconds", "Time since the daemon started", up)?;
         let left = node.certificate_left_s as f64;
         page.gauge(
             "certificate_left_seconds",
-            "Until the certificate of this node ends",
+            "Time until this node's certificate expires",
             left,
         )?;
         let alarms = self.status.alarms.len() as f64;
-        page.gauge("alarms", "What `fabricctl status` shows as alarms", alarms)?;
+        page.gauge("alarms", "Alarms shown by `fabricctl status`", alarms)?;
         let events = self.status.counters.iter();
         let events = events.map(|(name, count)| ([("event", &**name)], *count));
-        page.counters("events", "What membership and the API counted since the start", events)
+        page.counters("events", "Membership and API events since startup", events)
     }
 
     fn traffic(&self, page: &mut Page<'_>) -> fmt::Result {
@@ -144,7 +144,7 @@ impl Said {
         let states = states.map(|(state, count)| ([("state", state)], count as f64));
         page.gauges("connections", "Connections in the datapath, up to 10 s old", states)?;
         let flows = counts.flows as f64;
-        page.gauge("flows", "Decisions that the datapath remembers", flows)?;
+        page.gauge("flows", "Flow cache entries", flows)?;
         let help = "Connections that found the table of established ones full";
         page.counter("connections_full", help, counts.full)?;
         let help = "VXLAN packets whose reserved bits were set and ignored";
@@ -190,7 +190,7 @@ impl Said {
                 .map(|(peer, (id, name))| ([("id", &**id), ("name", &**name)], peer))
         };
         let live = all().map(|([id, name], peer)| ([id, name, ("state", state(peer))], 1.0));
-        page.gauges("peer", "Other nodes by what gossip says of them; always 1", live)?;
+        page.gauges("peer", "Peers by gossip state; always 1", live)?;
         let probed = || all().filter(|(_, peer)| peer.path != Path::Unknown);
         let up = probed().map(|(labels, peer)| (labels, f64::from(u8::from(peer.path == Path::Up))));
         page.gauges(
@@ -209,7 +209,7 @@ impl Said {
         let left = all().filter_map(|(labels, peer)| Some((labels, peer.certificate_left_s? as f64)));
         page.gauges(
             "peer_certificate_left_seconds",
-            "Until the certificate of a node ends",
+            "Time until a node's certificate expires",
             left,
         )?;
         let mtu = all().filter_map(|(labels, peer)| Some((labels, f64::from(peer.path_mtu?))));
@@ -243,7 +243,7 @@ impl Said {
         page.gauges("endpoints", "Endpoints of a domain", lines)?;
         let domains = self.status.domains.iter();
         let programmed = domains.map(|domain| ([("domain", &*domain.name)], f64::from(u8::from(domain.programmed))));
-        let help = "Whether what this node holds of a domain is in force in its datapath";
+        let help = "Whether a domain's stored state is applied to this node's datapath";
         page.gauges("domain_programmed", help, programmed)
     }
 

@@ -45,7 +45,7 @@ pub(crate) fn backup(sight: &Sight, packages: &Packages) -> Result<Chunks, ApiEr
     let first = writer
         .head(&head)
         .map_err(|error| ApiError::internal(error.to_string()))?;
-    tracing::info!(objects = objects.len(), "a backup is sent");
+    tracing::info!(objects = objects.len(), "sending a backup");
     Ok(Box::new(Lines {
         first: Some(first),
         digests: objects

@@ -153,7 +153,7 @@ pub(crate) async fn resolve(
     let held = held.ok_or_else(|| {
         let what = title(kind, domain, name);
         ApiError::not_found(format!(
-            "there is no {what}; `fabricctl conflicts` lists what is to be settled"
+            "there is no {what}; `fabricctl conflicts` lists unresolved conflicts"
         ))
     })?;
     if held.all().count() == 1 {
@@ -191,7 +191,7 @@ pub(crate) async fn resolve(
         .write_intent_if(scope, &author, vec![IntentWrite { key, body }], saw)
         .await;
     written.map_err(|error| version::unwritten(store, error, &guarded))?;
-    tracing::info!(%author, %domain, %kind, %name, %take, "a conflict was settled");
+    tracing::info!(%author, %domain, %kind, %name, %take, "a conflict was resolved");
     Ok(Resolved {
         domain: domain.to_string(),
         kind: kind.to_string(),

@@ -30,7 +30,7 @@ fn possible(keepers: &Keepers, names: &BTreeMap<NodeId, Label>, wanted: usize) -
     let why = match too_old.is_empty() {
         true => format!("the cluster has only {}", able.len()),
         false => format!(
-            "only {} can say that they have it; wire version 1 is all that is spoken with {}: upgrade (`fabricctl cluster upgrade`)",
+            "only {} can confirm writes; only wire version 1 is available with {}: upgrade (`fabricctl cluster upgrade`)",
             able.len(),
             called(too_old, names).join(", ")
         ),
@@ -65,6 +65,6 @@ mod tests {
         let few = said(vec![], 2).expect_err("one other node");
         assert!(few.contains("to 2 other nodes: the cluster has only 1;"), "{few}");
         let early = said(vec![old], 2).expect_err("one of two");
-        assert!(early.contains("version 1 is all that is spoken with h2"), "{early}");
+        assert!(early.contains("version 1 is available with h2"), "{early}");
     }
 }

@@ -148,7 +148,7 @@ fn attached(view: Option<&View>, names: &BTreeMap<NodeId, Label>, domain: &Label
         let (node, _) = view?.endpoints.get(&name)?.attachment.as_ref()?;
         let host = called(&[*node], names).concat();
         let why = format!(
-            "it was not there then, and is attached on {host}: `fabricctl endpoint detach {domain}/{name}` there first"
+            "it did not exist then, and is attached on {host}: `fabricctl endpoint detach {domain}/{name}` there first"
         );
         Some(obstacle(domain, &change.key, why))
     });

@@ -126,7 +126,7 @@ fn detail(store: &ObjectStore, it: &Guarded) -> Detail {
 
 fn told(asked: &Precondition, held: Option<&Siblings>) -> String {
     let Some(held) = held else {
-        return format!("it is not there; asked for was {asked}");
+        return format!("it does not exist; expected {asked}");
     };
     let shown = held.shown();
     let what = if shown.body.is_some() { "written" } else { "deleted" };
@@ -135,7 +135,7 @@ fn told(asked: &Precondition, held: Option<&Siblings>) -> String {
         count => format!(", and {count} versions disagree (`fabricctl conflicts`)"),
     };
     format!(
-        "its version is {}, {what} {} by {}{others}; asked for was {asked}",
+        "its version is {}, {what} {} by {}{others}; expected {asked}",
         of(held),
         rfc3339(shown.stamp),
         shown.author

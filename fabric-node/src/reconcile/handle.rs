@@ -58,7 +58,7 @@ pub(crate) enum AskError {
     #[error("the datapath is busy")]
     Busy,
     /// The datapath could not tell.
-    #[error("the datapath cannot tell: {0}")]
+    #[error("cannot query the datapath: {0}")]
     Datapath(String),
 }
 

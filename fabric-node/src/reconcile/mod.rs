@@ -409,7 +409,7 @@ impl Reconciler {
         self.arp.applied(domain, order, &self.directory);
         self.work.applied(begun.elapsed(), applied.operations);
         if applied.operations > 0 {
-            tracing::debug!(%domain, operations = applied.operations, "in force");
+            tracing::debug!(%domain, operations = applied.operations, "applied");
         }
         Ok(applied.ports)
     }

@@ -296,7 +296,7 @@ fn succession(waits: Duration, force: &Force) -> Option<Alarm> {
              it and its traffic stops on this host, unless no domain can be programmed",
             TAKE_OVER_WITHOUT.as_secs()
         ),
-        (None, None) => "it is bringing domains into force".to_owned(),
+        (None, None) => "domains are being applied".to_owned(),
     };
     Some(Alarm {
         name: "takeover-pending".to_owned(),
@@ -459,7 +459,9 @@ mod tests {
         let mut force = Force::default();
         let said = |waits, force: &Force| succession(Duration::from_secs(waits), force).map(|alarm| alarm.message);
         assert_eq!(said(29, &force), None);
-        assert!(said(30, &force).is_some_and(|message| message.contains("for 30 s") && message.contains("bringing")));
+        assert!(
+            said(30, &force).is_some_and(|message| message.contains("for 30 s") && message.contains("being applied"))
+        );
         force.unapplied.insert("red".parse().expect("a label"));
         assert!(said(31, &force).is_some_and(|message| message.contains("domain red")));
         force.take_over = Some("no room".to_owned());

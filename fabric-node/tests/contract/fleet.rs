@@ -70,7 +70,7 @@ fn refused(only_if: Option<&Precondition>) -> Result<(), ApiError> {
             message: text("changed by somebody else; nothing was changed"),
             details: vec![Detail {
                 object: Some(text("Network red/lan")),
-                message: format!("its version is {}; asked for was {asked}", version()),
+                message: format!("its version is {}; expected {asked}", version()),
                 current: Some(Box::new(network())),
                 ..Detail::default()
             }],
@@ -457,7 +457,7 @@ impl Backend for Fleet {
     async fn finish_upgrade(&self, author: &Author) -> Result<Upgrade, ApiError> {
         self.note(format!("finish the upgrade by {author}"));
         Err(ApiError::refused(
-            "not all members can speak wire version 2: h2 (bbbbbbbbbbbb) speaks 1",
+            "not all members support wire version 2: h2 (bbbbbbbbbbbb) speaks 1",
         ))
     }
 

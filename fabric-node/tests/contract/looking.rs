@@ -107,7 +107,7 @@ pub(super) fn rolled_back(domain: &Label, dry_run: bool) -> Result<RolledBack, A
             details: vec![Detail {
                 object: Some(text("Endpoint busy/web-1")),
                 message: text(
-                    "it was not there then, and is attached on h1: `fabricctl endpoint detach busy/web-1` there first",
+                    "it did not exist then, and is attached on h1: `fabricctl endpoint detach busy/web-1` there first",
                 ),
                 ..Detail::default()
             }],

@@ -112,7 +112,7 @@ pub(crate) enum Denied {
     #[error("the cluster has {0} nodes, which is the maximum")]
     CellFull(usize),
     /// The anchor runs other software.
-    #[error("the anchor speaks version {VERSION} of the join protocol, not {0}: use the same software on both")]
+    #[error("the anchor uses version {VERSION} of the join protocol, not {0}: use the same software on both")]
     Version(u16),
     /// The anchor's disk, or its authority.
     #[error("the anchor could not do it: {0}")]
@@ -130,7 +130,7 @@ pub(crate) enum Denied {
     #[error("node {0} is not known here as a member: join with a token made by `fabricctl token create`")]
     NotMember(NodeId),
     /// A member asked that is no anchor, or none any more. It tells who is.
-    #[error("that node is no anchor")]
+    #[error("that node is not an anchor")]
     NoAnchor(Box<Anchors>),
 }
 

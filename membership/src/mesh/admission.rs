@@ -120,7 +120,7 @@ pub(crate) enum Protocol {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refused {
     /// An unknown application protocol.
-    #[error("it speaks another protocol")]
+    #[error("it uses another protocol")]
     Protocol,
     /// The mesh without a certificate.
     #[error("it showed no certificate")]

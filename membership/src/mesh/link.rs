@@ -76,7 +76,7 @@ fn speaks_otherwise(shared: &Shared, peer: NodeId, connection: &Connection, apar
     let NoCommon { ours, theirs, agreed } = apart;
     let (own, older) = (shared.own, if apart.they_are_older() { peer } else { shared.own });
     let words = format!(
-        "node {peer} speaks wire version {theirs}, node {own} {ours}, agreed is {agreed}: upgrade node {older}, or raise \
+        "node {peer} supports wire version {theirs}, node {own} {ours}, agreed is {agreed}: upgrade node {older}, or raise \
          `max` under [wire] there"
     );
     shared.refuse(Counter::RefusedWireVersion, connection.remote_address(), &words);

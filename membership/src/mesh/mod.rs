@@ -244,7 +244,7 @@ impl Mesh {
             if vouched.contains(&peer) || admission::is_of(&connection, roots) {
                 continue;
             }
-            let words = format!("the certificate of node {peer} is of a root that is not trusted any more");
+            let words = format!("the certificate of node {peer} was issued by a root that is no longer trusted");
             self.0
                 .refuse(Counter::RefusedCertificate, connection.remote_address(), &words);
             Close::Certificate.close(&connection);

@@ -61,7 +61,7 @@ impl Leaf {
 pub fn root_key(der: &[u8]) -> Result<[u8; 32], PkiError> {
     match X509Certificate::from_der(der) {
         Ok(([], certificate)) if certificate.is_ca() => public_key(&certificate),
-        _ => Err(PkiError::Malformed("it is no authority's")),
+        _ => Err(PkiError::Malformed("it is not a CA certificate")),
     }
 }
 
@@ -73,7 +73,7 @@ pub fn root_validity(der: &[u8]) -> Result<(Duration, Duration), PkiError> {
             let [from, until] = [validity.not_before, validity.not_after].map(|time| since_epoch(time.timestamp()));
             Ok((from, until))
         }
-        _ => Err(PkiError::Malformed("it is no authority's")),
+        _ => Err(PkiError::Malformed("it is not a CA certificate")),
     }
 }
 
@@ -84,14 +84,14 @@ pub(super) fn read(der: &[u8]) -> Result<X509Certificate<'_>, PkiError> {
         return Err(PkiError::Malformed("bytes after its end"));
     }
     if certificate.is_ca() {
-        return Err(PkiError::Malformed("it is an authority's"));
+        return Err(PkiError::Malformed("it is a CA certificate"));
     }
     Ok(certificate)
 }
 
 /// X.520 `name`, at most one.
 fn name(certificate: &X509Certificate<'_>) -> Result<Option<Label>, PkiError> {
-    let wrong = || PkiError::Malformed("its node's name is none");
+    let wrong = || PkiError::Malformed("its node name is invalid");
     let mut names = certificate.subject().iter_by_oid(&OID_X509_NAME);
     let Some(name) = names.next() else { return Ok(None) };
     if names.next().is_some() {

@@ -41,10 +41,10 @@ pub enum PkiError {
     #[error("the certificate is not valid here: {0}")]
     Untrusted(String),
     /// It is of another cluster.
-    #[error("the certificate is of cluster {0}")]
+    #[error("the certificate belongs to cluster {0}")]
     OtherCluster(ClusterId),
     /// Its name is not the hash of its key.
-    #[error("the certificate names node {named}, but its key is of node {actual}")]
+    #[error("the certificate names node {named}, but its key belongs to node {actual}")]
     NotItsKey {
         /// What the URI says.
         named: NodeId,

@@ -201,7 +201,7 @@ mod tests {
         let (_, authority, roots) = cluster(1);
         assert_eq!(
             roots.check(authority.certificate(), NOW),
-            Err(PkiError::Malformed("it is an authority's"))
+            Err(PkiError::Malformed("it is a CA certificate"))
         );
         assert!(roots.check(b"junk", NOW).is_err());
     }

@@ -162,7 +162,7 @@ fn wire(state: &State) -> Option<Alarm> {
     let agreed = state.roster().standing().wire();
     (agreed > state.wire.max()).then(|| {
         let words = format!(
-            "the cluster speaks wire version {agreed} and this node only {}: peers reject it, and it forwards with \
+            "the cluster uses wire version {agreed}, but this node supports only {}: peers reject it, and it forwards with \
              its last known state; upgrade its software, or raise `max` under [wire]",
             state.wire
         );

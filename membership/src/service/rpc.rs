@@ -178,7 +178,7 @@ fn said(answer: &impl Serialize) -> Result<Bytes, String> {
 pub(super) fn check_anchor(state: &State, node: NodeId) -> Result<(), String> {
     let roster = state.roster();
     let seat = roster.standing().seat(node);
-    seat.map(|_| ()).ok_or_else(|| format!("node {node} is no anchor"))
+    seat.map(|_| ()).ok_or_else(|| format!("node {node} is not an anchor"))
 }
 
 /// Decides as an anchor. The decision is on disk when this returns.

@@ -155,7 +155,7 @@ pub(crate) enum RawBatch {
 pub(crate) enum FrameError {
     #[error("a frame of {0} bytes is larger than {FRAME_MAX}")]
     TooLarge(usize),
-    #[error("a frame has wire version {0}, this node speaks {1}")]
+    #[error("a frame has wire version {0}, this node supports {1}")]
     Version(u8, Versions),
     #[error("a frame is malformed")]
     Malformed,

@@ -20,7 +20,7 @@ pub struct Versions {
 
 /// A version that this software does not speak.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this software speaks wire versions {own}, not {asked}", own = Versions::OWN)]
+#[error("this software supports wire versions {own}, not {asked}", own = Versions::OWN)]
 pub struct Unspoken {
     asked: u16,
 }
@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(Versions::up_to(1).map(Versions::pair), Ok((1, 1)));
         assert_eq!(Versions::up_to(6), Ok(Versions::OWN));
         let error = Versions::up_to(9).unwrap_err().to_string();
-        assert_eq!(error, "this software speaks wire versions 1 to 6, not 9");
+        assert_eq!(error, "this software supports wire versions 1 to 6, not 9");
         assert!(Versions::up_to(0).is_err());
     }
 

@@ -126,7 +126,7 @@ async fn versions_mix_until_all_speak_the_newer_one_and_then_the_older_is_refuse
     let token = a.create_token(1, DEADLINE).await.unwrap();
     let joined = join(&late.config, label("late"), &token).await;
     assert!(
-        matches!(&joined, Err(SetupError::NotLetIn(why)) if why.contains("speaks wire version 2")),
+        matches!(&joined, Err(SetupError::NotLetIn(why)) if why.contains("uses wire version 2")),
         "{joined:?}"
     );
 

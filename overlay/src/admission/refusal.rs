@@ -158,7 +158,7 @@ pub enum Rule {
     #[error("its {0} bytes are more than the {BODY_MAX} that a record holds; write it as several objects")]
     TooLarge(usize),
     /// It is the network's gateway.
-    #[error("{mac} is router {router}'s")]
+    #[error("{mac} belongs to router {router}")]
     MacOfRouter {
         /// The address.
         mac: Mac,
@@ -194,7 +194,7 @@ pub enum Rule {
         endpoint: Label,
     },
     /// The gateway's address is in it.
-    #[error("{prefix} holds {gateway}, which is kept for the gateway of {subnet}")]
+    #[error("{prefix} holds {gateway}, which is reserved for the gateway of {subnet}")]
     SourceOfGateway {
         /// What it is.
         prefix: Source,

@@ -32,7 +32,7 @@ pub(crate) enum Cause {
     #[error("it has no VNI; apply it again to give it one")]
     NoVni,
     #[error(
-        "VNI {vni} belongs to network {domain}/{network}, which is older: nothing is forwarded here; apply this network again without spec.vni to give it another one"
+        "VNI {vni} belongs to network {domain}/{network}, which is older: its traffic is dropped; apply this network again without spec.vni to give it another one"
     )]
     VniConflict { domain: Label, network: Label, vni: Vni },
     #[error("{mine} overlaps {other} of network {network}, which is older; remove one of them")]
@@ -47,16 +47,14 @@ pub(crate) enum Cause {
     MtuTooLarge { mtu: Mtu, carried: u16, nodes: String },
     #[error("there is no network {0}; apply it, or delete this endpoint")]
     NoNetwork(Label),
-    #[error("its network {0} is not in force")]
+    #[error("its network {0} is not applied")]
     NetworkDenied(Label),
     #[error("it has no MAC address; apply it again to give it one")]
     NoMac,
-    #[error(
-        "{mac} is also endpoint {other}'s, which is older: nothing is forwarded here; change spec.mac of one of them"
-    )]
+    #[error("{mac} is also used by the older endpoint {other}: its traffic is dropped; change spec.mac of one of them")]
     DuplicateMac { mac: Mac, other: Label },
     #[error(
-        "{address} is also endpoint {other}'s, which is older: nothing is forwarded here; change spec.addresses of one of them"
+        "{address} is also used by the older endpoint {other}: its traffic is dropped; change spec.addresses of one of them"
     )]
     DuplicateAddress { address: IpAddr, other: Label },
     #[error(
@@ -89,27 +87,27 @@ pub(crate) enum Cause {
         "host {host} has no tunnel address of a family (IPv4, IPv6) that host {here} has: they cannot reach each other"
     )]
     NoTunnelFamily { host: NodeId, here: NodeId },
-    #[error("{mac} is router {router}'s: nothing is forwarded here; change spec.mac")]
+    #[error("{mac} belongs to router {router}: its traffic is dropped; change spec.mac")]
     MacOfRouter { mac: Mac, router: Label },
-    #[error("{prefix} is endpoint {other}'s own: this one may not send from it; change spec.allowedAddresses")]
+    #[error("{prefix} belongs to endpoint {other}: this endpoint may not send from it; change spec.allowedAddresses")]
     PrefixOfOther { prefix: Source, other: Label },
     #[error(
-        "{prefix} holds {gateway}, which is kept for the gateway of {subnet}: this endpoint may not send from it; change spec.allowedAddresses"
+        "{prefix} holds {gateway}, which is reserved for the gateway of {subnet}: this endpoint may not send from it; change spec.allowedAddresses"
     )]
     PrefixOfGateway {
         prefix: Source,
         gateway: IpAddr,
         subnet: Subnet,
     },
-    #[error("there is no network {0}: only the others are joined; apply it, or take it out of spec.networks")]
+    #[error("there is no network {0}: only the others are joined; apply it, or remove it from spec.networks")]
     NothingToJoin(Label),
     #[error(
-        "network {network} is joined by router {other}, which is older: it is not joined by this one; take it out of spec.networks of one of them"
+        "network {network} is joined by router {other}, which is older: it is not joined by this one; remove it from spec.networks of one of them"
     )]
     NetworkJoined { network: Label, other: Label },
-    #[error("{0} versions were written at the same time, and the last one is in force; apply it again to settle it")]
+    #[error("{0} versions were written at the same time, and the last one is used; apply it again to resolve this")]
     RouterConflict(usize),
-    #[error("the route to {0} is not used: it duplicates a connected subnet; take it out of spec.routes")]
+    #[error("the route to {0} is not used: it duplicates a connected subnet; remove it from spec.routes")]
     RouteShadowed(Prefix),
     #[error(
         "{hop}, a next hop to {prefix}, is the address of no attached endpoint in its networks: it is not used; attach that endpoint or change spec.routes"
@@ -120,22 +118,22 @@ pub(crate) enum Cause {
     )]
     RouteUnreachable(Prefix),
     #[error(
-        "{0} versions were written at the same time: it denies what any of them denies and allows only what all allow; apply it again to settle it"
+        "{0} versions were written at the same time: it denies what any of them denies and allows only what all allow; apply it again to resolve this"
     )]
     PolicyConflict(usize),
     #[error(
-        "a version of it cannot be read here: no connection of the domain is let through; upgrade this node, or apply the policy again"
+        "a version of it cannot be read here: all traffic of the domain is denied; upgrade this node, or apply the policy again"
     )]
     PolicyUnreadable,
     #[error(
-        "its policies come to {rules} rules with {groups} different selectors; more than {RULES_MAX} rules or {GROUPS_MAX} selectors cannot be held: nothing is let through; delete policies or merge their rules"
+        "its policies compile to {rules} rules with {groups} different selectors; more than {RULES_MAX} rules or {GROUPS_MAX} selectors are not supported: all traffic is denied; delete policies or merge their rules"
     )]
     TooManyRules { rules: usize, groups: usize },
     #[error("{0} belongs to {1}, which is older; change one of them")]
     AddressConflict(ipnet::IpNet, String),
     #[error("router {0} does not exist, has no network, or has an older gateway")]
     NoRouter(Label),
-    #[error("node {0} is no member of the cluster or has no tunnel address; see `fabricctl peers`")]
+    #[error("node {0} is not a cluster member or has no tunnel address; see `fabricctl peers`")]
     UnknownNode(Label),
     #[error("the router's own route to {0} takes precedence over the gateway")]
     DefaultRouteTaken(ipnet::IpNet),

@@ -252,7 +252,7 @@ fn make_maps(object: &Object) -> Result<BTreeMap<String, MapData>, String> {
 /// Puts together what the file has in pieces.
 fn link(object: &mut Object, maps: &BTreeMap<String, MapData>) -> Result<(), String> {
     if object.has_btf_relocations() {
-        let kernel = aya::Btf::from_sys_fs().map_err(|error| format!("this kernel tells no types (BTF): {error}"))?;
+        let kernel = aya::Btf::from_sys_fs().map_err(|error| format!("this kernel provides no BTF: {error}"))?;
         object.relocate_btf(&kernel).map_err(|error| error.to_string())?;
     }
     let text: HashSet<usize> = object.functions.keys().map(|(section, _)| *section).collect();

@@ -107,7 +107,7 @@ impl Streams {
             match self.asker.reached().next() {
                 Some(remote) => info!(%remote, "the self-test of tunnelled TCP passed"),
                 // The sockets are there at last; or the way, or the device, that had a problem is gone.
-                None => info!("the self-test of tunnelled TCP begins anew"),
+                None => info!("the self-test of tunnelled TCP restarts"),
             }
         }
         self.problems = problems;
@@ -155,15 +155,15 @@ fn hear(wire: &mut Wire, asker: &mut Asker, own: impl Fn(bool) -> Option<IpAddr>
 fn text(uplink: &str, broken: &Broken) -> String {
     let Broken { remote, arrived } = broken;
     format!(
-        "TCP super-packets in tunnels do not reach {remote} whole: {arrived}, while all arrive that this host cuts up itself. \
-        The network card of {uplink} does it wrongly, and streams of workloads stall: try `ethtool -K {uplink} \
+        "tunnelled TCP GSO packets do not reach {remote} whole: {arrived}, while all arrive that this host segments in software. \
+        The network card of {uplink} segments them incorrectly, so workload connections stall: try `ethtool -K {uplink} \
         tx-udp_tnl-segmentation off tx-udp_tnl-csum-segmentation off`, and if that does not help, `ethtool -K {uplink} tx off`"
     )
 }
 
 fn untested(error: io::Error) -> String {
     format!(
-        "whether TCP super-packets in tunnels reach other hosts whole is not tested, for want of a packet socket on the tunnel \
+        "whether tunnelled TCP GSO packets reach other hosts whole is not tested, because no packet socket can be opened on the tunnel \
         device: {error}. The daemon needs CAP_NET_RAW, and AF_PACKET among `RestrictAddressFamilies` of its systemd unit"
     )
 }

@@ -161,7 +161,7 @@ impl Prober {
             }
             None if !self.lets_out => {
                 self.lets_out = true;
-                info!("path probes are let out again");
+                info!("path probes can be sent again");
             }
             Some(_) | None => {}
         }

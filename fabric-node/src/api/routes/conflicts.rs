@@ -10,7 +10,7 @@ use crate::api::types::changes::{Conflicts, ConflictsQuery, Resolve, Resolved};
 use crate::api::types::error::ApiError;
 use crate::api::types::version::Precondition;
 
-/// Objects that were written on several nodes at once and not settled since, and writes of removed nodes that count nowhere.
+/// Objects that were written on several nodes at once and are unresolved, and discarded writes of removed nodes.
 #[utoipa::path(get, path = "/v1/conflicts", params(ConflictsQuery), responses((status = 200, body = Conflicts)))]
 pub(super) async fn list(State(daemon): Daemon, uri: Uri) -> Answer<Conflicts> {
     let ask: ConflictsQuery = query(&uri)?;
@@ -18,7 +18,7 @@ pub(super) async fn list(State(daemon): Daemon, uri: Uri) -> Answer<Conflicts> {
     daemon.conflicts(domain.as_ref()).await.map(Json)
 }
 
-/// Settles a conflict by writing one of its versions again, in knowledge of all of them.
+/// Resolves a conflict by writing one of its versions again, superseding all of them.
 #[utoipa::path(post, path = "/v1/domains/{domain}/{kind}/{name}/resolve", request_body = Resolve,
     params(("domain" = String, Path), ("kind" = String, Path), ("name" = String, Path),
         ("If-Match" = Option<String>, Header, description = "only if nothing came to these versions",

@@ -10,7 +10,7 @@ use crate::api::types::changes::{Diff, DiffQuery, HISTORY_LIMIT_MAX, History, Hi
 use crate::api::types::error::ApiError;
 use crate::api::types::moment::NotAMoment;
 
-/// The versions of a domain's objects that this node merged and still remembers, newest first.
+/// The versions of a domain's objects that this node merged and still stores, newest first.
 #[utoipa::path(get, path = "/v1/domains/{domain}/history", params(("domain" = String, Path), HistoryQuery),
     responses((status = 200, body = History), (status = 404, body = ApiError)))]
 pub(super) async fn history(State(daemon): Daemon, Parts(domain): Parts<String>, uri: Uri) -> Answer<History> {
@@ -44,7 +44,7 @@ pub(super) async fn diff(State(daemon): Daemon, Parts(domain): Parts<String>, ur
 /// Writes the objects of a domain as they were at a moment: all of them at once, as versions of the user who asks.
 #[utoipa::path(post, path = "/v1/domains/{domain}/rollback", request_body = Rollback, params(("domain" = String, Path)),
     responses((status = 200, body = RolledBack), (status = 404, body = ApiError),
-        (status = 409, body = ApiError, description = "`details` lists what stands in its way")))]
+        (status = 409, body = ApiError, description = "`details` lists what prevents it")))]
 pub(super) async fn rollback(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,

@@ -250,7 +250,7 @@ pub(super) async fn list(State(daemon): Daemon, Parts((domain, kind)): Parts<(St
     daemon.list(kind_of(&kind)?, Some(&label(&domain)?)).await.map(Json)
 }
 
-/// One object, with the hosts on which it is in force.
+/// One object, with the hosts on which it is applied.
 #[utoipa::path(get, path = "/v1/domains/{domain}/{kind}/{name}",
     params(("domain" = String, Path), ("kind" = String, Path), ("name" = String, Path), DescribeQuery),
     responses((status = 200, body = StoredObject, headers(("ETag" = String, description = "its version, for `If-Match`"))),
@@ -274,7 +274,7 @@ pub(super) async fn describe(
             pattern = "^([*]|\"v[0-9a-f]{16}\")$")),
     responses((status = 200, body = Deleted), (status = 404, body = ApiError),
         (status = 409, body = ApiError, description = "objects depend on it; `details` lists them"),
-        (status = 412, body = ApiError, description = "it has another version; `details` has what is there")))]
+        (status = 412, body = ApiError, description = "it has another version; `details` has the current one")))]
 pub(super) async fn delete(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
@@ -298,7 +298,7 @@ pub(super) async fn delete(
             pattern = "^([*]|\"v[0-9a-f]{16}\")$"),
         ("If-None-Match" = Option<String>, Header, description = "`*`: write only if it is not there", pattern = "^[*]$")),
     responses((status = 200, body = Applied), (status = 422, body = ApiError, description = "a manifest is invalid"),
-        (status = 412, body = ApiError, description = "an object has another version; `details` has what is there")))]
+        (status = 412, body = ApiError, description = "an object has another version; `details` has the current one")))]
 pub(super) async fn apply(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,

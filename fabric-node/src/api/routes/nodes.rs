@@ -14,7 +14,7 @@ use crate::api::types::error::ApiError;
 use crate::api::types::nodes::{NodeDrained, NodeRemoved};
 
 /// Removes a node for good: it is cut off, what it said of itself is forgotten, and what it wrote that no majority of the
-/// anchors had seen is void. A majority of the anchors must agree.
+/// anchors had seen is discarded. A majority of the anchors must agree.
 #[utoipa::path(delete, path = "/v1/nodes/{node}", params(("node" = String, Path, description = "name or id"), RemoveQuery),
     responses((status = 200, body = NodeRemoved), (status = 403, body = ApiError), (status = 404, body = ApiError),
         (status = 409, body = ApiError), (status = 503, body = ApiError, description = "too few anchors agreed")))]

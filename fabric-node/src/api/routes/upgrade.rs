@@ -11,17 +11,17 @@ use crate::api::backend::Author;
 use crate::api::types::error::ApiError;
 use crate::api::types::upgrade::Upgrade;
 
-/// Who speaks which wire versions.
+/// The wire versions that each node supports.
 #[utoipa::path(get, path = "/v1/cluster/upgrade", responses((status = 200, body = Upgrade)))]
 pub(super) async fn show(State(daemon): Daemon) -> Answer<Upgrade> {
     daemon.upgrade().await.map(Json)
 }
 
-/// Raises the cluster version to the newest one that every node speaks. Needs all nodes online and a quorum of anchors.
+/// Raises the cluster version to the newest one that every node supports. Needs all nodes online and a quorum of anchors.
 /// Cannot be undone.
 #[utoipa::path(post, path = "/v1/cluster/upgrade/finish",
     responses((status = 200, body = Upgrade), (status = 403, body = ApiError),
-        (status = 409, body = ApiError, description = "a node does not speak it or is not there, or there is nothing newer"),
+        (status = 409, body = ApiError, description = "a node is offline or does not support it, or there is no newer version"),
         (status = 503, body = ApiError, description = "too few anchors agreed")))]
 pub(super) async fn finish(State(daemon): Daemon, ConnectInfo(author): ConnectInfo<Author>) -> Answer<Upgrade> {
     only_here(&author)?;

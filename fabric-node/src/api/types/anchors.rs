@@ -8,7 +8,7 @@ use super::PeerState;
 /// `GET /v1/anchors`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Anchors {
-    /// Version of the cluster record, which rises with each decree.
+    /// Version of the cluster record, which rises with each configuration change.
     pub version: u64,
     /// How many anchors must agree.
     pub majority: usize,

@@ -10,14 +10,14 @@ use super::version::Version;
 /// Most entries of a history in one answer.
 pub const HISTORY_LIMIT_MAX: usize = 1_000;
 
-/// `GET /v1/domains/{domain}/history`: the versions that the answering node merged and still remembers.
+/// `GET /v1/domains/{domain}/history`: the versions that the answering node merged and still stores.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct History {
     /// The domain.
     pub domain: String,
     /// Newest first, by the stamps of their writers.
     pub entries: Vec<HistoryEntry>,
-    /// Whether older ones are remembered; ask with a higher `limit`.
+    /// Whether older ones are stored; ask with a higher `limit`.
     pub more: bool,
 }
 
@@ -242,7 +242,7 @@ pub struct Conflict {
     pub name: String,
     /// The object's version, made from all of these: who gives it has seen them.
     pub version: Version,
-    /// What is in force meanwhile.
+    /// What is applied meanwhile.
     pub in_force: String,
     /// The shown one first.
     pub versions: Vec<ConflictVersion>,

@@ -162,7 +162,7 @@ pub struct DomainStatus {
     pub attached: usize,
     /// How many of them are programmed on this node.
     pub here: usize,
-    /// Whether what this node holds of the domain is in force in its datapath.
+    /// Whether what this node holds of the domain is applied in its datapath.
     pub programmed: bool,
     /// Digest over the domain's records: equal on two nodes exactly if they hold the same.
     pub digest: String,
@@ -224,7 +224,7 @@ pub struct Connections {
     pub established: usize,
     /// All other connections.
     pub half_open: usize,
-    /// Decisions that are remembered.
+    /// Flow cache entries.
     pub flows: usize,
     /// Connections since the start of the datapath that found the table of established ones full, and went on without
     /// being in it.

@@ -38,7 +38,7 @@ pub struct ObjectStatus {
     pub author: String,
     /// Versions that were written at the same time and disagree; 1 unless there is a conflict.
     pub versions: usize,
-    /// Why it is not (wholly) in force.
+    /// Why it is not fully applied.
     pub conditions: Vec<Condition>,
     /// An endpoint's addresses: fixed, computed and claimed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -46,10 +46,10 @@ pub struct ObjectStatus {
     /// Where an endpoint is attached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attachment: Option<Attachment>,
-    /// A network's VXLAN number in force; none where a condition says why.
+    /// A network's effective VNI; none where a condition says why.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vni: Option<u32>,
-    /// A network's MTU in force, in bytes: the interfaces of its workloads have it.
+    /// A network's effective MTU, in bytes: the interfaces of its workloads have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mtu: Option<u16>,
     /// Which hosts have it programmed; only in the answer about one object.
@@ -75,7 +75,7 @@ pub struct ObjectStatus {
     pub steps: Vec<StepStatus>,
 }
 
-/// Why an object is not (wholly) in force.
+/// Why an object is not fully applied.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub struct Condition {
     /// Stable, as `VniConflict`.
@@ -99,7 +99,7 @@ pub struct Attachment {
     pub binding: String,
 }
 
-/// Which hosts have something in force, by name.
+/// Which hosts have applied something, by name.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 pub struct Programmed {
     /// They have.
@@ -159,7 +159,7 @@ pub struct Applied {
     pub objects: Vec<AppliedObject>,
     /// What did not go as it should.
     pub warnings: Vec<String>,
-    /// With `wait`: which hosts have it in force.
+    /// With `wait`: which hosts have applied it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub programmed: Option<Programmed>,
     /// With `replicas`: how many other nodes have it on their disks.
@@ -230,7 +230,7 @@ pub struct Deleted {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields, default)]
 pub struct DescribeQuery {
-    /// Ask the hosts which of them have it in force; true unless given.
+    /// Ask the hosts which of them have applied it; true unless given.
     pub programmed: bool,
 }
 
@@ -267,7 +267,7 @@ pub struct DeleteQuery {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields, default)]
 pub struct RemoveQuery {
-    /// All objects that it ever wrote are void as well: for a node in others' hands.
+    /// All objects that it ever wrote are discarded as well: for a compromised node.
     pub disown: bool,
 }
 

@@ -131,7 +131,7 @@ impl Precondition {
         match text {
             "none" => Ok(Self::Absent),
             version => Self::version(version)
-                .map_err(|error| format!("{error}; or write none for an object that must not be there yet")),
+                .map_err(|error| format!("{error}; or write none for an object that must not exist yet")),
         }
     }
 }

@@ -11,7 +11,7 @@ pub enum ClusterCommand {
   fabricctl cluster upgrade --finish
 
 Upgrade the nodes one by one, in any order; each can be downgraded until the upgrade is finished. --finish raises the cluster
-version to the newest one that all nodes speak, which enables its kinds and fields and locks out older releases. Run it on an
+version to the newest one that all nodes support, which enables its kinds and fields and locks out older releases. Run it on an
 anchor, over the unix socket. It needs all nodes online (remove those that are gone) and cannot be undone.")]
     Upgrade {
         /// Raise the cluster version

@@ -185,7 +185,7 @@ that another domain now uses, or needs a version missing from this node's histor
 
 Every node shows the same conflicts. Resolve one with `resolve`, or by applying the object again.
 
-Writes from a removed node that never reached a quorum of anchors are discarded (void). Nodes that received them list
+Writes from a removed node that never reached a quorum of anchors are discarded. Nodes that received them list
 them, so that you can apply them again.")]
     Conflicts(ConflictsArgs),
 

@@ -119,7 +119,7 @@ impl Client {
 
     /// Writes a long answer into a file as it comes.
     pub(crate) async fn download(&self, path: &str, into: &mut impl io::Write) -> Result<(), Problem> {
-        let silent = |_| Problem::Silent(format!("nothing came within {} s", TIME_MAX.as_secs()));
+        let silent = |_| Problem::Silent(format!("no response within {} s", TIME_MAX.as_secs()));
         let (response, _driver) = timeout(TIME_MAX, self.send(Method::GET, path, Bytes::new(), None))
             .await
             .map_err(silent)??;
@@ -151,7 +151,7 @@ impl Client {
         let exchange = self.exchange(method, path, body, only_if);
         let (status, bytes) = match timeout(TIME_MAX, exchange).await {
             Ok(answer) => answer?,
-            Err(_) => return Err(Problem::Silent(format!("nothing came within {} s", TIME_MAX.as_secs()))),
+            Err(_) => return Err(Problem::Silent(format!("no response within {} s", TIME_MAX.as_secs()))),
         };
         if status.is_success() {
             return serde_json::from_slice(&bytes).map_err(|error| Problem::Silent(format!("not understood: {error}")));

@@ -32,7 +32,7 @@ pub(crate) async fn unix(socket: &Path) -> Result<Box<dyn Stream>, Problem> {
         Ok(stream) => Ok(Box::new(stream)),
         Err(error) => Err(match error.kind() {
             io::ErrorKind::PermissionDenied => Problem::Permission(socket.to_owned()),
-            io::ErrorKind::WouldBlock => Problem::Silent("too many others are waiting for it".to_owned()),
+            io::ErrorKind::WouldBlock => Problem::Silent("too many pending connections".to_owned()),
             _ => Problem::NoDaemon(socket.to_owned()),
         }),
     }
@@ -56,7 +56,7 @@ pub(crate) async fn https(api: &str, host: &str, port: u16, identity: &Identity)
     let tls = match timeout(CONNECT_MAX, handshake).await {
         Ok(Ok(tls)) => tls,
         Ok(Err(error)) => {
-            return Err(by_tls(api, &error).unwrap_or_else(|| Problem::Silent(format!("it speaks no TLS: {error}"))));
+            return Err(by_tls(api, &error).unwrap_or_else(|| Problem::Silent(format!("it does not use TLS: {error}"))));
         }
         Err(_) => return Err(Problem::Silent("the TLS handshake took too long".to_owned())),
     };
@@ -93,7 +93,7 @@ pub(crate) fn by_tls(api: &str, error: &(dyn Error + 'static)) -> Option<Problem
             api,
             why: match alert {
                 AlertDescription::CertificateExpired => "its certificate has expired by that node's clock".to_owned(),
-                AlertDescription::UnknownCA | AlertDescription::DecryptError => "it is of another cluster".to_owned(),
+                AlertDescription::UnknownCA | AlertDescription::DecryptError => "it belongs to another cluster".to_owned(),
                 other => format!("TLS alert {other:?}"),
             },
         }),

@@ -54,7 +54,7 @@ pub(super) async fn make(client: &Client, args: &BackupArgs) -> Result<Made, Pro
     }
     if !args.force && args.file.symlink_metadata().is_ok() {
         return Err(wrong(
-            "it is there already; name another file, or give --force".to_owned(),
+            "the file already exists; name another file, or give --force".to_owned(),
         ));
     }
     let draft = Draft::beside(&args.file).map_err(|error| wrong(error.to_string()))?;

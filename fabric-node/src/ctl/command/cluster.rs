@@ -30,12 +30,12 @@ pub(super) fn table(upgrade: &Upgrade) -> String {
     let rows = grid(&["NAME", "ID", "SOFTWARE", "WIRE", "STATE", "OBSTACLE"], rows);
     let agreed = format!("The cluster agreed on wire version {}.", upgrade.agreed);
     let next = match upgrade.next {
-        None => "This node speaks nothing newer.".to_owned(),
+        None => "This node supports nothing newer.".to_owned(),
         Some(next) if upgrade.nodes.iter().any(|node| node.obstacle.is_some()) => {
             format!("Version {next} is blocked: upgrade, bring back or remove those nodes.")
         }
         Some(next) => {
-            format!("All speak version {next}: `fabricctl cluster upgrade --finish` on the host of an anchor.")
+            format!("All nodes support version {next}: `fabricctl cluster upgrade --finish` on the host of an anchor.")
         }
     };
     format!("{rows}{agreed} {next}\n")

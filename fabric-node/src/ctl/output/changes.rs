@@ -34,7 +34,7 @@ fn called(kind: &str, domain: &str, name: &str) -> String {
 pub(crate) fn history(history: &History) -> String {
     let row = |entry: &HistoryEntry| {
         let state = match entry.state {
-            VersionState::Shown => "in force",
+            VersionState::Shown => "current",
             VersionState::Sibling => "conflict",
             VersionState::Replaced => NONE,
         };
@@ -57,7 +57,7 @@ pub(crate) fn history(history: &History) -> String {
     let header = ["TIME", "VERSION", "KIND", "NAME", "WHAT", "AUTHOR", "NODE", "STATE"];
     let table = grid(&header, history.entries.iter().map(row));
     match history.more {
-        true => table + "There are older ones: ask with a higher --limit, or for one object.\n",
+        true => table + "Older entries exist: raise --limit, or name one object.\n",
         false => table,
     }
 }
@@ -65,7 +65,7 @@ pub(crate) fn history(history: &History) -> String {
 pub(crate) fn diff(diff: &Diff) -> String {
     let mut text: String = diff.objects.iter().map(|object| unified(diff, object)).collect();
     for object in &diff.unknown {
-        text += &format!("{object}: what it was at {} is not known on this node\n", diff.at);
+        text += &format!("{object}: its state at {} is not known on this node\n", diff.at);
     }
     if diff.more {
         text += "The output is truncated: more objects differ.\n";
@@ -154,7 +154,7 @@ pub(crate) fn rolled_back(done: &RolledBack) -> String {
         objects,
     } = done;
     if objects.is_empty() {
-        return format!("Domain {domain} is as it was at {to}; nothing is to be done.\n");
+        return format!("Domain {domain} is as it was at {to}; nothing to do.\n");
     }
     let would = if *dry_run { " would be" } else { "" };
     let line = |object: &crate::api::types::changes::RolledBackObject| {
@@ -190,7 +190,7 @@ fn void(void: &[VoidVersion]) -> String {
         let what = match (it.deleted, &it.spec) {
             (true, _) => "deletes it",
             (false, Some(_)) => "writes it",
-            (false, None) => "writes it, as a later release does",
+            (false, None) => "writes it in a later release's format",
         };
         vec![
             called(&it.kind, &it.domain, &it.name),
@@ -206,7 +206,7 @@ fn void(void: &[VoidVersion]) -> String {
     body += "The nodes that accepted these writes were removed before a majority of the anchors saw them: the writes are \
      discarded.\nTo keep one, show it with `-o yaml` and apply it with `fabricctl apply -f FILE`.\nOther nodes may \
      list other writes.\n";
-    section("Void", &body)
+    section("Discarded", &body)
 }
 
 fn conflict(conflict: &Conflict) -> String {
@@ -222,7 +222,7 @@ fn conflict(conflict: &Conflict) -> String {
         let differs = match (index, it.deleted, it.differs.is_empty()) {
             (_, true, _) => "deletes it".to_owned(),
             (0, false, _) => "shown".to_owned(),
-            (_, false, true) => "in nothing that is read here".to_owned(),
+            (_, false, true) => "in no field that this release reads".to_owned(),
             (_, false, false) => it.differs.join(", "),
         };
         vec![
@@ -234,7 +234,7 @@ fn conflict(conflict: &Conflict) -> String {
         ]
     };
     let header = ["VERSION", "TIME", "AUTHOR", "NODE", "DIFFERS"];
-    let mut body = format!("Version:  {version}\nIn force: {in_force}\n");
+    let mut body = format!("Version:  {version}\nApplied:  {in_force}\n");
     body += &grid(&header, versions.iter().enumerate().map(row));
     let shown = versions.first().and_then(|version| version.spec.as_ref());
     for other in versions.iter().skip(1).filter(|other| other.spec.is_some()) {
@@ -248,7 +248,7 @@ fn conflict(conflict: &Conflict) -> String {
         _ => format!(" -d {domain}"),
     };
     body += &format!(
-        "Settle it with one of these:\n  fabricctl conflicts resolve {kind} {name}{place} --take VERSION\n  fabricctl apply -f FILE\n"
+        "Resolve it with one of these:\n  fabricctl conflicts resolve {kind} {name}{place} --take VERSION\n  fabricctl apply -f FILE\n"
     );
     section(&called(kind, domain, name), &body)
 }

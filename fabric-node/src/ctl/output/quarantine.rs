@@ -31,7 +31,7 @@ fn one(held: &Quarantined) -> String {
     let mut body = format!("Crashes: {crashes}\nSince:   {since}\nWhy:     {why}\nWritten last:\n");
     let header = ["KIND", "NAME", "TIME", "AUTHOR", "NODE"];
     body += &grid(&header, held.written_last.iter().map(row));
-    body += &format!("Change what is wrong with it, or: fabricctl quarantine release {domain}\n");
+    body += &format!("Fix its objects, or run: fabricctl quarantine release {domain}\n");
     section(&format!("Domain {domain}"), &body)
 }
 

@@ -316,14 +316,14 @@ pub(crate) fn some_notes() -> Vec<Vec<u8>> {
 }
 
 fn unwritten(path: &Path, error: &io::Error) {
-    tracing::warn!(path = %path.display(), %error, "what crashes is not noted");
+    tracing::warn!(path = %path.display(), %error, "cannot record crashes");
 }
 
 /// What a panic said.
 fn words(payload: &(dyn Any + Send)) -> String {
     let text = payload.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| payload.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "without words".to_owned())
+        .unwrap_or_else(|| "no message".to_owned())
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -95,7 +95,7 @@ impl Ledger {
         }
         for (node, whose) in [(signer.id(), "this node"), (asker, "the proposer")] {
             if now.seat(node).is_none() {
-                return Answer::Refused(format!("{whose} is no anchor in version {}", now.version()));
+                return Answer::Refused(format!("{whose} is not an anchor in version {}", now.version()));
             }
         }
         if self.version < version {

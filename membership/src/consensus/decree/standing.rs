@@ -68,13 +68,13 @@ pub enum Illegal {
     #[error("the cluster record changed meanwhile, or the change belongs to another cluster")]
     NotNext,
     /// Too few anchors sealed it.
-    #[error("{0} valid seals, {1} are needed")]
+    #[error("{0} valid signatures, {1} are needed")]
     Seals(usize, usize),
     /// The list has it.
     #[error("node {0} is an anchor already")]
     AnchorAlready(NodeId),
     /// The list has it not.
-    #[error("node {0} is no anchor")]
+    #[error("node {0} is not an anchor")]
     NoAnchor(NodeId),
     /// Nobody would be left to decide anything.
     #[error("node {0} is the only anchor: make another one first, with `fabricctl anchor add`")]
@@ -92,7 +92,7 @@ pub enum Illegal {
     #[error("a cluster trusts 1 to {ROOTS_MAX} roots of at most {ROOT_BYTES_MAX} bytes, each once")]
     Roots,
     /// Versions are raised one at a time, and never lowered.
-    #[error("the cluster speaks wire version {0}; {1} is not the next one")]
+    #[error("the cluster uses wire version {0}; {1} is not the next one")]
     Wire(u16, u16),
 }
 

@@ -55,7 +55,7 @@ pub(crate) enum Poison {
     #[error("it unpacks to more than {UNPACKED_MAX} bytes")]
     TooLarge,
     /// It is of another cluster's gossip.
-    #[error("it is of another cluster")]
+    #[error("it belongs to another cluster")]
     OtherCluster,
     /// It has keys and versions, which nodes here do not have.
     #[error("it contains unexpected gossip keys")]

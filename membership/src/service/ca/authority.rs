@@ -95,7 +95,7 @@ pub(crate) fn hand_over(state: &State, to: NodeId, root: Digest) -> Result<Bytes
     let said = postcard::to_slice(&(pem.as_str(), &authority.certificate()[..]), &mut answer);
     let length = said.map_err(|error| error.to_string())?.len();
     answer.truncate(length);
-    tracing::info!(node = %to, "the key of the cluster's authority was handed to an anchor");
+    tracing::info!(node = %to, "the cluster's CA key was handed to an anchor");
     Ok(Bytes::from_owner(answer))
 }
 
@@ -254,7 +254,7 @@ pub(crate) fn keep(state: &State, files: AuthorityFiles) -> Result<(), String> {
     state.home.keep_authority(&files).map_err(|error| error.to_string())?;
     let cluster = state.roster().cluster().id;
     state.add_authority(ready(cluster, files));
-    tracing::info!("this anchor holds the key of the cluster's authority");
+    tracing::info!("this anchor holds the cluster's CA key");
     Ok(())
 }
 
@@ -266,7 +266,7 @@ pub(crate) fn drop_all(state: &State) -> Result<(), String> {
     }
     state.home.drop_authorities().map_err(|error| error.to_string())?;
     state.keep_authorities(|_| false);
-    tracing::info!("this node is no anchor any more; the key of the cluster's authority was deleted");
+    tracing::info!("this node is no longer an anchor; the cluster's CA key was deleted");
     Ok(())
 }
 

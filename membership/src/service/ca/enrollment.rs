@@ -163,7 +163,7 @@ async fn admit(state: Arc<State>, mesh: &Mesh, applicant: Applicant) -> Result<B
     let agreed_on = state.roster().standing().wire();
     if let Err(apart) = state.wire.common(applicant.wire, agreed_on) {
         let why = format!(
-            "the cluster speaks wire version {agreed_on}, this anchor {}, and the one that joins {}: upgrade it",
+            "the cluster uses wire version {agreed_on}, this anchor {}, and the one that joins {}: upgrade it",
             apart.ours, apart.theirs
         );
         return Err(Denied::Failed(why));
@@ -309,7 +309,7 @@ fn name_of(state: &State, node: NodeId) -> Option<Label> {
 pub(crate) fn renew(state: &State, key: &[u8; 32]) -> Result<Bytes, Denied> {
     let (node, cluster) = (NodeId::of_key(key), state.roster().cluster().clone());
     let authority = authority(state, &cluster).ok_or_else(|| {
-        Denied::Failed("this node is no anchor, or does not hold the cluster's CA key yet".to_owned())
+        Denied::Failed("this node is not an anchor, or does not hold the cluster's CA key yet".to_owned())
     })?;
     if state.roster().standing().removed().contains_key(&node) {
         return Err(Denied::Removed(node));

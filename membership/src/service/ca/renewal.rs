@@ -200,7 +200,7 @@ async fn at_the_door(
                 reconfigure::learn(state, &anchors.decrees).await;
                 follow(state, mesh);
                 *hints = anchors.addresses;
-                return Err("it is no anchor".to_owned());
+                return Err("it is not an anchor".to_owned());
             }
             Err(error) => why = format!("{address}: {error}"),
         }

@@ -78,7 +78,7 @@ impl Warden {
                 if self.standing.is_multiple_of(STANDING_TICKS) {
                     state.note(
                         "anchor-not-seated",
-                        format!("this anchor witnesses no addresses: {why}"),
+                        format!("this anchor cannot confirm address claims: {why}"),
                     );
                 }
             }

@@ -67,7 +67,7 @@ pub enum DecreeError {
     NotReady(NodeId),
     /// Some member is not there, or would not understand what the others say then.
     #[error(
-        "not all members can speak wire version {version}: {who}; upgrade them, and start or remove those that are \
+        "not all members support wire version {version}: {who}; upgrade them, and start or remove those that are \
          offline"
     )]
     Unspoken {
@@ -78,7 +78,7 @@ pub enum DecreeError {
     },
     /// There is nothing newer.
     #[error(
-        "the cluster speaks wire version {0}, and this node speaks nothing newer: upgrade its software first, or raise `max` under [wire]"
+        "the cluster uses wire version {0}, and this node supports nothing newer: upgrade its software first, or raise `max` under [wire]"
     )]
     Newest(u16),
     /// Those that would be left could not decide anything.
@@ -358,7 +358,7 @@ async fn propose(
         let answer = match answer {
             Ok(answer) => answer,
             Err(why) => {
-                tracing::debug!(anchor = %node, "a decree was not answered: {why}");
+                tracing::debug!(anchor = %node, "a configuration change was not answered: {why}");
                 continue;
             }
         };

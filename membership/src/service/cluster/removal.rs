@@ -291,7 +291,7 @@ pub(crate) fn keep_void(state: &Arc<State>, version: Signed<Intent>) {
             let Some(next) = next else { return };
             let kept = state.disk.run(move |store| store.keep_void(&next)).await;
             if let Err(error) = kept {
-                tracing::debug!("void versions were not kept: {error}");
+                tracing::debug!("cannot save the list of discarded writes: {error}");
             }
         }
     });

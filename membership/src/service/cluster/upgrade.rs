@@ -111,7 +111,7 @@ fn unspoken(record: &NodeRecord, version: u16) -> Option<String> {
 /// would not understand the others then.
 pub(crate) fn objection(state: &State, version: u16) -> Option<String> {
     if !state.wire.speaks(version) {
-        return Some(format!("anchor {} speaks wire version {}", state.own(), state.wire));
+        return Some(format!("anchor {} supports wire version {}", state.own(), state.wire));
     }
     let roster = state.roster();
     let members = roster.members(&Default::default());
@@ -192,7 +192,7 @@ mod tests {
         a.add_anchor("two").await.unwrap();
 
         let refused = raise(&a.0.state, &a.0.mesh, 2).await;
-        let said = format!("anchor {} speaks wire version 1", b.id());
+        let said = format!("anchor {} supports wire version 1", b.id());
         assert!(
             matches!(&refused, Err(DecreeError::Refused(why)) if *why == said),
             "{refused:?}"

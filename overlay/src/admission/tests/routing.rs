@@ -26,7 +26,7 @@ fn routers_and_sources_among_other_objects() {
     let given_mac = format!(
         "{{kind: Endpoint, domain: red, name: e, spec: {{network: dmz, mac: '{mac}', addresses: [10.1.0.8]}}}}"
     );
-    let of_router = format!("0 spec.mac: {mac} is router core's");
+    let of_router = format!("0 spec.mac: {mac} belongs to router core");
     let table: &[(&str, &[&str])] = &[
         (
             "{kind: Router, domain: red, name: r, spec: {networks: [lan, wan]}}",
@@ -51,8 +51,8 @@ fn routers_and_sources_among_other_objects() {
         (
             "{kind: Endpoint, domain: red, name: e, spec: {network: dmz, addresses: [10.1.0.8], allowedAddresses: [10.1.0.1, 10.1.0.0/25, 10.1.0.128/25, 10.1.0.9, 10.1.0.7/32, 10.7.0.0/16]}}",
             &[
-                "0 spec.allowedAddresses: 10.1.0.0/25 holds 10.1.0.1, which is kept for the gateway of 10.1.0.0/24",
-                "0 spec.allowedAddresses: 10.1.0.1 holds 10.1.0.1, which is kept for the gateway of 10.1.0.0/24",
+                "0 spec.allowedAddresses: 10.1.0.0/25 holds 10.1.0.1, which is reserved for the gateway of 10.1.0.0/24",
+                "0 spec.allowedAddresses: 10.1.0.1 holds 10.1.0.1, which is reserved for the gateway of 10.1.0.0/24",
                 "0 spec.allowedAddresses: 10.1.0.9 is endpoint out's",
             ],
         ),

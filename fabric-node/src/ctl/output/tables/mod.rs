@@ -316,7 +316,7 @@ pub(crate) fn object(object: &Object) -> String {
     if status.versions > 1 {
         let counts = match object.kind.as_str() {
             "SecurityPolicy" => "this one is shown, but only traffic that all of them allow is permitted",
-            _ => "this one counts",
+            _ => "this one is used",
         };
         let versions = status.versions;
         let words =
@@ -335,7 +335,7 @@ pub(crate) fn object(object: &Object) -> String {
         lines.extend([("VNI", number(status.vni)), ("MTU", number(status.mtu))]);
     }
     if let Some(programmed) = &status.programmed {
-        lines.push(("In force", in_force(programmed)));
+        lines.push(("Applied", in_force(programmed)));
     }
     let conditions = status
         .conditions

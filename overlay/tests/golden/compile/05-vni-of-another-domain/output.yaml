@@ -6,9 +6,9 @@ alpha:
   hosts: {}
   conditions:
     Network lan:
-    - 'VniConflict: VNI 7 belongs to network red/lan, which is older: nothing is forwarded here; apply this network again without spec.vni to give it another one'
+    - 'VniConflict: VNI 7 belongs to network red/lan, which is older: its traffic is dropped; apply this network again without spec.vni to give it another one'
     Endpoint web:
-    - 'NetworkDenied: its network lan is not in force'
+    - 'NetworkDenied: its network lan is not applied'
 beta:
   domain: blue, Allow
   networks:
@@ -29,9 +29,9 @@ beta:
   hosts: {}
   conditions:
     Network lan:
-    - 'VniConflict: VNI 7 belongs to network red/lan, which is older: nothing is forwarded here; apply this network again without spec.vni to give it another one'
+    - 'VniConflict: VNI 7 belongs to network red/lan, which is older: its traffic is dropped; apply this network again without spec.vni to give it another one'
     Endpoint web:
-    - 'NetworkDenied: its network lan is not in force'
+    - 'NetworkDenied: its network lan is not applied'
 gamma:
   domain: blue, Allow
   networks: {}
@@ -40,6 +40,6 @@ gamma:
   hosts: {}
   conditions:
     Network lan:
-    - 'VniConflict: VNI 7 belongs to network red/lan, which is older: nothing is forwarded here; apply this network again without spec.vni to give it another one'
+    - 'VniConflict: VNI 7 belongs to network red/lan, which is older: its traffic is dropped; apply this network again without spec.vni to give it another one'
     Endpoint web:
-    - 'NetworkDenied: its network lan is not in force'
+    - 'NetworkDenied: its network lan is not applied'

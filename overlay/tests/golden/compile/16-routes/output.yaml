@@ -61,9 +61,9 @@ alpha:
     - 'HopMissing: 10.0.1.66, a next hop to 192.168.5.0/24, is the address of no attached endpoint in its networks: it is not used; attach that endpoint or change spec.routes'
     - 'HopMissing: 10.0.1.9, a next hop to 0.0.0.0/0, is the address of no attached endpoint in its networks: it is not used; attach that endpoint or change spec.routes'
     - 'HopMissing: 10.0.7.7, a next hop to 192.168.5.0/24, is the address of no attached endpoint in its networks: it is not used; attach that endpoint or change spec.routes'
-    - 'NetworkDenied: its network gone is not in force'
-    - 'NoNetwork: there is no network missing: only the others are joined; apply it, or take it out of spec.networks'
-    - 'RouteShadowed: the route to 10.0.1.0/24 is not used: it duplicates a connected subnet; take it out of spec.routes'
+    - 'NetworkDenied: its network gone is not applied'
+    - 'NoNetwork: there is no network missing: only the others are joined; apply it, or remove it from spec.networks'
+    - 'RouteShadowed: the route to 10.0.1.0/24 is not used: it duplicates a connected subnet; remove it from spec.routes'
     - 'RouteUnreachable: there is no next hop to 192.168.5.0/24: its packets are refused; attach an endpoint that has one of the addresses in `via`'
 beta:
   domain: red, Allow
@@ -128,7 +128,7 @@ beta:
     - 'HopMissing: 10.0.1.66, a next hop to 192.168.5.0/24, is the address of no attached endpoint in its networks: it is not used; attach that endpoint or change spec.routes'
     - 'HopMissing: 10.0.1.9, a next hop to 0.0.0.0/0, is the address of no attached endpoint in its networks: it is not used; attach that endpoint or change spec.routes'
     - 'HopMissing: 10.0.7.7, a next hop to 192.168.5.0/24, is the address of no attached endpoint in its networks: it is not used; attach that endpoint or change spec.routes'
-    - 'NetworkDenied: its network gone is not in force'
-    - 'NoNetwork: there is no network missing: only the others are joined; apply it, or take it out of spec.networks'
-    - 'RouteShadowed: the route to 10.0.1.0/24 is not used: it duplicates a connected subnet; take it out of spec.routes'
+    - 'NetworkDenied: its network gone is not applied'
+    - 'NoNetwork: there is no network missing: only the others are joined; apply it, or remove it from spec.networks'
+    - 'RouteShadowed: the route to 10.0.1.0/24 is not used: it duplicates a connected subnet; remove it from spec.routes'
     - 'RouteUnreachable: there is no next hop to 192.168.5.0/24: its packets are refused; attach an endpoint that has one of the addresses in `via`'

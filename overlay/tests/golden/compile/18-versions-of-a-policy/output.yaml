@@ -28,6 +28,6 @@ alpha:
   hosts: {}
   conditions:
     SecurityPolicy apart:
-    - 'Conflict: 2 versions were written at the same time: it denies what any of them denies and allows only what all allow; apply it again to settle it'
+    - 'Conflict: 2 versions were written at the same time: it denies what any of them denies and allows only what all allow; apply it again to resolve this'
     SecurityPolicy same:
-    - 'Conflict: 2 versions were written at the same time: it denies what any of them denies and allows only what all allow; apply it again to settle it'
+    - 'Conflict: 2 versions were written at the same time: it denies what any of them denies and allows only what all allow; apply it again to resolve this'
