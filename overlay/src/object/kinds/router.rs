@@ -242,11 +242,14 @@ impl From<Hops> for Vec<IpAddr> {
 #[schema(as = StaticRoute)]
 #[serde(deny_unknown_fields)]
 struct Raw {
+    /// The destination prefix.
     #[schema(value_type = String)]
     prefix: Prefix,
+    /// Next hops: addresses of endpoints in the router's networks.
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Vec<String>)]
     via: Option<Hops>,
+    /// If true, packets to the prefix are dropped.
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = bool)]
     blackhole: Option<bool>,

@@ -87,14 +87,18 @@ impl Rules {
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct Raw {
+    /// From 0 to 65535; 1000 if unset. Higher priorities are evaluated first, equal ones in name order.
     #[serde(default, deserialize_with = "optional")]
     #[schema(value_type = u16)]
     priority: Option<u64>,
+    /// Selects the endpoints that the policy applies to; `{}` selects all.
     #[serde(deserialize_with = "present")]
     applies_to: Selector,
+    /// Rules for connections to the selected endpoints, evaluated in order.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<rule::Raw>)]
     ingress: Vec<Ingress>,
+    /// Rules for connections from the selected endpoints, evaluated in order.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<rule::Raw>)]
     egress: Vec<Egress>,

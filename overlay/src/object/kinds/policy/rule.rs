@@ -111,9 +111,11 @@ pub enum Traffic {
 #[schema(as = PolicyPeer)]
 #[serde(deny_unknown_fields)]
 struct RawPeer {
+    /// Selects endpoints of the domain by label.
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Selector)]
     selector: Option<Selector>,
+    /// IPv4 and IPv6 prefixes.
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Vec<String>)]
     cidrs: Option<Cidrs>,
@@ -146,25 +148,33 @@ impl From<Peer> for RawPeer {
 #[schema(as = PolicyRule)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct Raw {
+    /// The action for matching connections; `audit` counts them and continues with the next rule.
     action: Action,
+    /// The source, in ingress rules only; any if unset.
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = RawPeer)]
     from: Option<Peer>,
+    /// The destination, in egress rules only; any if unset.
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = RawPeer)]
     to: Option<Peer>,
+    /// One of any, tcp, udp, sctp, icmp and icmpv6, or an IP protocol number; any if unset.
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Value)]
     protocol: Option<Scalar>,
+    /// TCP, UDP or SCTP destination ports, or ranges such as 8000-8999; all if unset.
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Vec<Value>)]
     ports: Option<Vec<PortRange>>,
+    /// The ICMP type, with protocol icmp; all if unset.
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u8)]
     icmp_type: Option<u64>,
+    /// The ICMP code, which requires `icmpType`; all if unset.
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u8)]
     icmp_code: Option<u64>,
+    /// A free-form description.
     #[serde(default, skip_serializing_if = "Description::is_empty")]
     #[schema(value_type = String)]
     description: Description,

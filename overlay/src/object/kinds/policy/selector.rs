@@ -156,9 +156,12 @@ impl Deref for Values {
 #[schema(as = Requirement)]
 #[serde(deny_unknown_fields)]
 struct Raw {
+    /// The label key.
     #[schema(value_type = String)]
     key: LabelKey,
+    /// How the label is tested.
     operator: Operator,
+    /// The label values; required for In and NotIn, not allowed otherwise.
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Vec<String>)]
     values: Option<Vec<LabelValue>>,
