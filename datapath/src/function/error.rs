@@ -15,7 +15,9 @@ pub enum FunctionError {
     #[error("nothing of the domain {0} is on this host: attach one of its endpoints here first")]
     NoDomain(DomainName),
     /// No such function.
-    #[error("the domain {domain} has no function {name} on this host: see `fabricctl function list`")]
+    #[error(
+        "the domain {domain} has no function {name} on this host: see `fabricctl function list`, or use `fabricctl delete function` for a pushed function"
+    )]
     NoFunction {
         /// The domain.
         domain: DomainName,

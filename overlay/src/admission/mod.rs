@@ -13,6 +13,7 @@ pub mod delete;
 mod edge;
 mod edge_fault;
 mod fill;
+pub mod hazards;
 mod holders;
 pub mod order;
 pub mod privilege;

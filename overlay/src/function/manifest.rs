@@ -14,6 +14,7 @@ const ITEMS_MAX: usize = 16;
 /// The content of `function.yaml`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(as = PackageManifest)]
 pub struct FunctionManifest {
     /// The author's name for it.
     #[schema(value_type = String)]

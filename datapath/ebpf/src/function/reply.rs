@@ -17,8 +17,15 @@ use crate::base::walk::{IP_EXTENDED, IP_FRAGMENT, Walk};
 /// A checksum that adds nothing, whether or not the kernel offloads it. In UDP, 0 would mean that there is none.
 const EMPTY_SUM: u16 = 0xffff;
 
+/// Whether the reply is a RST for a connection that the destination knows too.
+#[inline(always)]
+pub fn resets_both(headers: &Headers, context: &Context) -> bool {
+    headers.protocol == protocol::TCP && u32::from(headers.tcp_flags) & ACK != 0 && context.reply_length == 0
+}
+
+/// Addresses it `back` to the sender, or else to the destination. The former may follow the latter.
 #[inline(never)]
-pub fn build(packet: &mut Packet, walk: &Walk, context: &mut Context) -> Result<(), Reason> {
+pub fn build(packet: &mut Packet, walk: &Walk, context: &mut Context, back: bool) -> Result<(), Reason> {
     let (headers, payload) = (&walk.leg.headers, context.reply_length);
     let header = match headers.protocol {
         _ if walk.leg.then == FLOOD || walk.ip.is(IP_FRAGMENT | IP_EXTENDED) => return Err(Reason::Function),
@@ -28,7 +35,7 @@ pub fn build(packet: &mut Packet, walk: &Walk, context: &mut Context) -> Result<
     };
     let (offset, length) = (u32::from(headers.transport), header + payload);
     packet.resize((offset + length) as usize)?;
-    transport(packet, headers, payload)?;
+    transport(packet, headers, payload, back)?;
     let mut total = 0;
     if payload != 0 {
         packet.store(offset + header, payload, &context.reply)?;
@@ -37,7 +44,7 @@ pub fn build(packet: &mut Packet, walk: &Walk, context: &mut Context) -> Result<
     total += u64::from(sum(packet, offset, header, &mut context.edits[0].bytes)?);
     add_to_checksum(packet, headers, total, 0)?;
     add_to_checksum(packet, headers, pseudo_header(headers, length), BPF_F_PSEUDO_HDR)?;
-    network(packet, headers, length as u16, &mut context.edits[0].bytes)
+    network(packet, headers, length as u16, &mut context.edits[0].bytes, back)
 }
 
 #[inline(never)]
@@ -50,7 +57,7 @@ fn pseudo_header(headers: &Headers, length: u32) -> u64 {
 }
 
 #[inline(always)]
-fn transport(packet: &mut Packet, headers: &Headers, payload: u32) -> Result<(), Reason> {
+fn transport(packet: &mut Packet, headers: &Headers, payload: u32, back: bool) -> Result<(), Reason> {
     let offset = usize::from(headers.transport as u8);
     if headers.protocol == protocol::UDP {
         let udp = packet.at_mut::<Udp>(offset)?;
@@ -60,9 +67,11 @@ fn transport(packet: &mut Packet, headers: &Headers, payload: u32) -> Result<(),
     }
     let (tcp, flags) = (packet.at_mut::<Tcp>(offset)?, u32::from(headers.tcp_flags));
     let received = headers.length - u32::from(headers.payload) + u32::from(flags & (SYN | FIN) != 0);
-    swap(&mut tcp.source, &mut tcp.destination);
-    tcp.sequence = if flags & ACK != 0 { tcp.acknowledgement } else { 0 };
-    tcp.acknowledgement = headers.tcp_sequence.wrapping_add(received).to_be();
+    if back {
+        swap(&mut tcp.source, &mut tcp.destination);
+        tcp.sequence = if flags & ACK != 0 { tcp.acknowledgement } else { 0 };
+        tcp.acknowledgement = headers.tcp_sequence.wrapping_add(received).to_be();
+    }
     (tcp.offset, tcp.flags) = (5 << 4, (ACK | if payload == 0 { RST } else { FIN }) as u8);
     (tcp.checksum, tcp.urgent) = (EMPTY_SUM, 0);
     Ok(())
@@ -70,17 +79,29 @@ fn transport(packet: &mut Packet, headers: &Headers, payload: u32) -> Result<(),
 
 /// The TTL counts down, so that two functions cannot answer each other for ever.
 #[inline(never)]
-fn network(packet: &mut Packet, headers: &Headers, length: u16, buffer: &mut [u8; 32]) -> Result<(), Reason> {
+fn network(
+    packet: &mut Packet,
+    headers: &Headers,
+    length: u16,
+    buffer: &mut [u8; 32],
+    back: bool,
+) -> Result<(), Reason> {
     let frame = packet.at_mut::<Ethernet>(0)?;
-    (frame.source, frame.destination) = (frame.destination, frame.source);
+    if back {
+        (frame.source, frame.destination) = (frame.destination, frame.source);
+    }
     if headers.ip_version == 6 {
         let ip = packet.at_mut::<Ipv6>(ETHERNET)?;
-        (ip.source, ip.destination) = (aligned(&headers.destination), aligned(&headers.source));
+        if back {
+            (ip.source, ip.destination) = (aligned(&headers.destination), aligned(&headers.source));
+        }
         (ip.payload_length, ip.hop_limit) = (length.to_be(), ip.hop_limit.checked_sub(1).ok_or(Reason::Function)?);
         return Ok(());
     }
     let ip = packet.at_mut::<Ipv4>(ETHERNET)?;
-    swap(&mut ip.source, &mut ip.destination);
+    if back {
+        swap(&mut ip.source, &mut ip.destination);
+    }
     ip.total_length = (length + size_of::<Ipv4>() as u16).to_be();
     (ip.ttl, ip.checksum) = (ip.ttl.checked_sub(1).ok_or(Reason::Function)?, 0);
     let checksum = !sum(packet, ETHERNET as u32, size_of::<Ipv4>() as u32, buffer)?;

@@ -60,7 +60,14 @@ fn try_steps(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
         (NEXT, _) => service::take(packet, walk, KIND_DNS),
         (STEER, _) => transit::enter(packet, walk, STEP),
         (REPLY, then) => {
-            reply::build(packet, walk, context).map_err(|_| Reason::Function)?;
+            if matches!(then, EMIT | DELIVER) && reply::resets_both(&walk.leg.headers, context) {
+                reply::build(packet, walk, context, false).map_err(|_| Reason::Function)?;
+                match then {
+                    EMIT => queue_copy(packet, walk, MARK_RESUME | walk.leg.slot, BPF_F_INGRESS),
+                    _ => queue_copy(packet, walk, settings.mark, 0),
+                }
+            }
+            reply::build(packet, walk, context, true).map_err(|_| Reason::Function)?;
             drop::count(walk.owner, Reason::Function, walk.leg.headers.length);
             if then != DELIVER {
                 return deliver::back(packet, settings);
@@ -174,18 +181,18 @@ fn obey(packet: &mut Packet, walk: &mut Walk, context: &mut Context, step: &Step
         return FAILED;
     }
     if verdict == MIRROR && leg.headers.ip_version != 0 {
-        mirror(packet, walk);
+        call::restore(packet.skb(), &walk.pending);
+        queue_copy(packet, walk, MARK_MIRROR | walk.leg.slot, BPF_F_INGRESS);
     }
     NEXT
 }
 
-/// Queues a copy on the endpoint's interface, from where `detour` takes it.
+/// Queues a copy on the endpoint's interface, whose hook acts on the mark.
 #[inline(always)]
-fn mirror(packet: &mut Packet, walk: &Walk) {
-    call::restore(packet.skb(), &walk.pending);
-    packet.set_mark(MARK_MIRROR | walk.leg.slot);
+fn queue_copy(packet: &mut Packet, walk: &Walk, mark: u32, flags: u32) {
+    packet.set_mark(mark);
     // SAFETY: the context is the program's own.
-    if unsafe { bpf_clone_redirect(packet.skb(), legs::interface(walk), BPF_F_INGRESS.into()) } != 0 {
+    if unsafe { bpf_clone_redirect(packet.skb(), legs::interface(walk), flags.into()) } != 0 {
         drop::count(walk.owner, Reason::Kernel, packet.len());
     }
 }

@@ -21,7 +21,7 @@ pub(super) async fn list(State(daemon): Daemon, uri: Uri) -> Answer<Conflicts> {
 /// Resolves a conflict by writing one of its versions again, superseding all of them.
 #[utoipa::path(post, path = "/v1/domains/{domain}/{kind}/{name}/resolve", request_body = Resolve,
     params(("domain" = String, Path), ("kind" = String, Path), ("name" = String, Path),
-        ("If-Match" = Option<String>, Header, description = "only if nothing came to these versions",
+        ("If-Match" = Option<String>, Header, description = "only if the conflicting versions are unchanged",
             pattern = "^([*]|\"v[0-9a-f]{16}\")$")),
     responses((status = 200, body = Resolved), (status = 404, body = ApiError),
         (status = 409, body = ApiError, description = "there is no conflict, or the version cannot be taken"),

@@ -296,7 +296,7 @@ pub(super) async fn delete(
 #[utoipa::path(post, path = "/v1/apply", request_body = Apply,
     params(ApplyQuery, ("If-Match" = Option<String>, Header, description = "write only over this version",
             pattern = "^([*]|\"v[0-9a-f]{16}\")$"),
-        ("If-None-Match" = Option<String>, Header, description = "`*`: write only if it is not there", pattern = "^[*]$")),
+        ("If-None-Match" = Option<String>, Header, description = "`*`: write only if it does not exist", pattern = "^[*]$")),
     responses((status = 200, body = Applied), (status = 422, body = ApiError, description = "a manifest is invalid"),
         (status = 412, body = ApiError, description = "an object has another version; `details` has the current one")))]
 pub(super) async fn apply(

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use membership::id::Label;
 use overlay::admission::order::{self, Batches};
-use overlay::admission::{self, Change, DeleteError, Outcome, Verdicts, selectors};
+use overlay::admission::{self, Change, DeleteError, Outcome, Verdicts, hazards, selectors};
 use overlay::catalogue::{Catalogue, Contents};
 use overlay::manifest::Document;
 use overlay::name::DomainName;
@@ -107,6 +107,11 @@ impl Plan {
                 )
             })
             .collect();
+        warnings.extend(
+            hazards::of(&self.before, &self.changes)
+                .iter()
+                .map(|it| format!("domain {domain}: {it}")),
+        );
         if self.order.fenced && !self.before.endpoints.is_empty() {
             warnings.push(format!("domain {domain}: more than one batch of changes affects policy, so its traffic is denied while they are written"));
         }
