@@ -4,7 +4,7 @@
 set -euo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-for part in say toolchain state net daemon demo outside fault vm; do
+for part in say toolchain state net daemon demo outside chain fault vm; do
     # shellcheck source=/dev/null
     source "$repo/deploy/lab/$part.sh"
 done
@@ -14,7 +14,7 @@ usage() {
 usage: lab.sh [--id LAB] COMMAND
   up [--hosts 3] [--underlay ipv4|ipv6|routed|cable] [--cluster-version N] [--empty]
                                           install what is missing, build, make hosts fab1…, show the demo;
-                                          without options, also a gateway and a load balancer; --empty: no demo
+                                          without options, also a gateway, a load balancer and a chain; --empty: no demo
   vm                                      boot a QEMU guest with DHCP and DNS, and live-migrate it during a download;
                                           uses the lab if it is up, otherwise a temporary one
   exec HOST -- CMD…                       run CMD in the host's namespace, FABRIC_API set, our binaries on the path

@@ -31,7 +31,7 @@ USAGE
 # Compilers, the eBPF side's standard library, what the linkers link, what etcd's messages are generated with.
 readonly -a BUILD=(ca-certificates git gcc g++ libc6-dev make clang
     rustc-web cargo-web rust-web-src libstd-rust-web-dev zlib1g-dev libzstd-dev protobuf-compiler libprotobuf-dev)
-readonly -a LAB=(iproute2 nftables iputils-ping jq procps curl nginx-light)
+readonly -a LAB=(iproute2 nftables iputils-ping jq procps curl openssl nginx-light)
 readonly -a TESTS=(tcpdump tshark ethtool openvswitch-switch etcd-server bpftool xz-utils
     shellcheck python3 isc-dhcp-client dhcpcd-base bind9-dnsutils dnsmasq-base keepalived podman runc)
 readonly -a BENCH=(iperf3 sockperf ethtool bpftool dnsperf dnsmasq-base)

@@ -55,3 +55,10 @@ spec:
   network: lan
   addresses: [10.0.0.13]
   labels: { app: web }
+---
+kind: Endpoint
+domain: green
+name: job-1
+spec:
+  network: lan
+  addresses: [10.0.0.11]

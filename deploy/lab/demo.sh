@@ -127,6 +127,7 @@ show_demo() {
     ! exists outside || show_outside
     echo "fabricctl status on fab2:"
     fabricctl fab2 status | sed 's/^/  /' || failed=yes
+    ! exists outside || show_chain
     [[ -z $failed ]]
 }
 

@@ -4,11 +4,11 @@
 
 make_outside() {
     local host
-    if (($(fabricctl fab1 cluster upgrade -o json | jq '.agreed // 0') + 0 < 5)); then
+    if (($(cluster_version) + 0 < 5)); then
         say "skipping the gateway and the load balancer: they need cluster version 5"
         return
     fi
-    hash nginx curl || die "the demo needs nginx and curl; install them with: $repo/deploy/setup.sh"
+    hash nginx curl openssl || die "the demo needs nginx, curl and openssl; install them with: $repo/deploy/setup.sh"
     say "applying deploy/examples/outside.yaml on fab1"
     make_namespace outside
     # Without an address of its own, a bridge changes its MAC address when a port goes.
@@ -19,10 +19,15 @@ make_outside() {
     done
     start_nginx outside
     fabricctl fab1 apply --wait -f "$repo/deploy/examples/outside.yaml" >&2 || die "the gateway's objects were refused"
+    attach green job-1 fab1
     for host in fab2 fab3; do
         attach green "web-${host#fab}" "$host"
         start_nginx "green-web-${host#fab}"
     done
+}
+
+cluster_version() {
+    fabricctl fab1 cluster upgrade -o json | jq '.agreed // 0'
 }
 
 plug_outside() {
@@ -30,11 +35,13 @@ plug_outside() {
     ip -n "$(namespace "$1")" link set ext0 up
 }
 
-# start_nginx NAME: serves a page with that name and the client's address.
+# start_nginx NAME: serves a page with that name and the client's address, over HTTP and HTTPS.
 start_nginx() {
     local dir
     dir=$(state)/nginx/$1
     mkdir -p "$dir"
+    openssl req -x509 -newkey ed25519 -nodes -subj "/CN=$1" -keyout "$dir/key" -out "$dir/certificate" 2>"$dir/log" ||
+        die "openssl made no certificate: $(<"$dir/log")"
     cat >"$dir/nginx.conf" <<CONF
 daemon off;
 master_process off;
@@ -43,7 +50,9 @@ events {}
 http {
     access_log off;
     $(printf '%s_temp_path temp; ' client_body proxy fastcgi scgi uwsgi)
-    server { return 200 "$1 sees \$remote_addr\n"; }
+    ssl_certificate certificate;
+    ssl_certificate_key key;
+    server { listen 80; listen 443 ssl; return 200 "$1 sees \$remote_addr\n"; }
 }
 CONF
     setsid nsenter --net="/run/netns/$(namespace "$1")" nginx -p "$dir" -c nginx.conf </dev/null >"$dir/log" 2>&1 9>&- &
