@@ -8,7 +8,7 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 source "$repo/deploy/lab/say.sh"
 # shellcheck source=deploy/lab/toolchain.sh
 source "$repo/deploy/lab/toolchain.sh"
-for part in ways traffic offload kernel tools functions fleet scale report overview datapath state goals workloads apply services translation; do
+for part in ways traffic offload kernel tools functions fleet scale report overview datapath state goals workloads apply services translation chains; do
     # shellcheck source=/dev/null
     source "$repo/tests/bench/$part.sh"
 done
@@ -22,6 +22,7 @@ usage: tests/bench.sh [--rounds 5] [--seconds 3] [--json FILE]
        tests/bench.sh state [OPTION…]        the same of replicated state and membership; see state --help
        tests/bench.sh workloads [OPTION…]    migration, failover, DHCP, DNS, CNI, large applies; see workloads --help
        tests/bench.sh services [OPTION…]     gateways, NAT and load balancers; see services --help
+       tests/bench.sh functions [OPTION…]    functions and appliances in chains; see functions --help
 Prints medians and ratios of a raw veth, the kernel's bridge and vxlan device, and the fabric: one TCP flow (iperf3), TCP
 and UDP request-response (sockperf), 64-byte UDP packets received (sockperf). All are rates: more is better.
 Environment: FABRIC_BIN=DIR uses built binaries.
@@ -54,6 +55,7 @@ main() {
         state) shift && state "$@" ;;
         workloads) shift && workloads "$@" ;;
         services) shift && services "$@" ;;
+        functions) shift && chains "$@" ;;
         *) overview "$@" ;;
     esac
 }

@@ -1,6 +1,41 @@
 # shellcheck shell=bash
 # Reports samples of the form "name value" beside goals of the form "name comparison goal description".
-# shellcheck disable=SC2154 # set by bench.sh and the caller
+# shellcheck disable=SC2154,SC2034 # set by bench.sh and the caller, or for them
+
+# prepare_rows GROUP 'ROW…' OPTION…: reads the options into the caller's variables, and installs the tools.
+prepare_rows() {
+    local group=$1 known=$2 row
+    shift 2
+    rounds=5 seconds=1
+    while (($#)); do
+        case $1 in
+            --rows | --json | --markdown | --rounds | --seconds) need_value "$@" ;;
+            -h | --help) "${group}_usage" && exit 0 ;;
+            *) "${group}_usage" >&2 && usage_error "unknown argument $1" ;;
+        esac
+        printf -v "${1#--}" %s "$2"
+        shift 2
+    done
+    need_numbers
+    for row in ${rows//,/ }; do
+        [[ " $known " == *" $row "* ]] || usage_error "--rows takes $known, not $row"
+    done
+    need_root "$0"
+    "$repo/deploy/setup.sh" --for bench
+    trap clean_up EXIT
+}
+
+# measure_rows GROUP ROW…: runs GROUP_ROW for each wanted row.
+measure_rows() {
+    local row
+    for row in "${@:2}"; do
+        wants "$row" || continue
+        say "measuring $row"
+        "$1_$row"
+        stop_servers
+        unmake_ways
+    done
+}
 
 # report_goals SETTINGS-AS-JSON GOAL…: prints the table, and writes the files named by $json and $markdown.
 report_goals() {

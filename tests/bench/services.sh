@@ -31,32 +31,10 @@ USAGE
 }
 
 services() {
-    local json='' markdown='' rows='' row
-    rounds=5 seconds=1
-    while (($#)); do
-        case $1 in
-            --rows | --json | --markdown | --rounds | --seconds) need_value "$@" ;;
-            -h | --help) services_usage && return 0 ;;
-            *) services_usage >&2 && usage_error "unknown argument $1" ;;
-        esac
-        printf -v "${1#--}" %s "$2"
-        shift 2
-    done
-    need_numbers
-    for row in ${rows//,/ }; do
-        [[ " ${SERVICE_ROWS[*]} " == *" $row "* ]] || usage_error "--rows takes ${SERVICE_ROWS[*]}, not $row"
-    done
-    need_root "$0"
-    "$repo/deploy/setup.sh" --for bench
-    trap clean_up EXIT
+    local json='' markdown='' rows=''
+    prepare_rows services "${SERVICE_ROWS[*]}" "$@"
     build_load
-    for row in "${SERVICE_ROWS[@]}"; do
-        wants "$row" || continue
-        say "measuring $row"
-        "services_$row"
-        stop_servers
-        unmake_ways
-    done
+    measure_rows services "${SERVICE_ROWS[@]}"
     report_goals "{\"seconds\": $seconds}" "${SERVICE_GOALS[@]}"
 }
 
@@ -92,11 +70,7 @@ services_failover() {
         within 3 grep -qs 'bytes from' "$samples.ping" || die "the outside does not answer"
         lab off fab1
         wait "$!" || true
-        # The end of the run counts as a reply, so that a pause that never ends shows.
-        echo "[$EPOCHREALTIME] bytes from" >>"$samples.ping"
-        state_sample pause_s "$(awk -F '[][]' '/bytes from/ { if (last && $2 - last > most) most = $2 - last; last = $2 }
-            END { print most }' "$samples.ping")"
-        rm "$samples.ping"
+        state_sample pause_s "$(longest_pause)"
         lab start fab1
     done
 }

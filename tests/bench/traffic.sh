@@ -79,3 +79,11 @@ datagrams_in() {
 connections() {
     from_client "$1" "$load_tool" connect --to "${address[$1]}:11113" --seconds "$seconds"
 }
+
+# Seconds of the longest gap in the output of `ping -D` in $samples.ping, which is then removed.
+longest_pause() {
+    # The end of the run counts as a reply, so that a pause that never ends shows.
+    echo "[$EPOCHREALTIME] bytes from" >>"$samples.ping"
+    awk -F '[][]' '/bytes from/ { if (last && $2 - last > most) most = $2 - last; last = $2 } END { print most }' "$samples.ping"
+    rm "$samples.ping"
+}
