@@ -1,6 +1,7 @@
 //! The end-to-end scenarios. `tests/README.md` explains how to run one and how to add one.
 
 mod admission;
+mod chains;
 mod changes;
 mod churn;
 mod compatibility;
@@ -39,6 +40,7 @@ const PARALLEL: &[Scenario] = &[
     ("endurance", endurance::main),
     ("upkeep", upkeep::main),
     ("continuity", services::continuity),
+    ("chains", chains::main),
     ("gateways", services::gateways),
     ("endpoints", endpoints::main),
     ("services", workloads::services),
