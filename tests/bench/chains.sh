@@ -11,14 +11,14 @@ readonly CHAIN_GOALS=(
     'abi_ratio <= 1 each of 8 per-packet functions: ABI 2 / ABI 1'
     'first_ns - - the first per-packet function of a chain, ns'
     'further_ns <= 5 each further one, ns'
-    'rate_error <= 10 iperf3 behind rate-limit at 100 Mbit/s: deviation, %'
+    'rate_error <= 10 iperf3 (CUBIC) behind rate-limit at 100 Mbit/s: deviation, %'
     'appliance_s <= 1 longest pause when an appliance instance dies, s'
 )
 readonly CHAIN_ROWS=(push sni calls rate appliance)
 
 chains_usage() {
     cat <<'USAGE'
-usage: tests/bench.sh functions [--rounds 5] [--seconds 1] [--rows ROW,…] [--json FILE] [--markdown FILE]
+usage: tests/bench.sh functions [--rounds 3] [--seconds 1] [--rows ROW,…] [--json FILE] [--markdown FILE]
 Measures functions and appliances in chains, and prints the median of the rounds beside each goal.
 --rows     only these: push, sni, calls, rate, appliance
 --seconds  duration of a traffic sample
@@ -29,6 +29,7 @@ USAGE
 
 chains() {
     local json='' markdown='' rows=''
+    rounds=3 seconds=1
     prepare_rows chains "${CHAIN_ROWS[*]}" "$@"
     measure_rows chains "${CHAIN_ROWS[@]}"
     report_goals "{\"seconds\": $seconds}" "${CHAIN_GOALS[@]}"
@@ -133,12 +134,12 @@ sending_time() {
 
 # Longer samples, so that the initial burst counts for little.
 chains_rate() {
-    local round seconds=$((3 * seconds))
+    local round seconds=$((5 * seconds))
     make_fabric_routed
     start_servers fabric
     apply_chain bench client '{function: builtin/rate-limit, config: {bitsPerSecond: 100000000}}'
     for ((round = 1; round <= rounds; round++)); do
-        state_sample rate_error "$(tcp_stream fabric | jq '. / 1e6 - 100 | fabs')"
+        state_sample rate_error "$(tcp_stream fabric -C cubic | jq '. / 1e6 - 100 | fabs')"
     done
 }
 

@@ -6,7 +6,6 @@
 prepare_rows() {
     local group=$1 known=$2 row
     shift 2
-    rounds=5 seconds=1
     while (($#)); do
         case $1 in
             --rows | --json | --markdown | --rounds | --seconds) need_value "$@" ;;

@@ -32,6 +32,7 @@ USAGE
 
 services() {
     local json='' markdown='' rows=''
+    rounds=5 seconds=1
     prepare_rows services "${SERVICE_ROWS[*]}" "$@"
     build_load
     measure_rows services "${SERVICE_ROWS[@]}"

@@ -42,7 +42,7 @@ from_client() {
 }
 
 tcp_stream() {
-    from_client "$1" iperf3 -c "${address[$1]}" -t "$seconds" -J | jq '.end.sum_received.bits_per_second'
+    from_client "$1" iperf3 -c "${address[$1]}" -t "$seconds" -J "${@:2}" | jq '.end.sum_received.bits_per_second'
 }
 
 # Round trips per second, from the mean round-trip time in microseconds.

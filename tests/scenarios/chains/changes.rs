@@ -34,7 +34,7 @@ fn atomic(lab: &Lab) -> Result<()> {
             site.publish(version)?;
             site.delivers("edit.......", &format!("edit.c{0}1c{0}1", version.trim_matches('\'')))?;
             site.ctl("delete chain main")?;
-            eventually("the chain is gone", || site.delivers("edit....", "edit...."))?;
+            eventually("the chain is gone", || site.delivers("edit.......", "edit......."))?;
         }
         site.ctl("delete function stamp").map(drop)
     })

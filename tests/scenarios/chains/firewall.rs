@@ -34,6 +34,8 @@ impl Firewall {
         sysctl(&netns.name, "ipv6/conf/default/addr_gen_mode", "1")?;
         netns.ip("link add br0 up type bridge mcast_snooping 0 nf_call_iptables 1 nf_call_ip6tables 1")?;
         run(command(&netns.name, "nft").arg(RULES))?;
+        // A connection that returns from another instance is ahead of its old entry.
+        sysctl(&netns.name, "netfilter/nf_conntrack_tcp_be_liberal", "1")?;
         for side in ["in", "out"] {
             let (port, outer) = (format!("{name}-{side}"), tenant.lab.netns(host));
             tenant.apply(&[object("Endpoint", &port, "network: lan")])?;

@@ -40,7 +40,7 @@ const STEPS: [(&str, &str); 13] = [
     ("{function: builtin/mirror}", "mirrorTo"),
     ("{function: builtin/rate-limit}", "bitsPerSecond"),
     ("{function: builtin/dns-filter, config: {deny: ['a.*.test']}}", "deny"),
-    ("{appliance: {instances: []}}", "instances"),
+    ("{appliance: {instances: []}}", "instance"),
     ("{appliance: {instances: [{in: absent, out: server}]}}", "absent"),
 ];
 

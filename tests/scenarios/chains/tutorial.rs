@@ -10,7 +10,9 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
     vec![step("tutorial_works_as_written", tutorial)]
 }
 
-const CLEAN_UP: &str = "trap 'for name in client server; do ip netns delete tutorial-$name || :; done' EXIT\n";
+/// Prefers Debian's Rust, for which `deploy/setup.sh` installs the sources and the linker.
+const PRELUDE: &str = "PATH=$(dirname \"$(command -v fabricctl)\"):/usr/bin:$PATH
+    trap 'for name in client server; do ip netns delete tutorial-$name || :; done' EXIT\n";
 
 fn tutorial(lab: &Lab) -> Result<()> {
     let page = std::fs::read_to_string(repository().join("deploy/guide/functions.md"))?;
@@ -18,7 +20,7 @@ fn tutorial(lab: &Lab) -> Result<()> {
     let wanted = |section: &&str| tiered(!section.starts_with("The same in Rust"), true);
     let page: String = page.split("\n## ").filter(wanted).collect();
     let blocks = |language| page.split("```").filter_map(move |block| block.strip_prefix(language));
-    let script: String = [CLEAN_UP].into_iter().chain(blocks("sh\n")).collect();
+    let script: String = [PRELUDE].into_iter().chain(blocks("sh\n")).collect();
     let folder = tempfile::tempdir()?;
     std::fs::write(
         folder.path().join("script"),
