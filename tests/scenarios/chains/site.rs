@@ -194,6 +194,17 @@ impl<'a> Site<'a> {
     }
 }
 
+impl Drop for Site<'_> {
+    fn drop(&mut self) {
+        // A domain that stays only slows down the later steps.
+        if std::env::var_os("FABRIC_KEEP").is_none() {
+            let _ = self
+                .tenant
+                .ctl("fab1", &format!("delete domain {} --cascade", self.tenant.domain));
+        }
+    }
+}
+
 pub(super) fn chain(name: &str, (nic, direction): (Nic, &str), steps: &str) -> Object {
     let selector = format!("{{matchLabels: {{app: {}}}}}", nic.name);
     object(
