@@ -79,3 +79,37 @@ fn taken_ports(before: &Contents, chain: &ChainSpec) -> Vec<String> {
         .map(|name| format!("endpoint {name} becomes an appliance port, and carries only the chain's traffic"))
         .collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::admit;
+    use super::super::catalogue::Catalogue;
+    use super::super::tests::{RED, apply, objects};
+
+    fn chain(name: &str, step: &str, count: usize) -> String {
+        format!(
+            "{{kind: Chain, domain: red, name: {name}, spec: {{appliesTo: {{}}, steps: [{}]}}}}",
+            vec![step; count].join(", ")
+        )
+    }
+
+    #[test]
+    fn overlong_chains_and_taken_endpoints_warn() {
+        let (mut catalogue, red) = (Catalogue::default(), "red".parse().unwrap());
+        let limit = "{function: builtin/rate-limit, config: {bitsPerSecond: 1000000}}";
+        apply(&mut catalogue, 1, RED);
+        apply(&mut catalogue, 2, &chain("one", limit, 5));
+        let warnings = |text: &str| {
+            let changes = admit(&catalogue, &objects(text)).remove(&red).unwrap().unwrap();
+            super::of(catalogue.domain(&red).unwrap(), &changes).join("; ")
+        };
+        assert_eq!(warnings(&chain("two", limit, 3)), "");
+        assert_eq!(warnings(&chain("one", limit, 8)), "");
+        assert!(warnings(&chain("two", limit, 4)).starts_with("endpoint web has more than 8"));
+        let appliance = chain("two", "{appliance: {instances: [{in: web, out: new}]}}", 1);
+        assert_eq!(
+            warnings(&(appliance + "\n---\n{kind: Endpoint, domain: red, name: new, spec: {network: lan}}")),
+            "endpoint web becomes an appliance port, and carries only the chain's traffic"
+        );
+    }
+}

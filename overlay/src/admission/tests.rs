@@ -9,7 +9,7 @@ use crate::manifest;
 use crate::object::Kind;
 use crate::types::name::Vni;
 
-const RED: &str = "
+pub(super) const RED: &str = "
 kind: Domain
 name: red
 ---

@@ -51,6 +51,11 @@ fn both_modes(site: &Site<'_>, text: &str) -> Result<()> {
 fn untrusted(lab: &Lab) -> Result<()> {
     let site = Site::stamped(lab, "distrust")?;
     let trust = |signers: &str| Tenant::create(lab, "distrust", &format!("allow, trustedSigners: [{signers}]"), &[]);
+    let applied = lab.apply("fab1", "{kind: Domain, name: distrust, spec: {defaultPolicy: allow}}")?;
+    anyhow::ensure!(
+        String::from_utf8_lossy(&applied.stderr).contains("lacks the signer of function stamp"),
+        "{applied:?}"
+    );
     trust("")?;
     site.shows("chain main", "UntrustedSigner")?;
     both_modes(&site, "edit....")?;

@@ -77,7 +77,8 @@ fn replies(site: &Site<'_>) -> Result<()> {
     }
     site.tcp()?.iter().try_for_each(|connection| {
         connection.client.send("quit.")?;
-        refused(connection.client.receive(), "reset")
+        refused(connection.client.receive(), "reset")?;
+        refused(connection.server.receive(), "reset")
     })
 }
 
