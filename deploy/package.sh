@@ -29,6 +29,8 @@ stage() {
     install -D -m 644 -t "$tree/lib/systemd/system" "$repo/deploy/systemd/fabric-node.service"
     install -D -m 644 -t "$doc/guide" "$repo"/deploy/guide/*.md "$repo"/datapath/{CARRIERS,DROPS,TABLES}.md \
         "$repo/membership/ALGORITHM.md"
+    install -D -m 644 -t "$doc/guide/sdk/abi2" "$repo"/datapath/sdk/abi2/{README.md,fabric.h,fabric.rs}
+    install -m 644 -t "$doc/guide/sdk" "$repo/datapath/sdk/README.md"
     sed -i -E 's#]\(\.\./(\.\./(datapath|membership)|deploy/guide)/#](#g' "$doc"/guide/*.md
     install -D -m 644 -t "$doc/examples" "$repo"/deploy/examples/*.yaml
     "$bin/fabric-node" config >"$doc/examples/fabric-node.toml"

@@ -8,7 +8,13 @@ use overlay::model;
 /// A reason, why the model and the facility have nothing to compare, the file of a test below `datapath`, and the test.
 type Row = (Reason, &'static str, &'static str, &'static str);
 
-const ELSEWHERE: [Row; 19] = [
+const ELSEWHERE: [Row; 20] = [
+    (
+        Reason::ChainTransit,
+        "chains are not modelled",
+        include_str!("../../../../tests/scenarios/chains/appliances.rs"),
+        "unsolicited",
+    ),
     (
         Reason::NoGateway,
         "the model knows no next hops",

@@ -22,7 +22,7 @@ pub(super) async fn list(State(daemon): Daemon, uri: Uri) -> Answer<Conflicts> {
 #[utoipa::path(post, path = "/v1/domains/{domain}/{kind}/{name}/resolve", request_body = Resolve,
     params(("domain" = String, Path), ("kind" = String, Path), ("name" = String, Path),
         ("If-Match" = Option<String>, Header, description = "only if the conflicting versions are unchanged",
-            pattern = "^([*]|\"v[0-9a-f]{16}\")$")),
+            nullable = false, pattern = "^([*]|\"v[0-9a-f]{16}\")$")),
     responses((status = 200, body = Resolved), (status = 404, body = ApiError),
         (status = 409, body = ApiError, description = "there is no conflict, or the version cannot be taken"),
         (status = 412, body = ApiError, description = "the object has another version")))]

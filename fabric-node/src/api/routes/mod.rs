@@ -271,7 +271,7 @@ pub(super) async fn describe(
 #[utoipa::path(delete, path = "/v1/domains/{domain}/{kind}/{name}",
     params(("domain" = String, Path), ("kind" = String, Path), ("name" = String, Path), DeleteQuery,
         ("If-Match" = Option<String>, Header, description = "delete only this version of it",
-            pattern = "^([*]|\"v[0-9a-f]{16}\")$")),
+            nullable = false, pattern = "^([*]|\"v[0-9a-f]{16}\")$")),
     responses((status = 200, body = Deleted), (status = 404, body = ApiError),
         (status = 409, body = ApiError, description = "objects depend on it; `details` lists them"),
         (status = 412, body = ApiError, description = "it has another version; `details` has the current one")))]
@@ -295,8 +295,8 @@ pub(super) async fn delete(
 /// a request.
 #[utoipa::path(post, path = "/v1/apply", request_body = Apply,
     params(ApplyQuery, ("If-Match" = Option<String>, Header, description = "write only over this version",
-            pattern = "^([*]|\"v[0-9a-f]{16}\")$"),
-        ("If-None-Match" = Option<String>, Header, description = "`*`: write only if it does not exist", pattern = "^[*]$")),
+            nullable = false, pattern = "^([*]|\"v[0-9a-f]{16}\")$"),
+        ("If-None-Match" = Option<String>, Header, description = "`*`: write only if it does not exist", nullable = false, pattern = "^[*]$")),
     responses((status = 200, body = Applied), (status = 422, body = ApiError, description = "a manifest is invalid"),
         (status = 412, body = ApiError, description = "an object has another version; `details` has the current one")))]
 pub(super) async fn apply(
