@@ -52,6 +52,13 @@ pub fn shrink(packet: &mut Packet, inner: &Inner, kernel: u32) -> Result<bool, R
     }
 }
 
+/// Removes the tunnel and its GSO metadata. Returns false, with the packet unchanged, if the kernel lacks the flag for that.
+#[inline(always)]
+pub fn shrink_gso(packet: &mut Packet, inner: &Inner) -> bool {
+    const DECAP_L4_UDP: u64 = 1 << 10;
+    inner.outer_v4 == inner.v4 && kernel::adjust(packet, -(inner.start as i32), FIXED_GSO | DECAP_L4_UDP).is_ok()
+}
+
 /// Writes the ECN bits of the IP header at `offset`.
 #[inline(always)]
 pub fn mark(packet: &mut Packet, offset: usize, v4: bool, congestion: u8) -> Result<(), Reason> {

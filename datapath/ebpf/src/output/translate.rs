@@ -123,7 +123,13 @@ fn set_ports(packet: &mut Packet, upper: usize, echo: bool, (old, new): (u32, u3
         store(packet, upper + offset_of!(Icmp, rest), &new, 0)?;
         return Ok(difference(old.into(), new.into()));
     }
-    store(packet, upper, &new.to_be(), 0)?;
+    const PLAIN: usize = ETHERNET + size_of::<Ipv4>();
+    match packet.at_mut::<Udp>(PLAIN) {
+        Ok(header) if upper == PLAIN => {
+            (header.source, header.destination) = (((new >> 16) as u16).to_be(), (new as u16).to_be())
+        }
+        _ => store(packet, upper, &new.to_be(), 0)?,
+    }
     Ok(difference(old.to_be(), new.to_be()))
 }
 

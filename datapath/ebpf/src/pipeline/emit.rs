@@ -39,14 +39,16 @@ fn try_emit(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Result
             start: walk.pending.inner.start & FRAME_OFFSET_MAX,
             ..walk.pending.inner
         };
-        if inner.start != 0 && needs_device(packet, walk, settings) {
-            return Ok(Verdict::Pass);
-        }
+
         let congestion = ecn::decapsulated(inner.ecn, inner.outer_ecn).ok_or(Reason::Ecn)?;
         if congestion != inner.ecn {
             decap::mark(packet, inner.start + ETHERNET, inner.v4, congestion)?;
         }
-        protocol_agrees = decap::shrink(packet, &inner, settings.kernel)?;
+        if inner.start == 0 || !needs_device(packet, walk, settings) {
+            protocol_agrees = decap::shrink(packet, &inner, settings.kernel)?;
+        } else if !is_leaving_tcp(walk) || !decap::shrink_gso(packet, &inner) {
+            return Ok(Verdict::Pass);
+        }
         let load = &mut walk.pending.load;
         (load.v4, load.ecn, load.fast) = (inner.v4, congestion, inner.fast);
     }
@@ -76,6 +78,14 @@ fn needs_device(packet: &Packet, walk: &Walk, settings: &Settings) -> bool {
             0 => gso && walk.key.protocol == protocol::UDP.into(),
             _ => gso || inner.v4 != inner.outer_v4 && settings.kernel & KERNEL_DECAP_L3 == 0,
         }
+}
+
+/// Whether it is TCP for the outside. Newer kernels can decapsulate that without the device.
+#[inline(always)]
+fn is_leaving_tcp(walk: &Walk) -> bool {
+    walk.flow.flags & FLOW_EDGE != 0
+        && !matches!(walk.flow.actions.exit, 0 | EXIT_HAIRPIN)
+        && walk.key.protocol == protocol::TCP.into()
 }
 
 #[inline(always)]
