@@ -77,7 +77,12 @@ impl Datapath {
         if mine.peers != tables.peers {
             self.attach_underlay(&tables.peers).await?;
         }
-        let ports = carrier::wait(&self.netlink, ports).await;
+        let ports = carrier::wait(
+            &self.netlink,
+            ports,
+            self.ports.watch.settled(&wanted.domain, &self.links),
+        )
+        .await;
         let waits = |endpoint: &EndpointName| matches!(ports.get(endpoint), Some(PortState::Waiting(_)));
         self.ports.watch.set(self.node, wanted, waits, &self.links);
         done?;

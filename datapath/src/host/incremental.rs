@@ -75,7 +75,12 @@ impl Datapath {
             self.shut(&wanted, &operations).await?;
             self.links = self.netlink.links().await?;
             self.device_setup().keep_devices(false).await?;
-            let ports = carrier::wait(&self.netlink, ports).await;
+            let ports = carrier::wait(
+                &self.netlink,
+                ports,
+                self.ports.watch.settled(&wanted.domain, &self.links),
+            )
+            .await;
             let waits = |endpoint: &EndpointName| matches!(ports.get(endpoint), Some(PortState::Waiting(_)));
             self.ports.watch.set(self.node, &wanted, waits, &self.links);
             ports

@@ -24,12 +24,15 @@ const STEP_MOST: Duration = Duration::from_millis(50);
 pub(crate) async fn wait(
     netlink: &Netlink,
     mut ports: BTreeMap<EndpointName, PortState>,
+    is_settled: impl Fn(&EndpointName, u32) -> bool,
 ) -> BTreeMap<EndpointName, PortState> {
     let programmed = ports.iter().filter_map(|(endpoint, state)| match state {
         PortState::Programmed { ifindex, .. } => Some((endpoint.clone(), *ifindex)),
         PortState::Waiting(_) => None,
     });
-    let mut pending: Vec<_> = programmed.collect();
+    let mut pending: Vec<_> = programmed
+        .filter(|(endpoint, ifindex)| !is_settled(endpoint, *ifindex))
+        .collect();
     let end = Instant::now() + MOST;
     let mut step = STEP;
     loop {
@@ -62,13 +65,10 @@ async fn still_pending(
     netlink: &Netlink,
     pending: Vec<(EndpointName, u32)>,
 ) -> Result<Vec<(EndpointName, u32)>, Error> {
-    if pending.is_empty() {
-        return Ok(pending);
-    }
-    let links = netlink.links().await?;
     let mut left = Vec::new();
     for (endpoint, ifindex) in pending {
-        let outer = links.get(&ifindex);
+        let outer = netlink.link(ifindex).await?;
+        let outer = outer.as_ref();
         if outer.is_some_and(is_coming) || is_inner_coming(netlink, outer).await? {
             left.push((endpoint, ifindex));
         }

@@ -100,6 +100,24 @@ impl Watch {
         differs
     }
 
+    /// Tests whether a port was ready on the same interface before, and that interface is still operational.
+    pub(crate) fn settled(
+        &self,
+        domain: &DomainName,
+        links: &BTreeMap<u32, Link>,
+    ) -> impl Fn(&EndpointName, u32) -> bool {
+        move |endpoint, ifindex| {
+            let ready = self
+                .ports
+                .get(&(domain.clone(), endpoint.clone()))
+                .filter(|it| !it.waiting);
+            ready
+                .and_then(|it| it.seen.link.as_ref())
+                .is_some_and(|it| it.ifindex == ifindex)
+                && links.get(&ifindex).is_some_and(|it| it.operational)
+        }
+    }
+
     /// Whether a namespace differs; no message tells of those.
     pub(crate) fn namespace_differs(&self) -> bool {
         self.ports

@@ -7,7 +7,7 @@ use aya::programs::TcAttachType;
 use futures::{StreamExt as _, TryStream, TryStreamExt as _};
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage, AddressProtocol};
-use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, State};
+use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo, LinkMessage, State};
 use rtnetlink::packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState};
 use rtnetlink::packet_route::nsid::{NsidAttribute, NsidMessage};
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteMetric, RouteVia};
@@ -140,7 +140,11 @@ impl Netlink {
 
     /// Every interface, by index.
     pub(crate) async fn links(&self) -> Result<BTreeMap<u32, Link>, Error> {
-        let messages = dump(&self.handle, RouteNetlinkMessage::GetLink(LinkMessage::default())).await;
+        let mut query = LinkMessage::default();
+        query
+            .attributes
+            .push(LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats]));
+        let messages = dump(&self.handle, RouteNetlinkMessage::GetLink(query)).await;
         Ok(messages
             .map_err(Error::netlink("list links"))?
             .iter()
