@@ -118,7 +118,7 @@ pub fn resume(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     }
     let reverse = flags & OUT != 0;
     // Linux 6.1 loses the bounds of an exclusive or, which could then not index `frames`.
-let outgoing = matches!(flags & (INITIATES | OUT), INITIATES | OUT);
+    let outgoing = matches!(flags & (INITIATES | OUT), INITIATES | OUT);
     state::name(walk, outgoing);
     walk.leg.key.step = step.id;
     if !find_steered(walk) || elapsed(walk.detour.before.seen, walk.now) > STEERED_LIFE {

@@ -21,7 +21,6 @@ use crate::base::{entry, tail_call};
 use crate::output::encap::{self, Tunnel};
 use crate::output::{kernel, send};
 
-
 /// Makes the MAC address a locally administered one.
 const LOCAL: u8 = 2;
 /// The selected endpoint opened the connection.
@@ -47,7 +46,7 @@ pub fn enter(packet: &mut Packet, walk: &mut Walk, from: u32) -> Result<Verdict,
 #[inline(always)]
 pub fn to_tunnel(packet: &mut Packet, walk: &mut Walk, peer: u32, settings: &Settings) -> Result<Verdict, Reason> {
     walk.flow.flags = 0;
-    
+
     (walk.flow.vni, walk.flow.target) = (TRANSIT_STEP, peer);
     let (detour, load) = (&walk.detour, send::load(packet, walk)?);
     let [_, a, b, c] = detour.port.vni.to_be_bytes();

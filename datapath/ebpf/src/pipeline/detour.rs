@@ -37,8 +37,7 @@ pub fn detour(ctx: TcContext) -> i32 {
 fn try_detour(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Result<Verdict, Reason> {
     if walk.detour.from == TUNNEL && !walk.arrival.by_device {
         // The packet will be tunnelled again, and only a device clears its tunnel metadata.
-        if settings.vxlan_device != 0
-        {
+        if settings.vxlan_device != 0 {
             return Ok(Verdict::Pass);
         }
         decapsulate(packet, walk, settings)?;

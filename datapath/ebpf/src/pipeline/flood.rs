@@ -11,7 +11,8 @@ use aya_ebpf::helpers::generated::bpf_loop;
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::{
-    FLOOD_PEER, FLOOD_PORT, FLOW_ENCAPSULATE, FloodTarget, MemberKey, FLOW_GENEVE, Peer, PEER_RESOLVED, Reason, Settings, ecn,
+    FLOOD_PEER, FLOOD_PORT, FLOW_ENCAPSULATE, FLOW_GENEVE, FloodTarget, MemberKey, PEER_RESOLVED, Peer, Reason,
+    Settings, ecn,
 };
 
 use crate::base::fields::{Inner, Load, Owner};
@@ -71,7 +72,8 @@ fn try_flood(packet: &mut Packet, walk: &mut Walk, settings: &Settings, length: 
     for_each(members, copy_here, &mut copying);
     packet.set_mark(mark);
     if peers {
-        for_each(members, copy_by_device, &mut copying); for_each(members, copy_there::<true>, &mut copying);
+        for_each(members, copy_by_device, &mut copying);
+        for_each(members, copy_there::<true>, &mut copying);
         for_each(members, copy_there::<false>, &mut copying);
     }
     let Some(walk) = Walk::resume() else {
@@ -123,7 +125,10 @@ fn one(packet: &mut Packet, walk: &Walk, settings: &Settings) -> Result<Verdict,
     }
     let tunnel = Tunnel::to(flow.target, flow, walk.flood.longest as usize)?;
     trace::tunnels(settings, flow, tunnel.peer.ifindex, false);
-    if let Some((peer, device)) = by_device(walk, settings, flow.target) { return lead(packet, peer, flow.vni).and_then(|()| kernel::redirect(device)); } let inner = packet.len() as usize;
+    if let Some((peer, device)) = by_device(walk, settings, flow.target) {
+        return lead(packet, peer, flow.vni).and_then(|()| kernel::redirect(device));
+    }
+    let inner = packet.len() as usize;
     let v4 = tunnel.outer == size_of::<Ipv4>();
     let agrees = room(packet, walk, TUNNEL + tunnel.outer, v4)?;
     write(packet, walk, settings, &tunnel, inner)?;
@@ -231,27 +236,38 @@ fn receives(walk: &mut Walk, member: &FloodTarget) -> bool {
 /// The peer and the tunnel device, if only the kernel can address its next hop, as on a VPN interface without Ethernet headers.
 #[inline(always)]
 fn by_device(walk: &Walk, settings: &Settings, host: u32) -> Option<(&'static Peer, u32)> {
- let device = if walk.flow.flags & FLOW_GENEVE != 0 { settings.geneve_device } else { settings.vxlan_device };
- PEERS.get(host).filter(|it| device != 0 && it.ifindex != 0 && it.flags & PEER_RESOLVED == 0).map(|peer| (peer, device))
+    let device = if walk.flow.flags & FLOW_GENEVE != 0 {
+        settings.geneve_device
+    } else {
+        settings.vxlan_device
+    };
+    PEERS
+        .get(host)
+        .filter(|it| device != 0 && it.ifindex != 0 && it.flags & PEER_RESOLVED == 0)
+        .map(|peer| (peer, device))
 }
 
 /// A copy for such a peer.
 unsafe extern "C" fn copy_by_device(index: u32, copying: *mut Copying) -> i64 {
- // SAFETY: `try_flood` gives this context.
- let copying = unsafe { &mut *copying };
- // SAFETY: as above.
- let (walk, settings) = unsafe { (&mut *copying.walk, &*copying.settings) };
- let host = member(walk, index).filter(|it| it.kind == FLOOD_PEER);
- let Some((peer, device)) = host.and_then(|it| by_device(walk, settings, it.target)) else { return 0 };
- match lead(&mut copying.packet, peer, walk.flow.vni).and_then(|()| kernel::copy(&mut copying.packet, device)) {
-  Ok(()) => copied(walk, index),
-  Err(reason) => drop::count(walk.owner, reason, copying.length),
- }
- 0
+    // SAFETY: `try_flood` gives this context.
+    let copying = unsafe { &mut *copying };
+    // SAFETY: as above.
+    let (walk, settings) = unsafe { (&mut *copying.walk, &*copying.settings) };
+    let host = member(walk, index).filter(|it| it.kind == FLOOD_PEER);
+    let Some((peer, device)) = host.and_then(|it| by_device(walk, settings, it.target)) else {
+        return 0;
+    };
+    match lead(&mut copying.packet, peer, walk.flow.vni).and_then(|()| kernel::copy(&mut copying.packet, device)) {
+        Ok(()) => copied(walk, index),
+        Err(reason) => drop::count(walk.owner, reason, copying.length),
+    }
+    0
 }
 
 #[inline(never)]
-fn lead(packet: &mut Packet, peer: &Peer, vni: u32) -> Result<(), Reason> { device::lead(packet, &peer.local, &peer.remote, vni) }
+fn lead(packet: &mut Packet, peer: &Peer, vni: u32) -> Result<(), Reason> {
+    device::lead(packet, &peer.local, &peer.remote, vni)
+}
 
 /// A copy for one host, if it is reached over this family.
 unsafe extern "C" fn copy_there<const V4: bool>(index: u32, copying: *mut Copying) -> i64 {
@@ -267,7 +283,7 @@ unsafe extern "C" fn copy_there<const V4: bool>(index: u32, copying: *mut Copyin
         .get(member.target)
         .is_none_or(|peer| address::pretends(&peer.remote));
     // SAFETY: as above.
-if v4 != V4 || by_device(walk, unsafe { &*copying.settings }, member.target).is_some() {
+    if v4 != V4 || by_device(walk, unsafe { &*copying.settings }, member.target).is_some() {
         return 0;
     }
     match send_copy::<V4>(copying, walk, member.target) {

@@ -7,11 +7,13 @@ use aya_ebpf::programs::TcContext;
 use datapath_common::gateway::{TRANSIT_IN, TRANSIT_OUT};
 use datapath_common::probe::PROBE_VNI;
 use datapath_common::step::TRANSIT_STEP;
-use datapath_common::{KERNEL_SHARED_GENEVE, KERNEL_SHARED_VXLAN, Reason, SLOT_INGRESS, SLOT_SLOW_UNDERLAY, SLOT_TRANSLATE, Settings};
+use datapath_common::{
+    KERNEL_SHARED_GENEVE, KERNEL_SHARED_VXLAN, Reason, SLOT_INGRESS, SLOT_SLOW_UNDERLAY, SLOT_TRANSLATE, Settings,
+};
 
-use crate::base::headers::{Udp, Vxlan};
 use super::finish::finish;
 use crate::base::fields::Owner;
+use crate::base::headers::{Udp, Vxlan};
 use crate::base::maps::{SEGMENTS, SETTINGS};
 use crate::function::transit;
 
@@ -62,9 +64,21 @@ fn from_underlay(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> R
     let Some(outer) = outer::ours(packet, settings) else {
         return Ok(Verdict::Pass);
     };
-    let shared = settings.kernel & if outer.geneve { KERNEL_SHARED_GENEVE } else { KERNEL_SHARED_VXLAN } != 0;
-if shared && !has_our_vni(packet, &outer) { return Ok(Verdict::Pass); }
-let host = match record(walk, &outer) { Err(_) if shared => return Ok(Verdict::Pass), host => host? }; if outer.fragment {
+    let shared = settings.kernel
+        & if outer.geneve {
+            KERNEL_SHARED_GENEVE
+        } else {
+            KERNEL_SHARED_VXLAN
+        }
+        != 0;
+    if shared && !has_our_vni(packet, &outer) {
+        return Ok(Verdict::Pass);
+    }
+    let host = match record(walk, &outer) {
+        Err(_) if shared => return Ok(Verdict::Pass),
+        host => host?,
+    };
+    if outer.fragment {
         return Err(Reason::OuterFragment);
     }
     outer::check(packet, outer.v4, outer.udp)?;
@@ -95,10 +109,14 @@ fn from_device(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Res
 /// VXLAN and Geneve have their VNI at the same offset.
 #[inline(always)]
 fn has_our_vni(packet: &Packet, outer: &Outer) -> bool {
- let mut word = [0; 4];
- let read = packet.load((outer.udp + size_of::<Udp>() + offset_of!(Vxlan, vni)) as u32, 4, &mut word);
- let vni = u32::from_be_bytes(word) >> 8;
- read.is_ok() && (vni >= TRANSIT_STEP || SEGMENTS.get_ptr(vni).is_some())
+    let mut word = [0; 4];
+    let read = packet.load(
+        (outer.udp + size_of::<Udp>() + offset_of!(Vxlan, vni)) as u32,
+        4,
+        &mut word,
+    );
+    let vni = u32::from_be_bytes(word) >> 8;
+    read.is_ok() && (vni >= TRANSIT_STEP || SEGMENTS.get_ptr(vni).is_some())
 }
 
 /// Records the outer header and returns the sender's peer number.
