@@ -53,7 +53,14 @@ fn problems() -> Result<()> {
         let _taken = inside(&host.name, || Ok(UdpSocket::bind(("0.0.0.0", port))?))?;
         expect(&node, &[], 1, &[name])?;
     }
-    expect(&node, &["--advertise", "192.0.2.9"], 1, &["underlay"])?;
+    expect(
+        &node,
+        &["--advertise", "192.0.2.9", "--listen", "0.0.0.0"],
+        1,
+        &["underlay"],
+    )?;
+    let behind_nat = node.node(&["check", "--advertise", "192.0.2.9"])?;
+    ensure!(behind_nat.status.success() && String::from_utf8(behind_nat.stdout)?.contains("1:1 NAT"));
     host.ip("link set eth0 mtu 1349")?;
     expect(&node, &[], 1, &["underlay"])?;
     let path = node.folder().join("config.toml");

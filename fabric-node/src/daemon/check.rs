@@ -167,11 +167,16 @@ async fn underlay(config: &Config, addresses: &Addresses) -> Outcome {
         u32::from(Mtu::MIN + Mtu::TUNNEL_OVERHEAD),
         u32::from(Mtu::TUNNEL_OVERHEAD),
     );
-    match preflight::underlay(addresses.ipv4.map(|it| host::local_ipv4(config, it)), addresses.ipv6).await {
+    let local = addresses.ipv4.map(|it| host::local_ipv4(config, it));
+    match preflight::underlay(local, addresses.ipv6).await {
         Ok(UnderlayMtu::Known(mtu) | UnderlayMtu::Guessed(mtu)) => match mtu < least {
             true => Outcome::Failed(format!(
                 "MTU {mtu} is too small: raise the interface's MTU to {least} or more"
             )),
+            false if local != addresses.ipv4 => Outcome::Warning(
+                "this host lacks its advertised address: correct mesh.advertise, unless the host is behind 1:1 NAT"
+                    .to_owned(),
+            ),
             false => Outcome::Ok(format!("MTU {mtu}, of which tunnel headers take {overhead}")),
         },
         Ok(UnderlayMtu::Nowhere) => Outcome::Warning(
