@@ -137,10 +137,15 @@ fn backup(release: &Release) -> Result<()> {
 }
 
 fn routes(release: &Release) -> Result<()> {
-    includes(
-        &get(&release.node, "/v1/openapi.json")?,
-        &release.recorded("openapi.json")?.into(),
-    )
+    let mut recorded = Value::from(release.recorded("openapi.json")?);
+    let errata = fs::read_to_string(release.fixtures.join("openapi-errata.txt"))?;
+    for (parent, key) in errata.lines().filter_map(|it| it.rsplit_once('/')) {
+        let removed = recorded
+            .pointer_mut(parent)
+            .and_then(|it| it.as_object_mut()?.remove(key));
+        removed.with_context(|| format!("{parent}/{key} is not in the document"))?;
+    }
+    includes(&get(&release.node, "/v1/openapi.json")?, &recorded)
 }
 
 fn names(release: &Release) -> Result<()> {

@@ -31,7 +31,7 @@ pub struct UserRequest {
     /// A certificate request for an Ed25519 key (PKCS #10 as PEM). Of what it says only the key counts.
     pub request: String,
     /// The certificate's life in seconds; at most 90 days.
-    #[schema(minimum = 1, maximum = 7_776_000)]
+    #[schema(minimum = 1, maximum = 7_776_000, default = 86_400)]
     #[serde(default = "default_user_ttl")]
     pub ttl_s: u64,
     /// `admin` if unset.

@@ -157,6 +157,7 @@ pub struct Rollback {
     pub to: String,
     /// Tell what would be done, and what stands in its way, and do nothing.
     #[serde(default)]
+    #[schema(default = false)]
     pub dry_run: bool,
 }
 
