@@ -304,3 +304,15 @@ fn a_machine_whose_device_segments() {
         }
     }
 }
+
+#[test]
+fn a_tap_is_replaced_while_a_copy_of_its_descriptor_is_open() {
+    if !privileged() {
+        return;
+    }
+    let host = Namespace::new("tap");
+    let open = || host.run(|| made("tap0", libc::IFF_TAP | libc::IFF_NO_PI));
+    let (_inherited, old) = (open(), host.ifindex("tap0"));
+    let _tap = open();
+    assert_ne!(host.ifindex("tap0"), old);
+}

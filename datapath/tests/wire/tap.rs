@@ -3,9 +3,11 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, Read as _, Write as _};
 use std::os::fd::{AsFd as _, AsRawFd as _};
+use std::process::Command;
 use std::time::Duration;
 
 use nix::libc::{IFF_NO_PI, IFF_TAP, c_char, ifreq};
+use nix::net::if_::if_nametoindex;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 nix::ioctl_write_ptr_bad!(
@@ -63,6 +65,11 @@ impl Tap {
 
 /// A tap with these flags, in the calling thread's namespace.
 pub(crate) fn made(name: &str, flags: i32) -> File {
+    // A tap outlives its file while another test's child process, between fork and exec, has a copy of the descriptor.
+    if if_nametoindex(name).is_ok() {
+        // This fails if the tap has gone meanwhile.
+        let _ = Command::new("ip").args(["link", "delete", name]).output();
+    }
     let file = OpenOptions::new()
         .read(true)
         .write(true)
