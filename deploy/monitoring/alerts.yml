@@ -1,0 +1,85 @@
+# Prometheus alert rules; see README.md.
+groups:
+  - name: fabric
+    rules:
+      - alert: FabricDaemonDown
+        expr: up{job="fabric"} == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: The daemon does not answer scrapes. Check fabric-node and the scraper's certificate.
+
+      - alert: FabricAlarm
+        expr: fabric_alarms > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The node reports alarms. Run fabricctl status on it.
+
+      - alert: FabricPeerDead
+        expr: count by (job, name) (fabric_peer{state="dead"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Other nodes consider {{ $labels.name }} dead. Restore or remove it.
+
+      - alert: FabricPathDown
+        expr: count by (job, name) (fabric_path_up == 0)
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: Tunnels to {{ $labels.name }} are down. Check the host and the underlay.
+
+      - alert: FabricPathLoss
+        expr: max by (job, name) (fabric_path_loss_ratio > 0.05 and fabric_path_up == 1)
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: A path to {{ $labels.name }} loses over 5 % of its probes. Check the underlay.
+
+      - alert: FabricCertificateExpiring
+        expr: fabric_certificate_left_seconds < 21 * 86400
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The node's certificate expires within 21 days. Renewal needs a reachable anchor.
+
+      - alert: FabricDomainNotProgrammed
+        expr: fabric_domain_programmed == 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: Domain {{ $labels.domain }} is not applied. Run fabricctl status on the node.
+
+      - alert: FabricConnectionTableFull
+        expr: increase(fabric_connections_full_total[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: The connection table is full. Find the sources with fabricctl flows.
+
+      - alert: FabricNatPortsExhausted
+        expr: sum by (job, domain) (rate(fabric_dropped_packets_total{reason="ports_exhausted"}[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Domain {{ $labels.domain }} lacks SNAT ports. Run fabricctl describe gateway.
+
+      - alert: FabricNoHealthyBackend
+        expr: max by (job, domain, load_balancer) (fabric_load_balancer_backends{state="healthy"}) == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: Load balancer {{ $labels.domain }}/{{ $labels.load_balancer }} has no healthy backend.
+
+      - alert: FabricChainFailing
+        expr: sum by (job, domain, chain) (rate(fabric_chain_failures_total[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: A step of chain {{ $labels.domain }}/{{ $labels.chain }} fails. Run fabricctl describe chain.
+
+      - alert: FabricFlowLogLoss
+        expr: increase(fabric_flow_log_lost_total[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: The flow log loses records. Check the node's disk and CPU load.

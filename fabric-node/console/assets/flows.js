@@ -1,0 +1,85 @@
+// A domain's live connections and recent drops.
+
+import { get, latestOnly, poll } from "./api.js";
+import { html } from "./dom.js";
+import { bytes, count, socketAddress } from "./format.js";
+import { href } from "./route.js";
+import { badge, field, form, load, notice, partialNotice, placeholder, small, table } from "./widgets.js";
+
+const ROWS_MAX = 200;
+const HEADINGS = ["Last seen", "Source", "Destination", "Protocol", "State", "Rules", "Sent", "Received", "Hosts", "Path"];
+
+/** @type {import("./main.js").View} */
+export const flowsView = async (domain, signal) => liveTable(domain, signal, false);
+
+/** @type {import("./main.js").View} */
+export const dropsView = async (domain, signal) => liveTable(domain, signal, true);
+
+/** @param {string} domain @param {AbortSignal} viewSignal @param {boolean} dropped */
+function liveTable(domain, viewSignal, dropped) {
+    const results = html("div", { class: "scroll" });
+    const pause = html("input", { type: "checkbox" });
+    const nextSignal = latestOnly(viewSignal);
+    const filters = form("Filter", filterFields(), (values) => {
+        const signal = nextSignal();
+        const query = { ...values, dropped: String(dropped), limit: String(ROWS_MAX) };
+        pause.checked = false;
+        poll(signal, () => pause.checked || load(results, signal, async () => {
+            /** @type {Api.Flows} */
+            const answer = await get(["domains", domain, "flows"], signal, query);
+            return [
+                partialNotice(answer),
+                answer.more && notice("plain", `Showing only ${answer.flows.length} entries. Filter to see the others.`),
+                answer.flows.length ? table(HEADINGS, answer.flows.map(row)) : placeholder(dropped ? "No recent drops." : "No connections."),
+            ];
+        }));
+    });
+    return [html("div", { class: "toolbar" }, filters, html("label", {}, "Pause", pause)), results];
+}
+
+function filterFields() {
+    const end = { placeholder: "name, address or prefix" };
+    return [
+        field("Either end", "endpoint", end),
+        field("From", "from", end),
+        field("To", "to", end),
+        field("Protocol", "protocol", { size: 6 }),
+        field("Port", "port", { size: 6, inputmode: "numeric" }),
+        field("Host", "host", { size: 10 }),
+    ];
+}
+
+/** @param {Api.Flow} flow */
+function row(flow) {
+    return [
+        new Date(flow.last_seen).toLocaleTimeString([], { hourCycle: "h23" }),
+        endCell(flow.source, "as", flow.translated_source),
+        endCell(flow.destination, "via", flow.original_destination),
+        flow.protocol,
+        flow.reason ? badge("bad", flow.reason) : badge(flow.state === "established" ? "good" : "plain", flow.state),
+        flow.rules.map(({ direction, allows, policy, index }) =>
+            small(policy ? `${policy} ${direction}[${index}]` : `default ${direction}`, allows ? ": allow" : ": deny")),
+        ...[flow.sent, flow.received].map((it) => (it ? [bytes(it.bytes), small(count(it.packets, "packet"))] : "–")),
+        flow.hosts.join(", "),
+        traceLink(flow),
+    ];
+}
+
+/** @param {Api.FlowEnd} end @param {string} preposition @param {Api.FlowEnd} [translation] */
+function endCell(end, preposition, translation) {
+    return [
+        end.name && html("strong", {}, end.name, " "),
+        socketAddress(end),
+        translation && small(`${preposition} ${translation.name ?? ""} ${socketAddress(translation)}`),
+    ];
+}
+
+/** @param {Api.Flow} flow */
+function traceLink({ protocol, source, destination, original_destination: target = destination }) {
+    const url = href("trace", {
+        source: source.address,
+        destination: target.address,
+        protocol: ["tcp", "udp", "sctp"].includes(protocol) ? `${protocol}/${target.port}` : protocol,
+    });
+    return html("a", { href: url, "data-key": `${source.port}${url}` }, "Trace");
+}

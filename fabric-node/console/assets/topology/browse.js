@@ -1,0 +1,56 @@
+// The topology view: the picture, with a search and the details of the selected box.
+
+import { fill, html } from "../dom.js";
+import { objectId } from "../format.js";
+import { currentRoute, remember } from "../route.js";
+import { field, notice } from "../widgets.js";
+import { buildGraph } from "./graph.js";
+import { loadObjects, search } from "./objects.js";
+import { objectDetails, objectList } from "./panel.js";
+import { Viewport } from "./viewport.js";
+
+/** The number of search results that are taken out of their groups. */
+const PINNED_MAX = 8;
+
+/** @type {import("../main.js").View} */
+export async function topologyView(domain, signal) {
+    const objects = await loadObjects(domain, signal);
+    const viewport = new Viewport();
+    const panel = html("aside", { class: "card", tabindex: -1 });
+
+    /** @param {Record<string, string>} changes */
+    function update(changes) {
+        remember(changes);
+        const { query = "", selected = "" } = currentRoute().params;
+        const matches = query ? search(objects, query) : [];
+        const graph = buildGraph(objects, new Set([selected, ...matches.slice(0, PINNED_MAX).map(objectId)]));
+        const matching = new Set(matches);
+        for (const box of graph.boxes.values()) box.marked = selected ? box.id === selected : box.members.some((it) => matching.has(it));
+        viewport.show(graph, (box) => update({ selected: box.id }));
+        fill(panel, ...(selected ? selection(selected, graph) : objectList(query ? matches : objects, selectInPanel)));
+        panel.scrollTo(0, 0);
+    }
+
+    /** @param {string} id Of an object or a group. @param {import("./graph.js").Graph} graph */
+    function selection(id, graph) {
+        const members = graph.boxes.get(id)?.members ?? objects.filter((object) => objectId(object) === id);
+        const close = html("button", { class: "close", onclick: () => selectInPanel("") }, "Close");
+        if (!members.length) return [close, html("h2", {}, id), notice("warn", "This object does not exist.")];
+        return [close, ...(members.length > 1 ? objectList(members, selectInPanel) : objectDetails(members[0]))];
+    }
+
+    /** @param {string} selected */
+    function selectInPanel(selected) {
+        update({ selected });
+        panel.focus();
+    }
+
+    update({});
+    const searchField = field("Search", "query", {
+        type: "search",
+        size: 48,
+        placeholder: "name, address, host, label or condition",
+        oninput: (event) => update({ query: event.target.value.trim(), selected: "" }),
+    });
+    return [html("div", { class: "toolbar" }, searchField), html("div", { class: "split" }, viewport.element, panel)];
+}

@@ -1,0 +1,62 @@
+// Drives the console in headless Chromium.
+
+import assert from "node:assert/strict";
+import { after, before, describe, it } from "node:test";
+import { chromium } from "playwright-core";
+import { DEADLINE_MS, run, startConsole } from "./lab.js";
+
+let browser;
+
+export function browserSuite(name, define) {
+    describe(name, () => {
+        before(async () => {
+            browser = await chromium.launch({ executablePath: run("which", ["chromium"]).trim(), args: ["--disable-gpu", "--disable-quic"] });
+        });
+        after(() => browser?.close());
+        define();
+    });
+}
+
+/** A test with its own page and server. It also fails on a script error, a CSP violation or a request for another URL. */
+export function pageTest(name, body, flags) {
+    it(name, async (test) => {
+        const { url, server } = await startConsole(test, flags);
+        const page = await browser.newPage({ baseURL: url, viewport: { width: 1360, height: 760 } });
+        const faults = [];
+        page.setDefaultTimeout(DEADLINE_MS);
+        page.on("pageerror", (error) => faults.push(error.stack));
+        page.on("request", (request) => request.url().startsWith(url) || faults.push(request.url()));
+        page.on("console", (message) => /Content Security Policy|Refused to|Error: </.test(message.text()) && faults.push(message.text()));
+        try {
+            await body(page, server);
+            assert.deepEqual(faults, []);
+        } catch (error) {
+            console.error(faults, (await page.innerText("body")).slice(0, 2000));
+            throw error;
+        } finally {
+            await saveScreenshots(page, name.replace(/\W+/g, "-"));
+            await page.close();
+        }
+    });
+}
+
+/** Waits until a matching element has the text. */
+export const see = (page, selector, hasText) => page.locator(selector, { hasText }).first().waitFor();
+
+export const box = (page, id) => page.locator(`.box[data-key="${id}"]`);
+
+export const follow = (page, name) => page.locator("main").getByRole("link", { name }).first().click();
+
+/** Fills fields by their labels, and presses Enter. */
+export async function submit(page, fields) {
+    for (const [label, value] of Object.entries(fields)) await page.getByLabel(label, { exact: true }).fill(value);
+    await page.keyboard.press("Enter");
+}
+
+async function saveScreenshots(page, name) {
+    const folder = process.env.FABRIC_SCREENSHOTS;
+    for (const colorScheme of folder ? ["light", "dark"] : []) {
+        await page.emulateMedia({ colorScheme });
+        await page.screenshot({ path: `${folder}/${name}-${colorScheme}.png`, caret: "initial" });
+    }
+}

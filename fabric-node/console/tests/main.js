@@ -1,0 +1,7 @@
+// The suites, which share one lab and run in this order. tests/console.sh starts them inside the host fab1.
+
+import "./graph.js";
+import "./metrics.js";
+import "./views.js";
+import "./access.js";
+import "./stress.js";

@@ -1,0 +1,122 @@
+// Every view, as an admin of a healthy cluster.
+
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { box, browserSuite, follow, pageTest, see, submit } from "./browser.js";
+import { apply, curl, lab } from "./lab.js";
+
+/** The names of the boxes on the traced path, in the order of their steps. */
+async function tracedBoxes(page) {
+    const boxes = await page.locator(".box.marked").evaluateAll((all) =>
+        all.map((it) => [".step", ".name"].map((part) => it.querySelector(part).textContent)));
+    // The source shares its step with its network, which precedes it in the document.
+    return boxes.reverse().sort(([a], [b]) => a - b).map(([, name]) => name);
+}
+
+browserSuite("views", () => {
+    pageTest("nodes and paths", async (page) => {
+        await page.goto("#/nodes");
+        await see(page, ".tile", "3 of 3");
+        await page.locator(".matrix td", { hasText: " ms" }).nth(5).waitFor();
+        await see(page, ".list tr", /fab2.*live.*192\.0\.2\.2/);
+    });
+
+    pageTest("topology, search and details", async (page) => {
+        await page.goto("");
+        await page.getByRole("combobox").selectOption("shop");
+        await see(page, ".box", /db.*fab3 · 10\.1\.1\.11/);
+        assert.equal(await page.locator(".box").count(), 10);
+        assert.equal(await page.locator(".link").count(), 12);
+        await submit(page, { Search: "app=web fab3" });
+        assert.deepEqual(await page.locator(".box.marked .name").allTextContents(), ["web-2"]);
+        await box(page, "Router/core").press("Enter");
+        await see(page, "aside h2", "core");
+        await see(page, ".box:focus", "core");
+        await box(page, "Endpoint/backup").click();
+        await page.reload();
+        await see(page, "aside .notice", "NotAttached");
+    });
+
+    pageTest("pan and zoom", async (page) => {
+        await page.goto("#/topology?domain=shop");
+        const place = () => box(page, "Router/core").boundingBox();
+        const fitted = await place();
+        await page.mouse.move(100, 200);
+        await page.mouse.down();
+        await page.mouse.move(200, 200);
+        await page.mouse.up();
+        assert.equal(Math.round((await place()).x - fitted.x), 100);
+        await page.keyboard.press("+");
+        assert.ok((await place()).width > fitted.width);
+        await page.getByRole("button", { name: "Fit" }).click();
+        assert.deepEqual(await place(), fitted);
+    });
+
+    pageTest("allowed trace", async (page) => {
+        await page.goto("#/trace?domain=shop");
+        await submit(page, { Source: "nobody", Destination: "db", Protocol: "tcp/5432" });
+        await see(page, "[role=alert]", "nobody");
+        await submit(page, { Source: "web-1" });
+        await see(page, "h2 .badge", "Allowed");
+        assert.deepEqual(await tracedBoxes(page), ["web-1", "front", "core", "back", "db"]);
+        assert.equal(await page.locator(".link.traced").count(), 4);
+    });
+
+    pageTest("inbound trace with a path for each backend", async (page) => {
+        await page.goto("#/trace?domain=shop&source=203.0.113.1&destination=203.0.113.33&protocol=tcp/80");
+        for (const [index, backend] of ["web-1", "web-2"].entries()) {
+            await page.getByLabel("Path").selectOption({ index });
+            assert.match((await tracedBoxes(page)).join(" "), new RegExp(`^203.0.113.1 .*web .*${backend}$`));
+        }
+    });
+
+    pageTest("outbound trace", async (page) => {
+        await page.goto("#/trace?domain=shop&source=db&destination=203.0.113.1&protocol=tcp/80");
+        await see(page, "h2 .badge", "Allowed");
+        assert.deepEqual(await tracedBoxes(page), ["db", "back", "core", "out", "203.0.113.1"]);
+    });
+
+    pageTest("live trace", async (page) => {
+        const ping = spawn("ip", ["netns", "exec", `${process.env.FABRIC_LAB}-shop-web-1`, "ping", "-q", "-i", "0.1", "10.1.0.12"]);
+        await page.goto("#/trace?domain=shop&source=web-1&destination=web-2&protocol=icmp&live=true")
+            .then(() => see(page, ".steps li", /\d+ packets?/))
+            .finally(() => ping.kill());
+        assert.deepEqual(await tracedBoxes(page), ["web-1", "front", "web-2"]);
+    });
+
+    pageTest("flows appear and are filtered", async (page) => {
+        await page.goto("#/flows?domain=shop&port=9");
+        await see(page, ".placeholder", "No connections");
+        await submit(page, { Port: "80", From: "db" });
+        curl("shop-db", "http://203.0.113.1");
+        await see(page, "tbody tr", /db 10\.1\.1\.11.*as +203\.0\.113\.11.*203\.0\.113\.1:80/);
+    });
+
+    pageTest("a drop leads to its trace and to the change", async (page) => {
+        await page.goto("#/drops?domain=shop&from=web-1&to=db");
+        await see(page, ".placeholder", "No recent drops");
+        assert.throws(() => lab("workload", "shop-web-1", "--", "ping", "-c", "3", "-i", "0.1", "-W", "0.1", "10.1.1.11"));
+        await see(page, "tbody tr", "db ingress[1]: deny");
+        await follow(page, "Trace");
+        await follow(page, "SecurityPolicy/db created by");
+        await see(page, "ins", "action: deny");
+        await page.goBack();
+        await see(page, ".box.Dropped", "fab3");
+    });
+
+    pageTest("markup stays text in details and diffs", async (page) => {
+        const markup = '<img src="x" onerror="alert(1)"><script>alert(2)</script><b>&amp;</b>';
+        for (const description of ["plain", markup]) {
+            apply([{ kind: "Router", domain: "shop", name: "core", spec: { networks: ["front", "back"], description } }]);
+        }
+        const injected = page.locator("main :is(img, script, b)");
+        await page.goto("#/topology?domain=shop&selected=Router/core");
+        await see(page, "aside p", markup);
+        assert.equal(await injected.count(), 0);
+        await follow(page, "History");
+        await page.locator("summary").first().press("Enter");
+        assert.equal(await page.locator("del").textContent(), "- description: plain\n");
+        assert.equal(await page.locator("ins").textContent(), `+ description: ${markup}\n`);
+        assert.equal(await injected.count(), 0);
+    });
+});

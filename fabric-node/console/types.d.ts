@@ -1,0 +1,132 @@
+// The globals of assets/vendor, and the fields of src/api/types that the console reads.
+
+declare const dagre: typeof import("@dagrejs/dagre");
+declare const Diff: typeof import("diff");
+
+declare namespace Api {
+    interface Coverage {
+        partial: boolean;
+        unreachable: string[];
+    }
+
+    interface Status {
+        node: { name: string; version: string; addresses: string[]; certificate_left_s: number };
+        cluster: { name: string; anchor_names: string[] };
+        peers: { live: number; suspect: number; dead: number };
+        domains: { endpoints: number; attached: number }[];
+        alarms: { name: string; message: string }[];
+    }
+
+    interface Peer {
+        name: string;
+        state: string;
+        addresses: string[];
+        path: "up" | "down" | "unknown";
+        rtt_us: number | null;
+        loss_percent: number | null;
+        path_mtu: number | null;
+        certificate_left_s: number | null;
+    }
+
+    interface PathMatrix extends Coverage {
+        nodes: { name: string; peers: Peer[] }[];
+    }
+
+    interface Resource {
+        kind: string;
+        domain: string;
+        name: string;
+        spec: Record<string, any>;
+        status: {
+            stamp: string;
+            author: string;
+            conditions: { reason: string; message: string }[];
+            addresses?: string[];
+            attachment?: { name: string; state: string };
+            active?: string;
+            backends?: { endpoint: string; state: string }[];
+        };
+    }
+
+    interface Change {
+        kind: string;
+        name: string;
+        action: "created" | "configured" | "deleted";
+        version: string;
+        author: string;
+        stamp: string;
+    }
+
+    interface HistoryEntry extends Change {
+        state: "shown" | "sibling" | "replaced";
+        gap: boolean;
+        spec: object | null;
+    }
+
+    interface History {
+        entries: HistoryEntry[];
+        more: boolean;
+    }
+
+    interface FlowEnd {
+        address: string;
+        port: number;
+        name: string | null;
+    }
+
+    interface Rule {
+        direction: string;
+        allows: boolean;
+        policy: string | null;
+        index: number | null;
+    }
+
+    interface Traffic {
+        packets: number;
+        bytes: number;
+    }
+
+    interface Flow {
+        last_seen: string;
+        hosts: string[];
+        protocol: string;
+        source: FlowEnd;
+        destination: FlowEnd;
+        translated_source?: FlowEnd;
+        original_destination?: FlowEnd;
+        state: string;
+        reason?: string;
+        sent: Traffic | null;
+        received: Traffic | null;
+        rules: Rule[];
+    }
+
+    interface Flows extends Coverage {
+        flows: Flow[];
+        more: boolean;
+    }
+
+    interface TraceStep {
+        host: string | null;
+        stage: string;
+        object: string | null;
+        message: string;
+        rule: Rule | null;
+        change: Change | null;
+    }
+
+    interface TracePath {
+        steps: TraceStep[];
+        reason: string | null;
+        since: Change | null;
+    }
+
+    interface Trace extends Coverage {
+        protocol: string;
+        source: FlowEnd;
+        destination: FlowEnd;
+        allowed: boolean;
+        paths: TracePath[];
+        warnings: string[];
+    }
+}
