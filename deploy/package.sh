@@ -27,12 +27,13 @@ stage() {
     install -D -t "$tree/lib/cni" "$bin/fabric-cni"
     install -D "$repo/deploy/libvirt/hook.sh" "$tree/lib/fabric/libvirt-hook"
     install -D -m 644 -t "$tree/lib/systemd/system" "$repo/deploy/systemd/fabric-node.service"
-    install -D -m 644 -t "$doc/guide" "$repo"/deploy/guide/*.md "$repo"/datapath/{CARRIERS,DROPS,TABLES}.md \
+    install -D -m 644 -t "$doc/guide" "$repo"/deploy/guide/*.{md,png} "$repo"/datapath/{CARRIERS,DROPS,TABLES}.md \
         "$repo/membership/ALGORITHM.md"
     install -D -m 644 -t "$doc/guide/sdk/abi2" "$repo"/datapath/sdk/abi2/{README.md,fabric.h,fabric.rs}
     install -m 644 -t "$doc/guide/sdk" "$repo/datapath/sdk/README.md"
     sed -i -E 's#]\(\.\./(\.\./(datapath|membership)|deploy/guide)/#](#g' "$doc"/guide/*.md
     install -D -m 644 -t "$doc/examples" "$repo"/deploy/examples/*.yaml
+    install -D -m 644 -t "$doc/monitoring" "$repo"/deploy/monitoring/{README.md,alerts.yml,dashboard.json}
     "$bin/fabric-node" config >"$doc/examples/fabric-node.toml"
     gzip -9n <"$repo/CHANGELOG.md" >"$doc/changelog.gz"
     "$bin/fabricctl" man "$work/man"
@@ -71,7 +72,7 @@ CHANGELOG
 build_tarball() {
     local name
     name=fabric-node-$version-$(uname -m)
-    install -m 644 "$repo/LICENSE" "$doc"
+    install -m 644 "$repo/LICENSE" "$repo/deploy/debian/copyright" "$doc"
     mv "$tree"/share/zsh/{vendor-completions,site-functions}
     find "$tree" -type f -printf '%P\n' | LC_ALL=C sort |
         tar -c -C "$tree" --owner 0 --group 0 --mtime "@$SOURCE_DATE_EPOCH" --transform "s,^,$name/," -T - |

@@ -22,7 +22,7 @@ usage: setup.sh [--for GROUP]…
   package  for deploy/package.sh: cargo-deb
   ansible  for tests/ansible: ansible-core and linters from PyPI, in ~/.cache/fabric/python
   tests    for tests/run.sh: the groups ansible and vm, Wireshark, Open vSwitch, etcd, DHCP and DNS tools, keepalived,
-           Podman, linters, cargo-deny
+           Podman, Chromium, Node.js, promtool, linters, cargo-deny
   long     for the long tests of tests/ansible: the groups package and ansible, Debian's ansible-core, lintian, QEMU, mmdebstrap
   bench    for tests/bench.sh: iperf3, sockperf, bpftool, dnsperf, dnsmasq
 USAGE
@@ -33,7 +33,8 @@ readonly -a BUILD=(ca-certificates git gcc g++ libc6-dev make clang
     rustc-web cargo-web rust-web-src libstd-rust-web-dev zlib1g-dev libzstd-dev protobuf-compiler libprotobuf-dev)
 readonly -a LAB=(iproute2 nftables iputils-ping jq procps curl openssl nginx-light)
 readonly -a TESTS=(tcpdump tshark ethtool openvswitch-switch etcd-server bpftool xz-utils
-    shellcheck python3 isc-dhcp-client dhcpcd-base bind9-dnsutils dnsmasq-base keepalived podman runc)
+    shellcheck python3 isc-dhcp-client dhcpcd-base bind9-dnsutils dnsmasq-base keepalived podman runc socat
+    chromium fonts-liberation prometheus)
 readonly -a BENCH=(iperf3 sockperf ethtool bpftool dnsperf dnsmasq-base)
 readonly -a VM=(qemu-system-x86 busybox-static cpio)
 readonly -a LIBVIRT=(libvirt-daemon libvirt-clients libxml2-utils)
@@ -141,6 +142,14 @@ install_python_tools() {
     cp "$requirements" "$venv/"
 }
 
+install_console_tools() {
+    local console=${here%/*}/fabric-node/console
+    ! cmp -s "$console/package-lock.json" "$console/node_modules/.installed" || return 0
+    say "installing the console's linters and test driver in $console/node_modules"
+    quietly "$log" retry 3 env -C "$console" npm ci --include dev --no-audit --no-fund || die "the npm packages cannot be installed"
+    cp "$console/package-lock.json" "$console/node_modules/.installed"
+}
+
 main() {
     local -A groups=()
     while (($#)); do
@@ -172,6 +181,9 @@ main() {
     mask_units nginx nginx.service
     if [[ -n ${groups[tests]:-} ]]; then
         packages+=("${TESTS[@]}")
+        # Node.js from another source includes npm, and conflicts with Debian's.
+        command -v npm >/dev/null || packages+=(nodejs npm)
+        mask_units prometheus prometheus.service
         mask_units etcd-server etcd.service
         mask_units keepalived keepalived.service
         mask_units podman podman.{service,socket} podman-auto-update.{service,timer} podman-restart.service
@@ -192,6 +204,7 @@ main() {
     if [[ -n ${groups[tests]:-} ]]; then
         install_lints
         install_cargo_deny
+        install_console_tools
     fi
 }
 

@@ -8,7 +8,7 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 source "$repo/deploy/lab/say.sh"
 # shellcheck source=deploy/lab/toolchain.sh
 source "$repo/deploy/lab/toolchain.sh"
-for part in ways traffic offload kernel tools functions fleet scale report overview datapath state goals workloads apply services translation chains; do
+for part in ways traffic offload kernel tools functions fleet scale report overview datapath state goals workloads apply services translation chains observe; do
     # shellcheck source=/dev/null
     source "$repo/tests/bench/$part.sh"
 done
@@ -23,6 +23,7 @@ usage: tests/bench.sh [--rounds 5] [--seconds 3] [--json FILE]
        tests/bench.sh workloads [OPTION…]    migration, failover, DHCP, DNS, CNI, large applies; see workloads --help
        tests/bench.sh services [OPTION…]     gateways, NAT and load balancers; see services --help
        tests/bench.sh functions [OPTION…]    functions and appliances in chains; see functions --help
+       tests/bench.sh observe [OPTION…]      traces and the flow log; see observe --help
 Prints medians and ratios of a raw veth, the kernel's bridge and vxlan device, and the fabric: one TCP flow (iperf3), TCP
 and UDP request-response (sockperf), 64-byte UDP packets received (sockperf). All are rates: more is better.
 Environment: FABRIC_BIN=DIR uses built binaries.
@@ -56,6 +57,7 @@ main() {
         workloads) shift && workloads "$@" ;;
         services) shift && services "$@" ;;
         functions) shift && chains "$@" ;;
+        observe) shift && observe "$@" ;;
         *) overview "$@" ;;
     esac
 }

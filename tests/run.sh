@@ -17,7 +17,7 @@ source "$repo/tests/run/report.sh"
 # shellcheck source=tests/run/background.sh
 source "$repo/tests/run/background.sh"
 
-readonly -a LINTS=(format shellcheck structure dependencies advisories ansible-lint clippy)
+readonly -a LINTS=(format shellcheck structure dependencies advisories ansible-lint eslint promtool clippy)
 target=${CARGO_TARGET_DIR:-$repo/target}
 # The cargo flag that builds each Rust test suite, by stage.
 declare -A suites=()
@@ -48,7 +48,7 @@ select_stages() {
         suites[$name]=$flag
     done < <(list_suites)
     ((${#suites[@]})) || die "cargo lists no test suite"
-    all+=(doc "${BACKGROUND[@]}" scenarios demo ${FABRIC_LONG:+libvirt guests})
+    all+=(doc "${BACKGROUND[@]}" scenarios demo console ${FABRIC_LONG:+openapi libvirt guests})
     selected=()
     for name in "${all[@]}"; do
         if [[ -z $1 || $1 == "$name" || $1 == "${name%/*}" ]] || { [[ $1 == lint ]] && is_lint "$name"; }; then
@@ -65,7 +65,7 @@ run_build() {
     local -A flags=()
     for name in "${selected[@]}"; do
         [[ -z ${suites[$name]:-} ]] || flags[${suites[$name]}]=1
-        [[ ! $name =~ ^(scenarios|demo|ansible|libvirt|guests)$ ]] || daemon=yes
+        [[ ! $name =~ ^(scenarios|demo|console|ansible|openapi|libvirt|guests)$ ]] || daemon=yes
     done
     # Cargo builds a crate's programs along with any of its integration tests.
     [[ -z $daemon ]] || flags[--test=process]=1
@@ -91,7 +91,9 @@ run_suite() (
 
 run_doc() { cargo test --workspace --locked --doc; }
 run_demo() { privileged demo; }
+run_console() { privileged tests/console.sh; }
 run_ansible() { privileged tests/ansible/namespaces.sh; }
+run_openapi() { privileged tests/openapi/run.sh; }
 run_libvirt() { privileged tests/libvirt/run.sh; }
 run_guests() { privileged tests/ansible/guests.sh; }
 run_kernels() { tests/kernels/run.sh "${kernel_flags[@]}"; }

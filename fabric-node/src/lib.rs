@@ -20,6 +20,7 @@ pub mod fuzzing;
 mod gateway;
 mod metrics;
 mod objects;
+mod observe;
 mod packages;
 mod reconcile;
 mod services;

@@ -19,12 +19,12 @@ measure_apply() {
     state_sample apply_mb "$(awk '$1 == "VmHWM:" { print $2 * 1024 / 1e6 }' "/proc/$pid/status")"
 }
 
-# timed_apply DOMAIN ENDPOINTS
+# timed_apply DOMAIN ENDPOINTS [SUBNET]
 timed_apply() {
     local began
-    awk -v domain="$1" -v count="$2" 'BEGIN {
+    awk -v domain="$1" -v count="$2" -v subnet="${3:-10.0.0.0/8}" 'BEGIN {
         printf "{kind: Domain, name: %s}\n---\n", domain
-        printf "{kind: Network, domain: %s, name: lan, spec: {subnets: [10.0.0.0/8]}}\n", domain
+        printf "{kind: Network, domain: %s, name: lan, spec: {subnets: [%s]}}\n", domain, subnet
         for (n = 2; n < count + 2; n++)
             printf "---\n{kind: Endpoint, domain: %s, name: e-%d, spec: {network: lan, addresses: [10.%d.%d.%d]}}\n",
                 domain, n, n / 65536, n / 256 % 256, n % 256

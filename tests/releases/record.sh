@@ -52,6 +52,7 @@ done | jq -cs 'add | del(.. | objects | select(.action == "deleted").state)' >"$
 # Text for people may be reworded, and a free-form object may gain a schema.
 get /v1/openapi.json | jq -c '{paths, components} | del(.. | objects |
     (.description, .summary, .operationId | strings), .tags, .propertyNames, (.additionalProperties | select(. == {})))' >"$out/openapi.json"
+touch "$out/openapi-errata.txt"
 "$here/names.sh" "$binaries" /run/fabric/api.sock >"$out/names.txt"
 get /v1/backup >"$out/backup"
 kill "$daemon"

@@ -56,6 +56,23 @@ run_ansible_lint() {
     tests/ansible/lint.sh
 }
 
+# Also checks the console's types, and that its vendored files equal those of the pinned packages.
+run_eslint() (
+    cd fabric-node/console || return
+    for file in @dagrejs/dagre/dist/dagre.min.js{,.LEGAL.txt} diff/dist/diff.min.js; do
+        cmp "node_modules/$file" "assets/vendor/${file##*/}" || return
+    done
+    cmp node_modules/diff/LICENSE assets/vendor/diff.LICENSE.txt && node_modules/.bin/eslint && node_modules/.bin/tsc
+)
+
+# The dashboard's queries are checked by wrapping them in recording rules.
+run_promtool() (
+    cd deploy/monitoring || return
+    promtool check rules --lint-fatal alerts.yml && promtool test rules alerts.test.yml &&
+        jq '[.panels[].targets[] | {record: "query", expr: (.expr | gsub("[$]__rate_interval"; "5m"))}]
+            | {groups: [{name: "dashboard", rules: .}]}' dashboard.json | promtool check rules --lint none /dev/stdin
+)
+
 run_clippy() {
     cargo clippy --workspace --all-targets --locked -- -D warnings
 }

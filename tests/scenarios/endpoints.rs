@@ -95,7 +95,7 @@ fn moves(lab: &Lab) -> Result<()> {
     let told = lab.json("fab3", &["delete", "endpoint", "mover", "-d", "red"])?;
     let warning = told["warnings"][0].as_str().unwrap_or_default();
     ensure!(
-        warning.starts_with("Endpoint red/mover was attached on fab2") && warning.contains(&away.name),
+        warning.contains("Endpoint red/mover on fab2") && warning.contains(&away.name),
         "{told}"
     );
     eventually("its namespace has no interface of it", || {

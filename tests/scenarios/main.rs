@@ -41,6 +41,7 @@ const PARALLEL: &[Scenario] = &[
     ("upkeep", upkeep::main),
     ("continuity", services::continuity),
     ("chains", chains::main),
+    ("observe", services::observability),
     ("gateways", services::gateways),
     ("endpoints", endpoints::main),
     ("services", workloads::services),

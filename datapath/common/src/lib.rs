@@ -38,6 +38,7 @@ pub mod entropy;
 pub mod gateway;
 pub mod limit;
 pub mod nat;
+pub mod observe;
 pub mod probe;
 pub mod program;
 pub mod punt;

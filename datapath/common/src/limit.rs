@@ -32,6 +32,8 @@ pub const LIMIT_RESOLVE: u32 = 11;
 pub const LIMIT_PORTS: u32 = 12;
 /// `LimitKey::kind`: replies to health checks, at the rate of `LIMIT_DNS`.
 pub const LIMIT_HEALTH: u32 = 13;
+/// `LimitKey::kind`: new drop samples, at the rate of `LIMIT_ICMP`.
+pub const LIMIT_SAMPLES: u32 = 14;
 
 /// A token bucket's.
 #[derive(Debug, Clone, Copy)]

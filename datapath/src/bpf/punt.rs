@@ -169,7 +169,7 @@ pub(super) fn next(ring: &mut RingBuf<MapData>) -> Option<Punted> {
 }
 
 /// A map of the object, which stays with it.
-fn again(ebpf: &Ebpf, name: &'static str) -> Result<Map, Error> {
+pub(crate) fn again(ebpf: &Ebpf, name: &'static str) -> Result<Map, Error> {
     let (Some(Map::RingBuf(data)) | Some(Map::HashMap(data))) = ebpf.map(name) else {
         return Err(Error::Part(name));
     };

@@ -196,7 +196,7 @@ impl Datapath {
     }
 
     /// Whether something of a domain may be installed, or has an interface.
-    fn may_have(&self, domain: &DomainName) -> bool {
+    pub(super) fn may_have(&self, domain: &DomainName) -> bool {
         let name = Name {
             domain: domain.clone(),
             endpoint: None,

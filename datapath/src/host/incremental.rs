@@ -31,6 +31,16 @@ impl Datapath {
         if self.state.unknown {
             return Err(whole());
         }
+        // Without a network here, the change has everything that a full compile would give.
+        if change.forwarding.networks.is_empty() {
+            return match self.may_have(domain) {
+                true => self.apply(&change.forwarding).await,
+                false => Ok(Applied {
+                    operations: 0,
+                    ports: BTreeMap::new(),
+                }),
+            };
+        }
         self.reconnect()?;
         // Whatever comes of this: what is not finished is not known.
         let here = self.here.remove(domain).ok_or_else(whole)?;

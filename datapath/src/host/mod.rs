@@ -8,6 +8,7 @@ pub(crate) mod functions;
 pub(crate) mod incremental;
 pub(crate) mod map_writer;
 mod migration;
+mod observe;
 pub mod preflight;
 pub(crate) mod purge;
 pub(crate) mod refresh;

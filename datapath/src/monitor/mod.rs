@@ -6,6 +6,7 @@ pub(crate) mod drops;
 pub(crate) mod gateway;
 pub(crate) mod link_drops;
 pub(crate) mod nat_gc;
+pub(crate) mod observe;
 pub(crate) mod offload_test;
 pub(crate) mod poll;
 pub(crate) mod probe;

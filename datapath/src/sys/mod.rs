@@ -1,6 +1,7 @@
 //! Netlink, namespaces and system calls.
 
 pub(crate) mod bpf_syscall;
+pub(crate) mod capture;
 mod dump;
 pub(crate) mod events;
 pub(crate) mod file;

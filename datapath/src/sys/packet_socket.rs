@@ -13,11 +13,20 @@ const SNAP_LENGTH: usize = 96;
 const BATCH: usize = 1024;
 
 #[derive(Debug)]
-pub(crate) struct PacketSocket(OwnedFd);
+pub(crate) struct PacketSocket(pub(super) OwnedFd);
 
 impl PacketSocket {
     /// Receives the frames that have these bytes at these offsets.
     pub(crate) fn open(ifindex: u32, ether_type: u16, bytes: &[(u32, u8)]) -> io::Result<Self> {
+        Self::with_snap_length(ifindex, ether_type, bytes, SNAP_LENGTH as u32)
+    }
+
+    pub(crate) fn with_snap_length(
+        ifindex: u32,
+        ether_type: u16,
+        bytes: &[(u32, u8)],
+        length: u32,
+    ) -> io::Result<Self> {
         let socket = socket(
             AddressFamily::Packet,
             SockType::Raw,
@@ -37,7 +46,7 @@ impl PacketSocket {
                 op(libc::BPF_RET, 0, 0),
             ]
         });
-        let mut code: Vec<_> = tests.chain([op(libc::BPF_RET, 0, SNAP_LENGTH as u32)]).collect();
+        let mut code: Vec<_> = tests.chain([op(libc::BPF_RET, 0, length)]).collect();
         let filter = libc::sock_fprog {
             len: code.len() as u16,
             filter: code.as_mut_ptr(),

@@ -74,6 +74,7 @@ macro_rules! map_table {
                 choices "CHOICES": abi::ConnectionKey => abi::nat::Choice, Persistent;
                 pools "POOLS": abi::nat::PoolKey => abi::nat::Chunk, Layout;
                 uplinks "UPLINKS": u64 => abi::gateway::Uplink, Persistent;
+                drop_samples "DROP_SAMPLES": abi::observe::SampleKey => abi::observe::Sample, Layout;
                 step_bindings "STEP_BINDINGS": u32 => abi::step::Binding, Layout;
                 step_lists "STEP_LISTS": u32 => abi::step::StepList, Layout;
                 steps "STEPS": u32 => abi::step::Step, Layout;

@@ -6,6 +6,7 @@ use aya::maps::{HashMap, Map, MapData};
 use datapath::PortState;
 use datapath_common::connection::State;
 use datapath_common::{Connection, ConnectionKey};
+use overlay::forwarding::Change;
 
 use crate::lab::{Host, two_hosts};
 use crate::namespace::{Namespace, eventually, privileged};
@@ -342,4 +343,22 @@ fn what_was_being_made_when_a_daemon_died_is_removed() {
     let lines = a.purge();
     assert!(lines.iter().any(|line| line.starts_with("half0")), "{lines:?}");
     assert!(!a.namespace.has_link("half0") && a.namespace.has_link("other0"));
+}
+
+#[test]
+fn a_change_of_a_domain_without_local_networks_needs_no_full_apply() {
+    if !privileged("a_change_of_a_domain_without_local_networks_needs_no_full_apply") {
+        return;
+    }
+    let (a, _b) = two_hosts(true, false);
+    let mut forwarding = domain("red", 100, &[], &a, &[]);
+    forwarding.networks.clear();
+    a.program(&forwarding);
+    let change = Change {
+        forwarding,
+        endpoints: [label("web")].into(),
+        stations: [].into(),
+    };
+    assert_eq!(a.change(&change).operations, 0);
+    assert!(a.domains().is_empty());
 }

@@ -113,7 +113,7 @@ pub(crate) fn knows_decap_l3() -> bool {
 }
 
 /// Tables that are walked often, with as much room as few flows need: a walk takes as long as a table is large.
-const SMALL: [(&str, u32); 20] = [
+const SMALL: [(&str, u32); 21] = [
     ("TRANSLATIONS", 4096),
     ("NAT_HALF_OPEN", 4096),
     ("CHOICES", 4096),
@@ -131,6 +131,7 @@ const SMALL: [(&str, u32); 20] = [
     ("HOPS", 4096),
     ("FLOODS", 4096),
     ("FLOWS", 4096),
+    ("FLOW_EVENTS", 4096),
     ("FRAGMENTS", 4096),
     ("LIMITS", 4096),
     ("DROPS", 4096),

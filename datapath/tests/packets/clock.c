@@ -24,7 +24,7 @@ struct flow {
 	fabric_u32 others[22];
 	fabric_u32 told;
 	fabric_u32 seal[2];
-	fabric_u32 rest[13];
+	fabric_u32 rest[17];
 };
 
 struct limit {

@@ -43,6 +43,7 @@ mod geneve;
 mod hooks;
 mod hour;
 mod neighbours;
+mod observation;
 mod oddities;
 mod outer;
 mod probes;

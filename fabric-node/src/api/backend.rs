@@ -3,6 +3,7 @@
 use std::fmt;
 
 use async_trait::async_trait;
+use futures::stream::BoxStream;
 use membership::id::Label;
 use membership::pki::Role;
 use overlay::object::Kind;
@@ -15,6 +16,7 @@ use super::types::changes::{Conflicts, Diff, History, Resolved, RolledBack};
 use super::types::error::{ApiError, Code};
 use super::types::moment::Moment;
 use super::types::nodes::{NodeDrained, NodeRemoved};
+use super::types::observe::{CaptureRequest, Flows, FlowsQuery, PathMatrix, Trace, TraceQuery};
 use super::types::quarantine::{Quarantined, Released};
 use super::types::upgrade::Upgrade;
 use super::types::version::{Precondition, Version};
@@ -167,6 +169,27 @@ pub trait Backend: Send + Sync + 'static {
     /// Distributes a package and writes its Function.
     async fn push(&self, _author: &Author, _push: Push) -> Result<Applied, ApiError> {
         Err(ApiError::refused("this server cannot store packages"))
+    }
+    /// Traces a connection.
+    async fn trace(&self, _domain: &Label, _query: TraceQuery) -> Result<Trace, ApiError> {
+        Err(ApiError::refused("this server cannot trace"))
+    }
+    /// Lists connections or recent drops across hosts.
+    async fn flows(&self, _domain: &Label, _query: FlowsQuery) -> Result<Flows, ApiError> {
+        Err(ApiError::refused("this server cannot list flows"))
+    }
+    /// Streams an endpoint's packets as pcapng.
+    async fn capture(
+        &self,
+        _author: &Author,
+        _domain: &Label,
+        _request: CaptureRequest,
+    ) -> Result<BoxStream<'static, Vec<u8>>, ApiError> {
+        Err(ApiError::refused("this server cannot capture"))
+    }
+    /// The peers of every node.
+    async fn paths(&self) -> Result<PathMatrix, ApiError> {
+        Err(ApiError::refused("this server cannot query other nodes"))
     }
     /// Makes a join token.
     async fn token(&self, author: &Author, request: TokenRequest) -> Result<Token, ApiError>;

@@ -20,12 +20,11 @@ use crate::api::types::{UserCertificate, UserInfo, UserRequest, UserRevoked, Use
 use crate::display::called;
 use crate::reconcile::programmed::Waiter;
 use crate::reconcile::views::Sight;
+use crate::status::unknown::{REVOKED, USER};
 use crate::wallclock;
 
 /// The cluster version that has roles and these records.
 const SINCE: u16 = 6;
-const USER: &str = "User";
-const REVOKED: &str = "Revoked";
 const DOMAINS_MAX: usize = 64;
 const SPREAD_MAX: Duration = Duration::from_secs(3);
 

@@ -25,6 +25,7 @@ const KEYS: &[(&str, &[&str])] = &[
     ("api", &["socket", "group", "https"]),
     ("datapath", &["bpffs"]),
     ("log", &["format", "level"]),
+    ("flow_log", &["path", "max_size"]),
 ];
 
 /// A key that does not exist.

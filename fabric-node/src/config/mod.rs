@@ -14,6 +14,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use membership::id::Label;
 use membership::wire::Versions;
 use serde::Deserialize;
@@ -58,6 +59,27 @@ pub struct Config {
     pub datapath: Datapath,
     /// What is written to standard error.
     pub log: Log,
+    /// The flow log.
+    pub flow_log: FlowLog,
+}
+
+/// `[flow_log]`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct FlowLog {
+    /// The file; without one, the log is off.
+    pub path: Option<PathBuf>,
+    /// The size at which it is rotated.
+    pub max_size: ByteSize,
+}
+
+impl Default for FlowLog {
+    fn default() -> Self {
+        Self {
+            path: None,
+            max_size: ByteSize::mib(256),
+        }
+    }
 }
 
 /// `[node]`.
@@ -352,7 +374,7 @@ mod tests {
         assert_eq!(shown, known);
 
         let mut config = parse(&text).expect("valid");
-        config.node.name = None;
+        (config.node.name, config.flow_log.path) = (None, None);
         config.underlay = Underlay::default();
         (config.api.group, config.api.https) = (None, None);
         config.discovery = Discovery::default();

@@ -113,6 +113,7 @@ fn configuration(settings: Settings) -> Result<(Config, Addresses), Failure> {
     for (key, folder) in [
         ("node.data", Some(&*config.node.data)),
         ("api.socket", config.api.socket.parent()),
+        ("flow_log.path", config.flow_log.path.as_deref().and_then(Path::parent)),
     ] {
         if let Some(file) = folder
             .into_iter()

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::stream::BoxStream;
 use membership::id::{Label, NodeId};
 use membership::service::TokenError;
 use overlay::object::Kind;
@@ -16,6 +17,7 @@ use crate::api::types::changes::{Conflicts, Diff, History, Resolved, RolledBack}
 use crate::api::types::error::ApiError;
 use crate::api::types::moment::Moment;
 use crate::api::types::nodes::{NodeDrained, NodeRemoved};
+use crate::api::types::observe::{CaptureRequest, Flows, FlowsQuery, PathMatrix, Trace, TraceQuery};
 use crate::api::types::quarantine::{Quarantined, Released};
 use crate::api::types::upgrade::Upgrade;
 use crate::api::types::version::{Precondition, Version};
@@ -33,6 +35,7 @@ use crate::gateway;
 use crate::metrics::{Said, Work};
 use crate::objects::store::ObjectStore;
 use crate::objects::{apply, backup, conflicts, delete, functions, history, read, rollback};
+use crate::observe::{self, Agent};
 use crate::reconcile::Handle;
 use crate::reconcile::gateways::reports;
 use crate::reconcile::views::Sight;
@@ -46,7 +49,8 @@ pub(super) struct Node {
     pub(super) reconcile: Handle,
     pub(super) objects: ObjectStore,
     pub(super) endpoints: Arc<LocalEndpoints>,
-    pub(super) status: StatusSources,
+    pub(super) status: Arc<StatusSources>,
+    pub(super) agent: Arc<Agent>,
     /// The reconciler's metrics.
     pub(super) work: Work,
 }
@@ -139,7 +143,37 @@ impl Backend for Node {
         only_if: Option<Precondition>,
         replicas: usize,
     ) -> Result<Applied, ApiError> {
-        apply::apply(&self.objects, author, request, only_if, replicas).await
+        let (applied, unwritten) = apply::apply(&self.objects, author, request, only_if, replicas).await?;
+        let mut cut = Flows::default();
+        for (domain, writes) in unwritten {
+            observe::what_if::cut(&self.agent, &domain, writes, &mut cut).await?;
+        }
+        Ok(Applied {
+            cut: Some(cut).filter(|it| *it != Flows::default()),
+            ..applied
+        })
+    }
+
+    async fn trace(&self, domain: &Label, query: TraceQuery) -> Result<Trace, ApiError> {
+        observe::trace::trace(&self.agent, domain, query).await
+    }
+
+    async fn flows(&self, domain: &Label, query: FlowsQuery) -> Result<Flows, ApiError> {
+        observe::flows::list(&self.agent, domain, query).await
+    }
+
+    async fn capture(
+        &self,
+        author: &Author,
+        domain: &Label,
+        request: CaptureRequest,
+    ) -> Result<BoxStream<'static, Vec<u8>>, ApiError> {
+        tracing::info!(%author, %domain, endpoint = request.endpoint, "capture");
+        observe::capture::start(&self.agent, domain, request).await
+    }
+
+    async fn paths(&self) -> Result<PathMatrix, ApiError> {
+        Ok(self.agent.path_matrix().await)
     }
 
     async fn delete(

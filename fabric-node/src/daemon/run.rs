@@ -33,6 +33,8 @@ use crate::function::fetch;
 use crate::gateway;
 use crate::metrics::Work;
 use crate::objects::store::ObjectStore;
+use crate::observe::Agent;
+use crate::observe::flow_log::{self, FlowLog};
 use crate::packages::Packages;
 use crate::reconcile::arp_refresh::ArpRefresh;
 use crate::reconcile::programmed::Waiter;
@@ -102,6 +104,14 @@ struct Running {
 async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Result<Running, Failure> {
     // What else may be missing matters once there is a node.
     service::node_of(&config.node.data)?;
+    if let Some(path) = &config.flow_log.path {
+        flow_log::open(path).map_err(|error| {
+            Failure::new(
+                Exit::Usage,
+                format!("cannot open {} ({error}): change flow_log.path", path.display()),
+            )
+        })?;
+    }
     let tcp = match config.api.https {
         Some(address) => Some(https::bind(address.0).await?),
         None => None,
@@ -116,7 +126,12 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
     })?;
     let used = renumber::in_use(config, &addresses);
     let waiter: Arc<OnceLock<Waiter>> = Arc::default();
-    let membership = Membership::start(setup::membership_config(config, &host)?, handler(waiter.clone())).await?;
+    let agent: Arc<OnceLock<Arc<Agent>>> = Arc::default();
+    let membership = Membership::start(
+        setup::membership_config(config, &host)?,
+        handler(waiter.clone(), agent.clone()),
+    )
+    .await?;
     let kernel = datapath::Config {
         bpffs: config.datapath.bpffs.clone(),
         node: membership.id(),
@@ -134,6 +149,14 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
     let sender = Arc::new(sender);
     let monitor = datapath.gateway_monitor().map_err(Failure::datapath)?;
     let nat = datapath.nat_tables().map_err(Failure::datapath)?;
+    let observer = datapath.observer().map_err(Failure::datapath)?;
+    let events = config
+        .flow_log
+        .path
+        .as_ref()
+        .map(|_| datapath.flow_events())
+        .transpose()
+        .map_err(Failure::datapath)?;
     let prober = Prober::open(&kernel).map_err(Failure::datapath)?;
     let (stop_server, stop_reconciler) = (CancellationToken::new(), CancellationToken::new());
     let (wish, paths) = paths::start(prober, stop_reconciler.clone());
@@ -162,6 +185,24 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
             .clone()
             .run_until_cancelled_owned(fetch::run(waiter.clone())),
     );
+    let status = Arc::new(StatusSources {
+        membership: membership.clone(),
+        sight: sight.clone(),
+        reconcile: reconcile.clone(),
+        paths,
+        addresses,
+        tunnel_port: port,
+        refusals: refusals.clone(),
+        discovery,
+        quarantine: quarantine.clone(),
+        started: Instant::now(),
+    });
+    let agent = agent.get_or_init(|| Agent::new(status.clone(), observer).into());
+    tokio::spawn(
+        stop_reconciler
+            .clone()
+            .run_until_cancelled_owned(agent.clone().expire_sessions()),
+    );
     let writes = Arc::new(Turns::default());
     let node = Node {
         objects: ObjectStore {
@@ -178,24 +219,24 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
             writes,
             quarantine: quarantine.clone(),
         }),
-        status: StatusSources {
-            membership: membership.clone(),
-            sight: sight.clone(),
-            reconcile: reconcile.clone(),
-            paths,
-            addresses,
-            tunnel_port: port,
-            refusals: refusals.clone(),
-            discovery,
-            quarantine,
-            started: Instant::now(),
-        },
+        status,
+        agent: agent.clone(),
         sight,
         reconcile: reconcile.clone(),
         work,
     };
     let reconciler = tokio::spawn(reconciler.run(stop_reconciler.clone()));
     first_pass(&reconcile).await;
+    if let Some((events, path)) = events.zip(config.flow_log.path.clone()) {
+        let log = FlowLog::new(
+            agent.clone(),
+            path,
+            config.flow_log.max_size.as_u64(),
+            node.work.clone(),
+        );
+        let stop = stop_reconciler.clone();
+        std::thread::spawn(move || log.run(events, &stop));
+    }
     let node = Arc::new(node);
     let claims = tokio::spawn(address_release::run(node.endpoints.clone(), stop_reconciler.clone()));
     let services = tokio::spawn(services::run(
@@ -370,12 +411,15 @@ async fn stop_signal((terminate, interrupt): &mut (Signal, Signal)) {
 }
 
 /// Answers other nodes as soon as the node is up.
-fn handler(waiter: Arc<OnceLock<Waiter>>) -> CallHandler {
+fn handler(waiter: Arc<OnceLock<Waiter>>, agent: Arc<OnceLock<Arc<Agent>>>) -> CallHandler {
     Arc::new(move |_from, request| {
-        let waiter = waiter.get().cloned();
+        let (waiter, agent) = (waiter.get().cloned(), agent.get().cloned());
         Box::pin(async move {
             let waiter = waiter.ok_or("the node is starting")?;
             let request = wire::decode(&request).map_err(|error| error.to_string())?;
+            if let (wire::Request::Observe(call), Some(agent)) = (&request, agent) {
+                return agent.answer(call).await;
+            }
             let response = waiter.answer(request).await.map_err(|error| error.to_string())?;
             wire::encode(&response).map_err(|error| error.to_string())
         })

@@ -77,6 +77,7 @@ pub(crate) async fn push(store: &ObjectStore, author: &Author, push: Push) -> Re
         0,
     )
     .await
+    .map(|(applied, _)| applied)
 }
 
 fn refused(cause: impl std::fmt::Display) -> ApiError {

@@ -35,6 +35,9 @@ pub(crate) struct Work {
     compile: Histogram,
     apply: Histogram,
     operations: Counter,
+    /// Records of the flow log.
+    pub(crate) flows_logged: Counter,
+    pub(crate) flows_lost: Counter,
 }
 
 impl Default for Work {
@@ -45,6 +48,8 @@ impl Default for Work {
             compile: Histogram::new(buckets()),
             apply: Histogram::new(buckets()),
             operations: Counter::default(),
+            flows_logged: Counter::default(),
+            flows_lost: Counter::default(),
         }
     }
 }
@@ -72,6 +77,16 @@ impl Work {
         registry.register("apply_seconds", help, apply);
         let help = "Map operations performed to apply domains";
         registry.register("operations", help, self.operations.clone());
+        registry.register(
+            "flow_log_records",
+            "Records written to the flow log",
+            self.flows_logged.clone(),
+        );
+        registry.register(
+            "flow_log_lost",
+            "Records that could not be buffered or written",
+            self.flows_lost.clone(),
+        );
     }
 }
 

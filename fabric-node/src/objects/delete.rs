@@ -57,15 +57,17 @@ pub(crate) async fn delete(
         .collect();
     let saw = version::check(store, &guarded)?;
     let deleted = gone.iter().map(|(kind, name)| title(*kind, domain, name)).collect();
-    if ask.dry_run {
-        return Ok(Deleted {
-            deleted,
-            ..Deleted::default()
-        });
-    }
     let endpoints = gone.iter().filter(|(kind, _)| *kind == Kind::Endpoint);
     let endpoints: Vec<&Label> = endpoints.map(|(_, name)| name).collect();
     let cut_off = read::attachments(store, domain, &endpoints);
+    let warnings = cut_off.iter().map(|(name, at)| warning(domain, name, at)).collect();
+    if ask.dry_run {
+        return Ok(Deleted {
+            deleted,
+            warnings,
+            replicated: None,
+        });
+    }
     let mut marks = Vec::new();
     // What depends on others goes first, so that each batch leaves a consistent domain.
     for batch in gone.chunks(BATCH_RECORDS_MAX) {
@@ -88,14 +90,14 @@ pub(crate) async fn delete(
     Ok(Deleted {
         replicated: replicas::wait(&store.sight, &marks, ask.replicas).await,
         deleted,
-        warnings: cut_off.iter().map(|(name, at)| warning(domain, name, at)).collect(),
+        warnings,
     })
 }
 
 pub(super) fn warning(domain: &Label, name: &Label, at: &Attachment) -> String {
     let endpoint = title(Kind::Endpoint, domain, name);
     format!(
-        "{endpoint} was attached on {} ({}): its workload is cut off",
+        "the workload of {endpoint} on {} ({}) loses its network with this deletion",
         at.name, at.binding
     )
 }

@@ -84,17 +84,23 @@ fn shown(entry: &Entry<'_>, current: &BTreeMap<Digest, VersionState>, names: &BT
         version: version::of_record(entry.version),
         kind: intent.key.kind.to_string(),
         name: intent.key.name.to_string(),
-        action: match entry.act {
-            Act::Created => Written::Created,
-            Act::Changed => Written::Configured,
-            Act::Deleted => Written::Deleted,
-        },
+        action: entry.act.into(),
         author: intent.author.to_string(),
         node: intent.dot.writer.to_string(),
         node_name: called(&[intent.dot.writer], names).concat(),
         state: state.copied().unwrap_or(VersionState::Replaced),
         gap: entry.gap,
         spec: spec(intent),
+    }
+}
+
+impl From<Act> for Written {
+    fn from(act: Act) -> Self {
+        match act {
+            Act::Created => Self::Created,
+            Act::Changed => Self::Configured,
+            Act::Deleted => Self::Deleted,
+        }
     }
 }
 

@@ -55,6 +55,7 @@ impl Waiter {
                     .await?;
                 Response::StepFlows(page(all, after.map(|it| *it), STEP_FLOWS_PAGE, |it| it.key))
             }
+            Request::Observe(_) => return Err(ApiError::try_again("the node is starting")),
             Request::Gateways => Response::Gateways(gateways::reports(&reconcile.directory)),
             Request::Drain(drained) => {
                 gateways::set_drained(&self.membership, drained).await?;

@@ -13,6 +13,7 @@ use overlay::name::{DomainName, EndpointName, NetworkName};
 use overlay::object::services::Record;
 
 use super::incremental::Order;
+use super::local_ids::LocalIds;
 use crate::api::types::edge::EndpointPorts;
 
 /// Clones share their content.
@@ -26,6 +27,8 @@ pub(crate) struct Content {
     pub(crate) domains: BTreeMap<DomainName, Domain>,
     /// The state of gateway nodes, by uplink.
     pub(crate) uplinks: BTreeMap<u64, UplinkStatus>,
+    /// The local IDs of domains and their rules.
+    pub(crate) ids: BTreeMap<DomainName, LocalIds>,
     /// SNAT ports by endpoint number.
     pub(crate) ports: BTreeMap<u32, EndpointPorts>,
 }

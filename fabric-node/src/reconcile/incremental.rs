@@ -65,8 +65,8 @@ pub(crate) enum What {
     Nothing,
     /// It is followed, and this of it is to be compiled.
     Part(Box<Part>),
-    /// All of it is to be compiled.
-    Whole(Box<(View, Holdings)>),
+    /// All of it is to be compiled. Without holdings, those of the last pass are still valid.
+    Whole(Box<(View, Option<Holdings>)>),
 }
 
 /// What is wanted of this host for a domain.
@@ -114,7 +114,7 @@ impl Following {
             }
             look = sight.look(domain, None);
         }
-        self.0.remove(domain);
+        let previous = self.0.remove(domain).map(|it| it.followed.into_holdings());
         let Look {
             ground,
             root,
@@ -127,6 +127,7 @@ impl Following {
         let order = match what {
             What::Whole(whole) => {
                 let (view, holdings) = *whole;
+                let holdings = holdings.or(previous).unwrap_or_default();
                 let (followed, forwarding) = work.compiled(|| Followed::start(&view, here, holdings));
                 let entry = Entry {
                     ground,

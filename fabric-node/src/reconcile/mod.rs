@@ -23,6 +23,7 @@ use self::handle::{ANSWER_MAX, Question};
 pub(crate) use self::handle::{FunctionFile, Handle};
 use self::incremental::{Following, Order, Wanted};
 use self::initial_sync::First;
+use self::local_ids::LocalIds;
 use self::paths::Wish;
 use self::quarantine::{Quarantine, UnderWay};
 use self::queue::{Agenda, Job};
@@ -40,6 +41,7 @@ mod handle;
 mod health;
 pub(crate) mod incremental;
 pub(crate) mod initial_sync;
+mod local_ids;
 pub(crate) mod paths;
 pub(crate) mod programmed;
 pub(crate) mod quarantine;
@@ -389,6 +391,7 @@ impl Reconciler {
             Order::Remove => {
                 self.paths.want(domain, &BTreeMap::new());
                 self.directory.update(domain, order, |_| None);
+                LocalIds::update(&self.directory, &self.datapath, domain, order);
                 self.arp.applied(domain, order, &self.directory);
                 return self.datapath.remove(domain).await.map(|()| BTreeMap::new());
             }
@@ -407,6 +410,7 @@ impl Reconciler {
                 PortState::Waiting(_) => None,
             });
         self.arp.applied(domain, order, &self.directory);
+        LocalIds::update(&self.directory, &self.datapath, domain, order);
         self.work.applied(begun.elapsed(), applied.operations);
         if applied.operations > 0 {
             tracing::debug!(%domain, operations = applied.operations, "applied");

@@ -156,17 +156,7 @@ impl Waiter {
     /// Hosts that a domain concerns: those with one of its endpoints, and this one.
     pub(crate) fn hosts(&self, domain: &Label) -> BTreeSet<NodeId> {
         let view = self.sight.read(domain).view;
-        let mut hosts: BTreeSet<NodeId> = view
-            .iter()
-            .flat_map(|view| view.endpoints.values())
-            .filter_map(|seen| seen.attachment.as_ref())
-            .map(|(node, _)| *node)
-            .collect();
-        hosts.extend(
-            view.iter()
-                .flat_map(|view| view.edge.gateways.values())
-                .flat_map(|it| it.nodes.iter().flatten()),
-        );
+        let mut hosts = view.map(|it| it.involved_hosts()).unwrap_or_default();
         hosts.insert(self.membership.id());
         hosts
     }

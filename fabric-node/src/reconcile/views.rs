@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use membership::claim::Claim;
 use membership::id::{ClusterId, Label, NodeId, Scope};
 use membership::node::Anchors;
-use membership::record::{Digest, Dot, Key};
+use membership::record::{Body, Digest, Dot, Intent, Key};
 use membership::replica::Replica;
 use membership::service::{Mark, Membership};
 use overlay::catalogue::Catalogue;
@@ -164,6 +164,25 @@ impl Sight {
         })
     }
 
+    /// The view that a domain would have after these writes; nothing if it does not exist yet.
+    pub(crate) fn preview(&self, domain: &DomainName, writes: &BTreeMap<Key, Option<Body>>) -> Option<View> {
+        let (shared, cluster, scope) = (self.cluster(), self.membership.cluster(), Scope::Domain(domain.clone()));
+        self.membership.read(|replica| {
+            let verify = |claim: &Claim| self.proof(claim, &cluster.anchors, cluster.id, replica);
+            let stored = || replica.intents(&scope).flat_map(|(_, it)| it.all());
+            let newest = stored().max_by_key(|it| it.stamp)?;
+            let written = writes.iter().map(|(key, body)| Intent {
+                key: key.clone(),
+                body: body.clone(),
+                stamp: newest.stamp.next(),
+                ..newest.clone()
+            });
+            let written = Vec::from_iter(written);
+            let kept = stored().filter(|it| !writes.contains_key(&it.key));
+            View::of(domain, kept.chain(&written), replica.facts(&scope), &shared, &verify)
+        })
+    }
+
     /// What of a domain is to be compiled: all of it, or, if it is followed, what changed since.
     pub(crate) fn look(&self, domain: &DomainName, followed: Option<&Entry>) -> Look {
         let (names, cluster, scope) = (self.names(), self.membership.cluster(), Scope::Domain(domain.clone()));
@@ -174,13 +193,19 @@ impl Sight {
                 anchors: cluster.anchors.version,
             };
             let records = (replica, &scope);
-            let part = followed.filter(|entry| entry.ground == ground).and_then(|entry| {
-                let touched = replica.touched(&scope, entry.moment)?;
-                entry.followed.gather(&touched, &records, &ground.cluster, &verify)
-            });
+            let followed = followed.filter(|entry| entry.ground == ground);
+            let touched = followed.and_then(|entry| replica.touched(&scope, entry.moment));
+            let part = followed
+                .zip(touched.as_ref())
+                .and_then(|(entry, touched)| entry.followed.gather(touched, &records, &ground.cluster, &verify));
+            let only_policies =
+                touched.is_some_and(|keys| keys.iter().all(|it| &*it.kind == Kind::SecurityPolicy.as_str()));
             let whole = || {
                 let view = View::from_replica(replica, domain, &ground.cluster, &verify)?;
-                Some(What::Whole(Box::new((view, Holdings::of(&records)))))
+                Some(What::Whole(Box::new((
+                    view,
+                    (!only_policies).then(|| Holdings::of(&records)),
+                ))))
             };
             let what = match part {
                 Some(part) => What::Part(Box::new(part)),

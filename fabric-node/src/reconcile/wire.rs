@@ -60,6 +60,8 @@ pub(crate) enum Request {
         prefixes: Vec<IpNet>,
         after: Option<Box<TrackedStep>>,
     },
+    /// An encoded call to the observer, whose answer is not a [`Response`].
+    Observe(Bytes),
 }
 
 /// An answer.

@@ -18,6 +18,10 @@ use overlay::view::workload::{LEARNED_KIND, STANDBY_KIND};
 
 use crate::api::types::Alarm;
 
+/// The kinds of the records of `cluster::users`.
+pub(crate) const USER: &str = "User";
+pub(crate) const REVOKED: &str = "Revoked";
+
 /// Kinds that are counted apart, and that are named.
 const KINDS_MAX: usize = 64;
 const NAMED_MAX: usize = 8;
@@ -40,7 +44,10 @@ impl Unknown {
                     found.add(&fact.key.kind);
                 }
             }
-            for (key, held) in replica.intents(scope) {
+            for (key, held) in replica
+                .intents(scope)
+                .filter(|(key, _)| ![USER, REVOKED].contains(&&*key.kind))
+            {
                 if !held.all().all(|version| is_readable(key, version.body.as_ref())) {
                     found.add(&key.kind);
                 }

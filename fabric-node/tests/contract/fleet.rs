@@ -261,6 +261,7 @@ impl Backend for Fleet {
             unreachable: vec![],
         };
         Ok(Applied {
+            cut: None,
             objects,
             warnings: vec![text("not reached: h3")],
             programmed: request.wait.then_some(pending),

@@ -147,7 +147,17 @@ async fn the_openapi_document_declares_what_stands_in_each_path() {
                 .collect();
             assert_eq!(declared, in_path, "{method} {path}");
             let of_query = parameters.iter().filter(|parameter| parameter["in"] == "query");
-            assert!(of_query.clone().all(|it| it["required"] != true), "{method} {path}");
+            let required = Vec::from_iter(
+                of_query
+                    .filter(|it| it["required"] == true)
+                    .filter_map(|it| it["name"].as_str()),
+            );
+            let expected: &[&str] = if path.ends_with("/trace") {
+                &["source", "destination", "protocol"]
+            } else {
+                &[]
+            };
+            assert_eq!(required, expected, "{method} {path}");
             // What is documented is served: a path that is not there has another answer than a wrong value in it.
             let asked = path.replace(['{', '}'], "");
             let (_, answer) = daemon

@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 use crate::record::Key;
 
 /// Changes that are remembered.
-const REMEMBERED: usize = 4096;
+const REMEMBERED: usize = 16_384;
 
 /// The last changes of a scope.
 #[derive(Debug, Default)]

@@ -10,12 +10,11 @@ use serde_json::json;
 
 use super::contents::Contents;
 use super::{Change, Outcome, selectors};
+pub use crate::object::policy::FENCE;
 use crate::object::policy::Selector;
 use crate::object::{EndpointSpec, Kind, Spec};
 use crate::types::hash::Hash;
 
-/// The name of the policy that denies everything. It sorts first among those of the highest priority.
-pub const FENCE: &str = "0-apply-in-progress";
 /// Bytes of a record besides its body.
 const OVERHEAD: usize = 1024;
 

@@ -1,6 +1,6 @@
 //! Which endpoints are in force, and with which addresses.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -30,7 +30,7 @@ pub(super) struct Admitted<'a> {
     addresses: BTreeMap<IpAddr, u8>,
     pub(super) prefixes: BTreeSet<IpNet>,
     pub(super) held: Held,
-    seen: &'a SeenEndpoint,
+    pub(super) seen: &'a SeenEndpoint,
 }
 
 impl Admitted<'_> {
@@ -112,8 +112,8 @@ impl Admitted<'_> {
 /// What is had by whom, in each network.
 #[derive(Default)]
 pub(super) struct Taken<'a> {
-    macs: BTreeMap<(&'a NetworkName, Mac), &'a EndpointName>,
-    pub(super) addresses: BTreeMap<(&'a NetworkName, IpAddr), &'a EndpointName>,
+    macs: HashMap<(&'a NetworkName, Mac), &'a EndpointName>,
+    pub(super) addresses: HashMap<(&'a NetworkName, IpAddr), &'a EndpointName>,
 }
 
 pub(super) fn in_force<'a>(
@@ -122,30 +122,25 @@ pub(super) fn in_force<'a>(
     report: &mut Report,
 ) -> BTreeMap<EndpointName, Admitted<'a>> {
     let mut by_age: Vec<(&EndpointName, &SeenEndpoint)> = view.endpoints.iter().collect();
-    by_age.sort_by_key(|(name, endpoint)| (endpoint.stamp, *name));
+    // The sort is stable, so names break ties.
+    by_age.sort_by_key(|(_, endpoint)| endpoint.stamp);
     let mut taken = Taken::default();
-    let mut admitted = BTreeMap::new();
+    let mut admitted = Vec::with_capacity(by_age.len());
     for (name, seen) in &by_age {
         match admit(view, segments, name, seen, &mut taken, report) {
-            Ok(endpoint) => {
-                admitted.insert((*name).clone(), endpoint);
-            }
+            Ok(endpoint) => admitted.push((*name, endpoint)),
             Err(cause) => report.endpoint(name, &cause),
         }
         placement(view, name, seen, report);
     }
-    for (name, seen) in &by_age {
-        if let Some(endpoint) = admitted.get_mut(*name) {
-            claimed(view, name, seen, endpoint, &mut taken, report);
-            complete(view, name, endpoint, report);
-        }
+    for (name, endpoint) in &mut admitted {
+        claimed(view, name, endpoint.seen, endpoint, &mut taken, report);
+        complete(view, name, endpoint, report);
     }
+    admitted.sort_by_cached_key(|(name, _)| *name);
+    let mut admitted = admitted.into_iter().map(|(name, it)| (name.clone(), it)).collect();
     sources::allow(view, &by_age, &taken, &mut admitted, report);
-    sharing::resolve(
-        view,
-        |network, mac| taken.macs.contains_key(&(network, mac)),
-        &mut admitted,
-    );
+    sharing::resolve(|network, mac| taken.macs.contains_key(&(network, mac)), &mut admitted);
     admitted
 }
 

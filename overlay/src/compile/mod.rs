@@ -10,7 +10,7 @@ mod chains;
 mod edge;
 mod endpoints;
 pub mod incremental;
-mod policies;
+pub(crate) mod policies;
 mod routers;
 pub(crate) mod ruleset;
 mod segments;

@@ -4,11 +4,15 @@ use super::ruleset::Ruleset;
 use crate::forwarding::condition::{Cause, Report};
 use crate::object::Kind;
 use crate::object::kinds::domain::DefaultPolicy;
+use crate::object::policy::FENCE;
 use crate::view::{PolicyVersion, View};
 
 /// The rules, unless they are more than a host holds: then nothing is let through.
-pub(super) fn in_force<'a>(view: &'a View, report: &mut Report) -> (DefaultPolicy, Ruleset<'a>) {
+pub(crate) fn in_force<'a>(view: &'a View, report: &mut Report) -> (DefaultPolicy, Ruleset<'a>) {
     for (name, versions) in &view.policies {
+        if name.as_str() == FENCE {
+            report.add(Kind::Domain, view.domain.as_str(), &Cause::ApplyUnfinished);
+        }
         if versions.len() > 1 {
             report.policy(name, &Cause::PolicyConflict(versions.len()));
         }

@@ -11,7 +11,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use super::endpoints::Admitted;
 use crate::forwarding::host_bits;
 use crate::types::name::{EndpointName, Mac, NetworkName};
-use crate::view::{SeenEndpoint, View};
+use crate::view::SeenEndpoint;
 
 /// What an endpoint holds.
 #[derive(Debug, Default)]
@@ -33,15 +33,12 @@ struct Member<'a, 'b> {
 
 /// Reduces each endpoint's `prefixes` from those that it is permitted to those that it holds, and fills `held`.
 pub(super) fn resolve<'a>(
-    view: &'a View,
     is_primary: impl Fn(&'a NetworkName, Mac) -> bool,
     admitted: &mut BTreeMap<EndpointName, Admitted<'a>>,
 ) {
     let mut networks: BTreeMap<&NetworkName, Vec<Member<'_, '_>>> = BTreeMap::new();
-    for (name, endpoint) in admitted {
-        let Some(seen) = view.endpoints.get(name).filter(|seen| seen.spec.shares()) else {
-            continue;
-        };
+    for endpoint in admitted.values_mut().filter(|it| it.seen.spec.shares()) {
+        let seen = endpoint.seen;
         let mut permitted = std::mem::take(&mut endpoint.prefixes);
         if !seen.spec.port_security {
             permitted.extend([IpNet::V4(Ipv4Net::default()), IpNet::V6(Ipv6Net::default())]);

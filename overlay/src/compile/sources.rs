@@ -17,7 +17,7 @@ pub(super) fn allow<'a>(
     admitted: &mut BTreeMap<EndpointName, Admitted<'a>>,
     report: &mut Report,
 ) {
-    for (name, seen) in by_age {
+    for (name, seen) in by_age.iter().filter(|(_, it)| !it.spec.allowed_addresses.is_empty()) {
         let Some(endpoint) = admitted.get_mut(*name) else {
             continue;
         };

@@ -125,6 +125,8 @@ pub(crate) enum Cause {
         "a version of it cannot be read here: all traffic of the domain is denied; upgrade this node, or apply the policy again"
     )]
     PolicyUnreadable,
+    #[error("a large apply is unfinished, so all traffic is denied; if it was interrupted, repeat it")]
+    ApplyUnfinished,
     #[error(
         "its policies compile to {rules} rules with {groups} different selectors; more than {RULES_MAX} rules or {GROUPS_MAX} selectors are not supported: all traffic is denied; delete policies or merge their rules"
     )]
@@ -198,6 +200,7 @@ impl Cause {
             Self::RouteShadowed(_) => "RouteShadowed",
             Self::HopMissing { .. } => "HopMissing",
             Self::RouteUnreachable(_) => "RouteUnreachable",
+            Self::ApplyUnfinished => "ApplyUnfinished",
             Self::PolicyUnreadable => "DeniesAll",
             Self::TooManyRules { .. } => "TooManyRules",
         }

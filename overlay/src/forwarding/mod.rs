@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use membership::id::NodeId;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use self::condition::Conditions;
 use self::edge::Edge;
@@ -179,7 +179,7 @@ impl Rule {
 }
 
 /// Which way a connection is opened, as the subject sees it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Direction {
     /// To the subject.
     Ingress,

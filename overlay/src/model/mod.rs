@@ -310,6 +310,7 @@ pub(crate) mod parse;
 mod port;
 pub mod reason;
 pub(crate) mod stage;
+pub mod trace;
 mod tunnel;
 pub mod verdict;
 

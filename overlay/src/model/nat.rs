@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
-use super::parse::transport::{Content, ICMP, ICMPV6, Transport, Tuple};
 use super::stage::owner::{NO_GROUPS, Owner, longest};
 use super::stage::policy::{self, End, Spoken};
 use crate::forwarding::edge::Gateway;
@@ -16,8 +15,8 @@ use crate::forwarding::{Direction, Forwarding, Route, Station};
 use crate::object::gateway::GatewayMode;
 use crate::types::name::{DomainName, EndpointName};
 
-const UDP: u8 = 17;
-const TUNNEL_PORTS: [u16; 2] = [4789, 6081];
+pub(super) const UDP: u8 = 17;
+pub(super) const TUNNEL_PORTS: [u16; 2] = [4789, 6081];
 
 /// An endpoint, or `None` for the outside.
 pub type Party = Option<(DomainName, EndpointName)>;
@@ -187,26 +186,7 @@ fn authorize(domain: &Forwarding, sent: &Flow, to: SocketAddr) -> Result<(), Dro
             asked: station.is_some(),
         }
     });
-    let content = match sent.protocol {
-        ICMP | ICMPV6 => Content::Icmp {
-            kind: if to.is_ipv4() { 8 } else { 128 },
-            code: 0,
-            identifier: sent.source.port(),
-        },
-        _ => Content::Ports {
-            source: sent.source.port(),
-            destination: to.port(),
-        },
-    };
-    let transport = Transport {
-        protocol: sent.protocol,
-        content,
-    };
-    let what = Spoken::by(
-        Tuple::of(source.address, destination.address, transport),
-        false,
-        transport,
-    );
+    let what = Spoken::to(sent.protocol, to);
     let sides = [
         (Direction::Egress, (source, destination)),
         (Direction::Ingress, (destination, source)),
@@ -225,7 +205,7 @@ fn station(domain: &Forwarding, address: IpAddr) -> Option<&Station> {
         .find_map(|it| Some(Owner::exact(domain, it.vni, address)?.station()?.1))
 }
 
-fn is_routed(gateway: &Gateway, address: IpAddr) -> bool {
+pub(super) fn is_routed(gateway: &Gateway, address: IpAddr) -> bool {
     gateway.spec.routed_prefixes.iter().any(|it| it.contains(address))
 }
 

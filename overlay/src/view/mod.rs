@@ -333,6 +333,21 @@ impl View {
         }
     }
 
+    /// The hosts that have one of its endpoints or gateways.
+    #[must_use]
+    pub fn involved_hosts(&self) -> BTreeSet<NodeId> {
+        let gateways = self
+            .edge
+            .gateways
+            .values()
+            .flat_map(|it| it.nodes.iter().flatten().copied());
+        self.endpoints
+            .values()
+            .filter_map(|it| Some(it.attachment.as_ref()?.0))
+            .chain(gateways)
+            .collect()
+    }
+
     /// IPv4 subnets in which an endpoint has neither a fixed nor a claimed address: what the host that attaches it has
     /// to claim.
     #[must_use]

@@ -1,6 +1,6 @@
 //! Gateways, floating IPs and load balancers, tested with curl and nginx.
 //!
-//! The topics share two labs. Every step creates its own domains, so it can also run alone.
+//! The topics share three labs. Every step creates its own domains, so it can also run alone.
 
 mod backends;
 mod balancers;
@@ -8,6 +8,7 @@ mod connections;
 mod failover;
 mod floating;
 mod modes;
+mod observe;
 mod path;
 mod safety;
 mod site;
@@ -37,4 +38,8 @@ pub(crate) fn continuity() -> ExitCode {
         || World::up("continuity"),
         topics.into_iter().flatten().collect(),
     )
+}
+
+pub(crate) fn observability() -> ExitCode {
+    on("observe", || World::up("observe"), observe::steps())
 }

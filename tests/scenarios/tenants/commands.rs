@@ -1,6 +1,7 @@
 //! The commands that kubectl users expect, and input as people provide it.
 
 use std::fs::{self, File};
+use std::os::unix::fs::symlink;
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
@@ -15,6 +16,16 @@ pub(super) fn directory(lab: &Lab) -> Result<()> {
     shell.write("d/a.yaml", manifest("tree", 1, "web"))?;
     shell.write("d/B.YAML", document("Endpoint", "tree", "b", "network: lan"))?;
     shell.write("d/sub/c.yml", document("Endpoint", "tree", "c", "network: lan"))?;
+    shell.write("d/cut.yaml", "")?;
+    shell.exits(2, "apply -R -f d --prune", &["cut.yaml", "empty"])?;
+    shell.write("d/cut.yaml", "# none")?;
+    let at = |name| shell.folder.path().join(name);
+    fs::rename(at("d/sub"), at("shared"))?;
+    symlink("../elsewhere", at("d/sub"))?;
+    shell.exits(2, "apply -R -f d --prune", &["d/sub"])?;
+    fs::rename(at("shared"), at("elsewhere"))?;
+    symlink(".", at("d/cycle"))?;
+    shell.exits(2, "apply -f d --prune", &["c.yml", "-R"])?;
     shell.ok("apply -f d")?;
     shell.lists("endpoints -d tree", &["tree/b", "tree/e0"])?;
     shell.write("d/a.yaml", manifest("tree", 1, "db"))?;
@@ -43,7 +54,27 @@ pub(super) fn prune(lab: &Lab) -> Result<()> {
     shell.exits(0, "apply --prune --dry-run -f m.yaml", &["hedge/e1"])?;
     shell.exits(0, "apply --prune -f m.yaml", &["hedge/e1"])?;
     ensure!(shell.ok("get all -o name")? == before.replace("hedge/e1\n", ""));
-    Ok(())
+    shell.exits(
+        0,
+        "delete domain red --cascade --dry-run",
+        &["red/web-1 on fab1", "loses its network"],
+    )?;
+
+    // This is what an interrupted apply leaves.
+    shell.apply(&document(
+        "SecurityPolicy",
+        "hedge",
+        "0-apply-in-progress",
+        "appliesTo: {}, ingress: [{action: deny}]",
+    ))?;
+    shell.exits(0, "describe domain hedge", &["ApplyUnfinished"])?;
+    ensure!(shell.apply(&manifest("hedge", 1, "web"))?.contains("unfinished"));
+    shell.exits(
+        1,
+        "delete -f m.yaml --dry-run",
+        &["--cascade\n  SecurityPolicy hedge/0-apply"],
+    )?;
+    shell.ok("delete policy hedge/0-apply-in-progress").map(drop)
 }
 
 pub(super) fn lists(lab: &Lab) -> Result<()> {

@@ -108,5 +108,9 @@ pub(super) fn revoke(lab: &Lab) -> Result<()> {
         old.exits(DENIED, "get domains", &["revoked"])?;
     }
     ensure!(role()? == ["viewer"]);
-    Ok(())
+    ensure!(!admin.ok("status")?.contains("unknown-kinds"));
+    let texts = ["no domain bleu", "earlier certificate", "get all"];
+    Shell::root(lab)?
+        .exits(0, "user create rita --role Viewer -d bleu", &texts)
+        .map(drop)
 }

@@ -115,6 +115,7 @@ impl Operation {
             ("{node}", "absent"),
             ("{id}", "1"),
             ("/diff", "/diff?at=1s"),
+            ("/trace", "/trace?source=web-1&destination=web-2&protocol=icmp"),
         ];
         let path = parts
             .iter()
@@ -123,6 +124,7 @@ impl Operation {
         let body = match path.rsplit('/').next() {
             Some("conflicts") if domain != "red" => return (format!("{path}?domain={domain}"), json!({})),
             Some("apply") => json!({"manifests": [{"source": "test", "text": text}], "dry_run": true}),
+            Some("capture") => json!({"endpoint": name}),
             Some("rollback") => json!({"to": "1s", "dry_run": true}),
             Some("resolve") => json!({"take": "v0123456789abcdef"}),
             Some("packages") => json!({"domain": domain, "name": name, "package": ""}),

@@ -1,6 +1,6 @@
 //! Map keys and values of the flow cache.
 
-use super::Address;
+use super::{Address, Count};
 
 layouts! {
     /// Key of `FLOWS`: all that leads to the decision and differs from packet to packet.
@@ -48,6 +48,8 @@ layouts! {
         seal: [u32; 2],
         /// Zero.
         zero: u32,
+        /// The packets of this direction. Not sealed, and not updated atomically.
+        count: Count,
         /// Read and sealed only with `FLOW_EDGE` or `FLOW_STEPS`.
         actions: Actions,
     }

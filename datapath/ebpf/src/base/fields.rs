@@ -1,6 +1,7 @@
 //! The parts of the packet context in which stages leave their results.
 
 use datapath_common::entropy::Entropy;
+use datapath_common::observe::Matches;
 use datapath_common::{Address, Groups, Port};
 
 /// For whom a drop is counted.
@@ -76,9 +77,11 @@ pub struct Evaluation {
     pub port: u32,
     /// Bytes of the packet, for audits.
     pub length: u32,
-    /// The domain's sets, and the one that is being asked.
-    pub sets: [u32; 2],
+    /// The domain's sets, and their deciding rules.
+    pub matches: Matches,
+    /// The set being evaluated, and its last matching rule.
     pub set: u32,
+    pub index: u32,
     /// The policy that is being asked, which of its versions has spoken last (from 1), and how many allow.
     pub policy: u32,
     pub version: u32,

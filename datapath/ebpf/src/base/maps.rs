@@ -9,6 +9,7 @@ use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray, PerCpuHashMap, Pro
 use datapath_common::abi::Context;
 use datapath_common::gateway::{External, Gateway, HostRoute, ReadinessKey, Uplink};
 use datapath_common::nat::{BlockKey, Choice, Chunk, NatKey, PoolKey, PortBlock, Service, Translation};
+use datapath_common::observe::{Sample, SampleKey};
 use datapath_common::probe::{PROBES_MAX, Probed};
 use datapath_common::punt::{PUNT_BYTES, PUNTS_BYTES, PuntHeader, PuntKey, PuntRule};
 use datapath_common::step::{Binding, STEP_SLOTS, Steered, Step, StepCounts, StepFlow, StepKey, StepList};
@@ -202,6 +203,22 @@ pub static LIMITS: LruHashMap<LimitKey, Bucket> = LruHashMap::with_max_entries(6
 /// What was dropped.
 #[map]
 pub static DROPS: PerCpuHashMap<DropKey, Count> = PerCpuHashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
+
+/// Recent drops with their tuples.
+#[map]
+pub static DROP_SAMPLES: LruHashMap<SampleKey, Sample> = LruHashMap::with_max_entries(8192, 0);
+/// The tuples of live traces → how many more entries each may add to `TRACED`.
+#[map]
+pub static TRACE_FILTERS: HashMap<ConnectionKey, u32> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
+/// What became of the matching packets.
+#[map]
+pub static TRACED: HashMap<SampleKey, Sample> = HashMap::with_max_entries(32_768, BPF_F_NO_PREALLOC);
+/// Records for the flow log.
+#[map]
+pub static FLOW_EVENTS: RingBuf = RingBuf::with_byte_size(8 << 20, 0);
+/// How many of them found the ring full.
+#[map]
+pub static EVENTS_LOST: PerCpuArray<u64> = PerCpuArray::with_max_entries(1, 0);
 
 /// What rules with the action audit matched.
 #[map]

@@ -6,6 +6,7 @@ use core::mem::offset_of;
 
 use aya_ebpf::helpers::generated::{bpf_jiffies64, bpf_ktime_get_coarse_ns};
 use datapath_common::connection::FLAGS;
+use datapath_common::observe::{Sample, SampleKey};
 use datapath_common::{Address, ConnectionKey, Flow, FlowKey, FragmentKey, Groups, TICK_SHIFT};
 
 use super::fields::{Arrival, Evaluation, Owner, Pending, Tracked};
@@ -32,6 +33,8 @@ pub struct Walk {
     pub moved: bool,
     /// The destination is a local station that shares addresses.
     pub to_sharer: bool,
+    /// `key` holds this packet's tuple, and not that of an earlier one.
+    pub parsed: bool,
     /// The connection, as its initiator's packets carry it.
     pub tuple: ConnectionKey,
     /// The result of the conntrack lookup.
@@ -72,6 +75,10 @@ pub struct Walk {
     pub evaluation: Evaluation,
     /// What an ICMP error quotes.
     pub quote: [u8; QUOTE],
+    /// Map keys and values of `output/sample.rs` and the flow log, kept here to save stack.
+    pub sample_key: SampleKey,
+    pub sample: Sample,
+    pub opposite: FlowKey,
 }
 
 /// What `flood.rs` does with a frame.
@@ -194,6 +201,7 @@ impl Walk {
             walk.nat.stateful,
         ) = (false, false, false, false);
         walk.to_sharer = false;
+        walk.parsed = false;
         walk.leg.then = leg::DELIVER;
         walk.flow.flags = 0;
         walk.flow.told = tick();

@@ -2,11 +2,13 @@
 
 use core::ptr;
 
-use datapath_common::connection::ACK;
-use datapath_common::{FLOW_EDGE, FLOW_TUNNEL, Flow, FlowKey};
+use datapath_common::connection::{ACK, SYN, State};
+use datapath_common::{Count, FLOW_EDGE, FLOW_TUNNEL, Flow, FlowKey};
 
 use super::{connection, quota, seal};
 use crate::base::address;
+use crate::base::fields::NO_STATE;
+use crate::base::headers::ETHERNET;
 use crate::base::maps::{FLOWS, GENERATIONS};
 use crate::base::walk::{Walk, tick};
 use crate::parse::quick::Quick;
@@ -30,7 +32,7 @@ pub fn find(walk: &mut Walk, ifindex: u32, frame: &[u8; 12], outer: &[u8; 16]) -
 /// Tells the flow's connection of a packet that is going to follow the decision, where it may not know; nothing if the slow
 /// path has to.
 #[inline(always)]
-pub fn tell(walk: &mut Walk, entry: *mut Flow, quick: &Quick) -> Option<()> {
+pub fn tell(walk: &mut Walk, entry: *mut Flow, quick: &Quick, length: u32) -> Option<()> {
     let now = tick();
     if walk.flow.told != now || quick.flags != ACK {
         if walk.flow.flags & FLOW_EDGE != 0 || !connection::tell(walk, quick.v4, quick.flags) {
@@ -39,7 +41,18 @@ pub fn tell(walk: &mut Walk, entry: *mut Flow, quick: &Quick) -> Option<()> {
         // SAFETY: one word of the entry. Where that is another flow's by now, its connection is told one tick later.
         unsafe { ptr::write_volatile(&raw mut (*entry).told, now) };
     }
+    // SAFETY: two words of the entry. If it has been recycled, another flow counts this packet.
+    let count = unsafe { &mut (*entry).count };
+    count.packets += 1;
+    count.bytes += u64::from(length);
     Some(())
+}
+
+/// The counters of a cache entry.
+#[inline(always)]
+pub fn counted(entry: Option<*const Flow>) -> Count {
+    // SAFETY: two words of the kernel's entry.
+    entry.map_or(Count::ZERO, |it| unsafe { (*it).count })
 }
 
 /// Whether the two MAC addresses of two frames are the same.
@@ -69,7 +82,16 @@ fn current(flow: &Flow) -> bool {
 #[inline(always)]
 pub fn remember(walk: &mut Walk) {
     if walk.cacheable() {
-        if FLOWS.get_ptr(&walk.key).is_some() || quota::remembers(walk) {
+        let (entry, tracked) = (FLOWS.get_ptr(&walk.key), &walk.tracked);
+        walk.flow.count = counted(entry);
+        // The first packet of a direction may find the entry of an earlier connection.
+        if tracked.state == NO_STATE || walk.ip.tcp & SYN != 0 || tracked.reply && tracked.state == State::OneWay as u32
+        {
+            walk.flow.count = Count::ZERO;
+        }
+        walk.flow.count.packets += 1;
+        walk.flow.count.bytes += u64::from(walk.ip.end - walk.ip.start) + ETHERNET as u64;
+        if entry.is_some() || quota::remembers(walk) {
             seal::close(walk);
             // Where it fails, the next packet takes the slow path, too.
             let _ = FLOWS.insert(&walk.key, &walk.flow, 0);

@@ -1,6 +1,7 @@
 //! Connection tracking, policy, the flow cache and their quotas.
 
 pub(crate) mod connection;
+pub(crate) mod events;
 pub(crate) mod flow;
 pub(crate) mod fragment;
 pub(crate) mod limit;

@@ -3,6 +3,7 @@
 use core::ffi::c_void;
 
 use aya_ebpf::helpers::generated::bpf_loop;
+use datapath_common::observe::{MATCH_DEFAULT, MATCH_FIRST};
 use datapath_common::{
     ACTION_ALLOW, ACTION_AUDIT, ANY, DOMAIN_ALLOW, Domain, Groups, ICMP_OF_FAMILY, MemberKey, PREFIX4, PREFIX6, Rule,
 };
@@ -81,10 +82,11 @@ unsafe extern "C" fn ask_rules(walk: *mut Walk, port: u32, asked: u32) -> u32 {
         return DENIED;
     };
     let reply = asked & REPLY != 0;
+    walk.evaluation.matches.rules = [0; 2];
     let Some(domain) = entry::domain(walk.owner.domain) else {
         return DENIED;
     };
-    walk.evaluation.sets = [domain.egress, domain.ingress];
+    walk.evaluation.matches.sets = [domain.egress, domain.ingress];
     walk.evaluation.v4 = walk.ip.v4();
     walk.evaluation.protocol = walk.tuple.protocol;
     walk.evaluation.port = port;
@@ -92,19 +94,30 @@ unsafe extern "C" fn ask_rules(walk: *mut Walk, port: u32, asked: u32) -> u32 {
     let mut opinion = Opinion::Allowed;
     if asked & INITIATOR != 0 {
         opinion = egress(walk, domain, reply);
+        note_match(&mut walk.evaluation, 0);
     }
     if opinion == Opinion::Allowed && asked & RESPONDER != 0 {
         opinion = ingress(walk, domain, reply);
+        note_match(&mut walk.evaluation, 1);
     }
     // A domain refers to another set before the rules of its former one go, and with them what was read as such.
     match entry::domain(walk.owner.domain) {
-        Some(domain) if [domain.egress, domain.ingress] == walk.evaluation.sets => match opinion {
+        Some(domain) if [domain.egress, domain.ingress] == walk.evaluation.matches.sets => match opinion {
             Opinion::Allowed => ALLOWED,
             Opinion::Denied => DENIED,
             Opinion::Unknown => LOST,
         },
         _ => LOST,
     }
+}
+
+#[inline(always)]
+fn note_match(evaluation: &mut Evaluation, direction: usize) {
+    evaluation.matches.rules[direction] = match evaluation.verdict {
+        OPEN => MATCH_DEFAULT,
+        LOST => 0,
+        _ => MATCH_FIRST + evaluation.index,
+    };
 }
 
 /// Whether the initiator may open it.
@@ -180,6 +193,7 @@ unsafe extern "C" fn ask_rule(index: u32, context: *mut *mut Walk) -> i64 {
         count(key, evaluation.length);
         return 0;
     }
+    evaluation.index = index;
     if rule.action != ACTION_ALLOW {
         evaluation.verdict = DENIED;
         return 1;

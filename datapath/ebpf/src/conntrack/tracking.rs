@@ -6,7 +6,7 @@ use datapath_common::{CROWD, FLOW_REPLY, Reason};
 
 use super::connection::{Share, find, forget, keep, name, refresh, reverse, turn};
 use super::policy::{self, Ends, Opinion};
-use super::{flow, quota};
+use super::{events, flow, quota};
 use crate::base::entry;
 use crate::base::fields::NO_STATE;
 use crate::base::headers::protocol;
@@ -133,6 +133,7 @@ pub fn commit(walk: &mut Walk, tunnel: bool, here: bool) {
         Some(state) => state.step(if walk.ip.is(IP_LATER) { 0 } else { walk.ip.tcp }, reply),
         None => State::first(walk.tuple.protocol),
     };
+    events::transition(next);
     walk.cache &= next.settled(reply);
     // Otherwise one ping could take a cache entry for each ICMP code.
     walk.cache &= kind == Kind::Other || walk.ip.icmp & 0xff == 0;

@@ -65,7 +65,7 @@ fn fast(packet: &mut Packet, endpoint: u32) -> Option<i32> {
         return None;
     }
     let settings = SETTINGS.get(0)?;
-    flow::tell(walk, entry, &quick)?;
+    flow::tell(walk, entry, &quick, packet.len())?;
     let flow = &walk.flow;
     let load = Load {
         v4: quick.v4,

@@ -48,7 +48,7 @@ fn fast(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
     if quick.longest > walk.flow.mtu as usize || quick.ttl <= 1 {
         return None;
     }
-    flow::tell(walk, entry, &quick)?;
+    flow::tell(walk, entry, &quick, packet.len())?;
     let inner = Inner {
         start: 0,
         v4: quick.v4,

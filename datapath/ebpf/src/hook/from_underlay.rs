@@ -89,7 +89,7 @@ pub fn known(packet: &mut Packet, outer: &Outer, vni: u32, start: usize, setting
     if (flow.flags & FLOW_GENEVE != 0) != outer.geneve {
         return None;
     }
-    flow::tell(walk, entry, &quick)?;
+    flow::tell(walk, entry, &quick, packet.len() - start as u32)?;
     let flow = &walk.flow;
     let inner = Inner {
         start,

@@ -1,5 +1,6 @@
 //! Handing a frame to a workload on this host.
 
+use datapath_common::observe::OBSERVE_CAPTURE;
 use datapath_common::{FLOW_NAMESPACE, Flow, Reason, Settings};
 
 use super::kernel;
@@ -10,7 +11,7 @@ use crate::base::verdict::Verdict;
 /// not, a namespace would not get the packet by `bpf_redirect_peer`, which does not recompute it.
 #[inline(always)]
 pub fn to(packet: &mut Packet, flow: &Flow, settings: &Settings, protocol_agrees: bool) -> Result<Verdict, Reason> {
-    if flow.flags & FLOW_NAMESPACE != 0 && protocol_agrees {
+    if flow.flags & FLOW_NAMESPACE != 0 && protocol_agrees && settings.kernel & OBSERVE_CAPTURE == 0 {
         return kernel::redirect_peer(packet, flow.target);
     }
     packet.set_mark(settings.mark);

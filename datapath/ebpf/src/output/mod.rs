@@ -7,6 +7,7 @@ pub(crate) mod drop;
 pub(crate) mod encap;
 pub(crate) mod kernel;
 pub(crate) mod rewrite;
+pub(crate) mod sample;
 pub(crate) mod send;
 pub(crate) mod split;
 pub(crate) mod trace;

@@ -1,7 +1,9 @@
 //! Showing decisions to tests.
 
+use datapath_common::observe::OBSERVE_TRACE;
 use datapath_common::{FLOW_FLOOD, Flow, KERNEL_TRACE, Settings, Trace};
 
+use super::sample;
 use crate::base::fields::Owner;
 use crate::base::maps::{SETTINGS, TRACE};
 use crate::base::packet::Packet;
@@ -64,7 +66,8 @@ pub fn tunnels(settings: &Settings, flow: &Flow, egress: u32, fast: bool) {
 
 #[inline(always)]
 fn follows(settings: &Settings, flow: &Flow, egress: u32, peer: u32, fast: bool) {
-    if settings.kernel & KERNEL_TRACE != 0 {
+    // One test serves both, so that live traces cost nothing while none is running.
+    if settings.kernel & (KERNEL_TRACE | OBSERVE_TRACE) != 0 {
         write(Trace {
             verdict: TC_ACT_REDIRECT as u32,
             domain: flow.domain,
@@ -76,6 +79,7 @@ fn follows(settings: &Settings, flow: &Flow, egress: u32, peer: u32, fast: bool)
             fast: fast.into(),
             ..BLANK
         });
+        sample::trace(sample::FORWARDED);
     }
 }
 

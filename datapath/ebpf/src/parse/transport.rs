@@ -31,6 +31,7 @@ pub fn is_icmp(number: u32, v4: bool) -> bool {
 #[inline(always)]
 pub fn read(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
     walk.key.ports = 0;
+    walk.parsed = true;
     let number = walk.key.protocol;
     let icmp = is_icmp(number, walk.ip.v4());
     if walk.ip.is(IP_LATER) || !(has_ports(number) || icmp) {

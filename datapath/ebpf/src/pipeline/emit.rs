@@ -13,6 +13,7 @@ use crate::base::maps::SETTINGS;
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::Walk;
+use crate::conntrack::events;
 use crate::function::legs;
 use crate::output::drop::action;
 use crate::output::encap::{self, Tunnel};
@@ -28,6 +29,7 @@ pub fn emit(ctx: TcContext) -> i32 {
         return TC_ACT_SHOT;
     };
     let result = try_emit(&mut packet, walk, settings);
+    events::sample_drop(&result, length);
     action(result, walk.owner, length)
 }
 

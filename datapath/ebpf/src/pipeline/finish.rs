@@ -1,13 +1,16 @@
 //! Ends a pipeline stage: counts a drop, or hands the packet to flooding or to the router.
 
 use aya_ebpf::programs::TcContext;
+use datapath_common::observe::OUTCOME_LOCAL;
 use datapath_common::{Reason, SLOT_CHAIN, SLOT_FLOOD, SLOT_ROUTER};
 
 use super::chain;
 use crate::base::tail_call;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::{ANSWER_NONE, Walk};
+use crate::conntrack::events;
 use crate::output::drop::{self, action};
+use crate::output::sample;
 
 /// As [`action`], for a slow path: if the walk leaves an answer, the router gives it.
 #[inline(always)]
@@ -32,6 +35,12 @@ pub fn finish(ctx: &TcContext, walk: &mut Walk, result: Result<Verdict, Reason>,
         return TC_ACT_SHOT;
     }
     let unanswered = matches!(result, Ok(Verdict::Router));
+    if walk.parsed {
+        events::sample_drop(&result, length);
+        if matches!(result, Ok(Verdict::Router | Verdict::Taken)) {
+            sample::trace(OUTCOME_LOCAL);
+        }
+    }
     let action = action(result, walk.owner, length);
     if walk.answer != ANSWER_NONE {
         tail_call::call(ctx, SLOT_ROUTER);

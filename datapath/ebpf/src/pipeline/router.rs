@@ -10,6 +10,7 @@ use datapath_common::{LIMIT_ICMP, Reason, Settings};
 use crate::base::address;
 use crate::base::headers::{ETHERNET, Ethernet, Icmp, Ipv4, Ipv6, protocol};
 use crate::base::maps::SETTINGS;
+use crate::base::owner::same;
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::{ANSWER_ECHO, QUOTE, Walk};
@@ -59,6 +60,7 @@ fn echo(packet: &mut Packet, walk: &Walk, settings: &Settings) -> Result<Verdict
     packet.linear(upper + size_of::<Icmp>())?;
     let frame = packet.at_mut::<Ethernet>(0)?;
     core::mem::swap(&mut frame.destination, &mut frame.source);
+    let hairpinned = walk.tunnelled() && same(frame.destination, frame.source);
     if walk.ip.v4() {
         echo4(packet)?;
     } else {
@@ -70,6 +72,9 @@ fn echo(packet: &mut Packet, walk: &Walk, settings: &Settings) -> Result<Verdict
     icmp.kind = kind;
     // The message's sum, and with it that of the whole packet, stays what it was; swapped addresses change no sum.
     icmp.checksum = replaced(icmp.checksum, old, u16::from_ne_bytes([kind, icmp.code]));
+    if hairpinned {
+        return kernel::receive(packet.ifindex());
+    }
     deliver::back(packet, settings)
 }
 

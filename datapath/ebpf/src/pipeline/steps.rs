@@ -5,6 +5,7 @@ use aya_ebpf::helpers::generated::bpf_clone_redirect;
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::abi::{Context, DONE, DROP, MIRROR, NEXT, REPLY};
+use datapath_common::observe::{OUTCOME_APPLIANCE, OUTCOME_DELIVER};
 use datapath_common::punt::KIND_DNS;
 use datapath_common::step::{
     LEG_PENDING, MARK_MIRROR, MARK_RESUME, STEP_APPLIANCE, STEP_OPEN, STEP_STATEFUL, STEPS_MAX, Step, StepCounts,
@@ -18,11 +19,12 @@ use crate::base::tail_call;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::Walk;
 use crate::base::words::{copy_long, equal};
+use crate::conntrack::events;
 use crate::conntrack::flow;
 use crate::function::{appliance, budget, call, context, edit, legs, reply, state, transit};
 use crate::local::service;
 use crate::output::drop::{self, action};
-use crate::output::{deliver, kernel};
+use crate::output::{deliver, kernel, sample};
 
 /// Outcomes of a step besides the verdicts.
 const FAILED: u32 = 5;
@@ -35,6 +37,7 @@ pub fn steps(ctx: TcContext) -> i32 {
     let length = packet.len();
     let Some(walk) = Walk::resume() else { return TC_ACT_SHOT };
     let result = try_steps(&mut packet, walk);
+    events::sample_drop(&result, length);
     action(result, walk.owner, length)
 }
 
@@ -55,11 +58,18 @@ fn try_steps(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     let settings = SETTINGS.get(0).ok_or(Reason::NoProgram)?;
     match (outcome, walk.leg.then) {
         (NEXT, EMIT) => tail_call::next(packet, SLOT_EMIT),
-        (NEXT, DELIVER) => deliver::to(packet, &walk.flow, settings, walk.leg.protocol_agrees),
+        (NEXT, DELIVER) => {
+            sample::trace(OUTCOME_DELIVER);
+            deliver::to(packet, &walk.flow, settings, walk.leg.protocol_agrees)
+        }
         (NEXT, FLOOD) => tail_call::next(packet, SLOT_FLOOD),
         (NEXT, _) => service::take(packet, walk, KIND_DNS),
-        (STEER, _) => transit::enter(packet, walk, STEP),
+        (STEER, _) => {
+            sample::trace(OUTCOME_APPLIANCE);
+            transit::enter(packet, walk, STEP)
+        }
         (REPLY, then) => {
+            events::sample_drop(&Err(Reason::Function), walk.leg.headers.length);
             if matches!(then, EMIT | DELIVER) && reply::resets_both(&walk.leg.headers, context) {
                 reply::build(packet, walk, context, false).map_err(|_| Reason::Function)?;
                 match then {

@@ -21,6 +21,7 @@ impl Maps {
         forget(&self.nat_half_open, |_, entry| is_gone(entry.domain))?;
         forget(&self.step_flows, |key, _| is_gone(key.tuple.domain))?;
         forget(&self.step_half_open, |key, _| is_gone(key.tuple.domain))?;
+        forget(&self.drop_samples, |key, _| is_gone(key.tuple.domain))?;
         forget(&self.choices, |key, _| is_gone(key.domain))?;
         forget(&self.connections, |key, _| is_gone(key.domain))?;
         forget(&self.half_open, |key, _| is_gone(key.domain))?;

@@ -166,6 +166,7 @@ mod tests {
             told,
             seal: [0; 2],
             zero: 0,
+            count: datapath_common::Count::ZERO,
             actions: datapath_common::Actions {
                 source: [0; 16],
                 destination: [0; 16],

@@ -43,14 +43,25 @@ pub(super) async fn check(
             .domain
             .map_or(Ok(()), |it| author.check(&it, false))?,
         ("/v1/apply" | "/v1/packages" | "/v1/progress/{id}", _) if role.edits => {}
+        ("/v1/domains/{domain}/capture", _) if !role.edits => {
+            return forbidden("capturing packets needs the editor role".into());
+        }
         (route, _) if route.starts_with("/v1/domains/{domain}/") => {
             let parts = request
                 .extract_parts::<RawPathParams>()
                 .await
                 .map_err(|error| ApiError::bad_request(error.body_text()))?;
             author.check(parts.iter().next().map_or("", |(_, domain)| domain), edits)?;
+            if route.ends_with("/capture") {
+                return Ok(next.run(request).await);
+            }
         }
-        _ => return forbidden(format!("the role of {author} does not permit this")),
+        _ => {
+            return forbidden(format!(
+                "the role of {author} ({}) does not permit this",
+                if role.edits { "editor" } else { "viewer" }
+            ));
+        }
     }
     let (mut head, body) = next.run(request).await.into_parts();
     let json = to_bytes(body, usize::MAX)

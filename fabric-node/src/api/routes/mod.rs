@@ -8,6 +8,7 @@ pub(crate) mod conflicts;
 pub(crate) mod functions;
 pub(crate) mod history;
 pub(crate) mod nodes;
+mod observe;
 pub mod openapi;
 pub(crate) mod quarantine;
 pub(crate) mod upgrade;
@@ -88,6 +89,10 @@ pub fn router(backend: Arc<dyn Backend>, changes: TaskTracker) -> Router {
         .route("/v1/backup", get(backup::backup))
         .route("/v1/conflicts", get(conflicts::list))
         .route("/v1/domains/{domain}/history", get(history::history))
+        .route("/v1/paths", get(observe::paths))
+        .route("/v1/domains/{domain}/trace", get(observe::trace))
+        .route("/v1/domains/{domain}/flows", get(observe::flows))
+        .route("/v1/domains/{domain}/capture", post(observe::capture))
         .route("/v1/domains/{domain}/diff", get(history::diff))
         .route("/v1/domains/{domain}/rollback", post(history::rollback))
         .route("/v1/domains/{domain}/{kind}", get(list))
@@ -430,6 +435,7 @@ impl Content {
             ));
         }
         serde_json::from_slice(bytes)
+            .or_else(|error| with_integers(bytes).ok_or(error))
             .map_err(|error| ApiError::bad_request(format!("the body is not as expected: {error}")))
     }
 
@@ -445,6 +451,17 @@ impl Content {
             ..Apply::default()
         })
     }
+}
+
+/// Reads a small body again if a field is like `3600.0`, which JSON Schema counts as an integer.
+fn with_integers<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let mut body: serde_json::Value = serde_json::from_slice(Some(bytes).filter(|it| it.len() <= 65_536)?).ok()?;
+    let mut floats = body.as_object_mut()?.values_mut().filter(|it| it.is_f64()).peekable();
+    floats.peek()?;
+    for field in floats {
+        *field = field.as_f64()?.to_string().parse::<u64>().ok()?.into();
+    }
+    serde_json::from_value(body).ok()
 }
 
 impl<S: Send + Sync> FromRequest<S> for Content {

@@ -5,7 +5,7 @@ use utoipa::openapi::security::{SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{Content, Ref, Required, ResponseBuilder};
 use utoipa::{OpenApi, PartialSchema as _};
 
-use super::{anchors, backup, ca, conflicts, functions, history, nodes, quarantine, upgrade, users};
+use super::{anchors, backup, ca, conflicts, functions, history, nodes, observe, quarantine, upgrade, users};
 use crate::api::routes;
 use crate::api::types::kinds;
 
@@ -60,6 +60,10 @@ use crate::api::types::kinds;
         users::list,
         users::revoke,
         routes::progress,
+        observe::trace,
+        observe::flows,
+        observe::capture,
+        observe::paths,
     )
 )]
 struct Document;

@@ -22,6 +22,7 @@ pub mod kinds;
 pub mod moment;
 pub mod nodes;
 mod object;
+pub mod observe;
 pub mod quarantine;
 pub mod upgrade;
 pub mod version;

@@ -8,6 +8,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::PeerState;
 use super::chain::StepStatus;
 use super::edge::{BackendStatus, EndpointPorts, GatewayNode};
+use super::observe::Flows;
 use super::version::Version;
 
 /// An object with what is known of it. Without `status` it is a manifest.
@@ -168,6 +169,9 @@ pub struct Applied {
     /// With `prune`: the deleted objects.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pruned: Vec<String>,
+    /// In a dry run: the open connections that the change would cut. Absent if all hosts answered and there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cut: Option<Flows>,
 }
 
 /// How many other nodes have a change on their disks. Fewer than wanted: the others get it when they can be reached.

@@ -7,6 +7,7 @@ mod changes;
 mod cluster;
 mod node;
 mod objects;
+mod observe;
 mod package;
 mod qualified;
 mod quarantine;
@@ -31,6 +32,7 @@ pub use self::changes::{
 pub use self::cluster::ClusterCommand;
 pub use self::node::NodeCommand;
 pub use self::objects::{CompareArgs, DeleteManyArgs, ListArgs};
+pub use self::observe::{CaptureArgs, FlowsArgs, TraceArgs};
 pub use self::package::{Language, PackageCommand};
 pub use self::quarantine::QuarantineCommand;
 pub use self::user::{TokenCommand, UserArgs, UserCommand};
@@ -206,6 +208,25 @@ appears only once it is complete and verified. It contains no keys, history or h
     /// Show this node's packet drops by reason
     #[command(after_help = "Examples:\n  fabricctl drops\n  fabricctl drops --watch")]
     Drops(DropsArgs),
+
+    /// Show a connection's steps on each host, and the rule and change that decide it
+    Trace(TraceArgs),
+
+    /// List connections or recent drops across hosts
+    Flows(FlowsArgs),
+
+    /// Capture an endpoint's packets as pcapng
+    Capture(CaptureArgs),
+
+    /// Serve the read-only web console on loopback, with your identity
+    #[command(
+        after_help = "Examples:\n  fabricctl console\n  ssh -tL 8080:127.0.0.1:8080 host1 sudo fabricctl console --port 8080"
+    )]
+    Console {
+        /// The TCP port; 0 chooses a free one
+        #[arg(long, default_value_t = 0)]
+        port: u16,
+    },
 
     /// Build, test, sign and distribute network functions
     #[command(subcommand, arg_required_else_help = true)]

@@ -54,7 +54,7 @@ pub struct UserArgs {
     pub name: Label,
 
     /// What the user may do [default: admin]
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, ignore_case = true)]
     pub role: Option<UserRole>,
 
     /// A domain of an editor or viewer; may be repeated

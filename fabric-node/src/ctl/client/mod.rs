@@ -119,8 +119,20 @@ impl Client {
 
     /// Writes a long answer into a file as it comes.
     pub(crate) async fn download(&self, path: &str, into: &mut impl io::Write) -> Result<(), Problem> {
+        self.stream(Method::GET, path, Bytes::new(), TIME_MAX, into).await
+    }
+
+    /// The same for any request, whose answer may pause for so long.
+    pub(crate) async fn stream(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        pause: Duration,
+        into: &mut impl io::Write,
+    ) -> Result<(), Problem> {
         let silent = |_| Problem::Silent(format!("no response within {} s", TIME_MAX.as_secs()));
-        let (response, _driver) = timeout(TIME_MAX, self.send(Method::GET, path, Bytes::new(), None))
+        let (response, _driver) = timeout(TIME_MAX, self.send(method, path, body, None))
             .await
             .map_err(silent)??;
         let status = response.status();
@@ -132,7 +144,7 @@ impl Client {
             let answer = answer.map_err(|error| Problem::Silent(error.to_string()))?;
             return Err(refused(status, &answer.to_bytes()));
         }
-        while let Some(frame) = timeout(TIME_MAX, body.frame()).await.map_err(silent)? {
+        while let Some(frame) = timeout(pause, body.frame()).await.map_err(silent)? {
             let frame = frame.map_err(|error| Problem::Silent(error.to_string()))?;
             if let Some(data) = frame.data_ref() {
                 into.write_all(data).map_err(Problem::Written)?;
@@ -159,7 +171,7 @@ impl Client {
         Err(refused(status, &bytes))
     }
 
-    async fn exchange(
+    pub(crate) async fn exchange(
         &self,
         method: Method,
         path: &str,

@@ -1,5 +1,6 @@
 //! Reads manifests from files, directories and standard input.
 
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
@@ -18,7 +19,7 @@ pub(crate) fn read(paths: &[PathBuf], recursive: bool) -> Result<Vec<Manifest>, 
                 text: text(path, std::io::stdin())?,
             });
         } else if path.is_dir() {
-            let files = files_in(path, recursive)?;
+            let files = files_in(path, recursive, &mut BTreeSet::new())?;
             if files.is_empty() {
                 return Err(Problem::File {
                     path: path.clone(),
@@ -35,32 +36,41 @@ pub(crate) fn read(paths: &[PathBuf], recursive: bool) -> Result<Vec<Manifest>, 
     Ok(manifests)
 }
 
-fn files_in(directory: &Path, recursive: bool) -> Result<Vec<PathBuf>, Problem> {
-    let wrong = |message: String| Problem::File {
-        path: directory.to_owned(),
-        message,
-    };
-    let entries = std::fs::read_dir(directory).map_err(|error| wrong(error.to_string()))?;
-    let paths: Result<Vec<PathBuf>, _> = entries.map(|entry| entry.map(|entry| entry.path())).collect();
-    // Editors keep hidden copies and locks beside the files.
-    let is_hidden = |path: &PathBuf| {
-        path.file_name()
-            .is_some_and(|name| name.as_encoded_bytes().starts_with(b"."))
-    };
-    let is_manifest = |path: &PathBuf| {
-        path.extension()
-            .and_then(|ending| ending.to_str())
-            .is_some_and(|ending| matches!(&*ending.to_ascii_lowercase(), "yaml" | "yml" | "json"))
-    };
-    let mut files = Vec::new();
-    for path in paths
-        .map_err(|error| wrong(error.to_string()))?
-        .into_iter()
-        .filter(|it| !is_hidden(it))
-    {
-        if recursive && path.is_dir() && !path.is_symlink() {
-            files.extend(files_in(&path, true)?);
-        } else if is_manifest(&path) {
+/// The same, but refuses input that looks incomplete if `--prune` would delete what it lacks.
+pub(crate) fn read_for_apply(paths: &[PathBuf], recursive: bool, prune: bool) -> Result<Vec<Manifest>, Problem> {
+    let manifests = read(paths, recursive)?;
+    if let Some(empty) = manifests.iter().find(|it| prune && it.text.trim().is_empty()) {
+        return Err(problem(
+            empty.source.as_ref(),
+            "it is empty; to prune its objects, remove the file",
+        ));
+    }
+    for directory in paths.iter().filter(|it| prune && !recursive && it.is_dir()) {
+        let mut all = files_in(directory, true, &mut BTreeSet::new())?.into_iter();
+        if let Some(skipped) = all.find(|path| manifests.iter().all(|it| Path::new(&it.source) != path)) {
+            return Err(problem(
+                &skipped,
+                "its objects would be pruned; give -R, or name the files",
+            ));
+        }
+    }
+    Ok(manifests)
+}
+
+/// Follows symbolic links, and visits each directory once.
+fn files_in(directory: &Path, recursive: bool, visited: &mut BTreeSet<PathBuf>) -> Result<Vec<PathBuf>, Problem> {
+    let (wrong, mut files) = (|error| problem(directory, error), Vec::new());
+    if !visited.insert(directory.canonicalize().map_err(wrong)?) {
+        return Ok(files);
+    }
+    for entry in std::fs::read_dir(directory).map_err(wrong)? {
+        let path = entry.map_err(wrong)?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+        if name.starts_with('.') {
+            // Editors keep hidden copies and locks beside the files.
+        } else if recursive && path.metadata().map_err(|error| problem(&path, error))?.is_dir() {
+            files.extend(files_in(&path, true, visited)?);
+        } else if [".yaml", ".yml", ".json"].iter().any(|it| name.ends_with(it)) {
             files.push(path);
         }
     }
@@ -68,12 +78,15 @@ fn files_in(directory: &Path, recursive: bool) -> Result<Vec<PathBuf>, Problem> 
     Ok(files)
 }
 
-fn open(path: &Path) -> Result<Manifest, Problem> {
-    let wrong = |error: std::io::Error| Problem::File {
+fn problem(path: &Path, message: impl ToString) -> Problem {
+    Problem::File {
         path: path.to_owned(),
-        message: error.to_string(),
-    };
-    let file = std::fs::File::open(path).map_err(wrong)?;
+        message: message.to_string(),
+    }
+}
+
+fn open(path: &Path) -> Result<Manifest, Problem> {
+    let file = std::fs::File::open(path).map_err(|error| problem(path, error))?;
     Ok(Manifest {
         source: path.display().to_string(),
         text: text(path, file)?,

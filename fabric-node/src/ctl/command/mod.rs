@@ -4,6 +4,7 @@ pub(crate) mod anchor;
 pub(crate) mod backup;
 pub(crate) mod ca;
 pub(crate) mod cluster;
+mod console;
 mod explain;
 pub(crate) mod files;
 pub(crate) mod health;

@@ -1,8 +1,10 @@
 //! Dispatches the commands.
 
 mod apply;
+mod capture;
 mod delete;
 mod get;
+mod observe;
 
 use std::io::Write;
 use std::path::Path;
@@ -11,7 +13,7 @@ use membership::id::Label;
 use overlay::object::Kind;
 
 use super::user::{self, Created};
-use super::{anchor, backup, ca, cluster, explain, health, package, pages, watch};
+use super::{anchor, backup, ca, cluster, console, explain, health, package, pages, watch};
 use crate::api::types::chain::Push;
 use crate::api::types::changes::{Conflicts, Diff, History, Resolve, Resolved, Rollback, RolledBack};
 use crate::api::types::nodes::{NodeDrained, NodeRemoved};
@@ -113,6 +115,10 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
             session.show(&answer, tables::detached)
         }
         Command::Drops(args) if args.watch => watch::drops(&session.client, session.output, session.out).await,
+        Command::Trace(args) => session.trace(args).await,
+        Command::Flows(args) => session.flows(args).await,
+        Command::Capture(args) => session.capture(args).await,
+        Command::Console { port } => console::serve(session.client, port, session.out).await,
         Command::Drops(_) => session.drops().await,
         Command::Function(FunctionCommand::Load(args)) => session.load_function(args).await,
         Command::Function(FunctionCommand::Push { function, file }) => {
@@ -203,7 +209,8 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
                 args.out = format!("{}.pem", args.name).into();
             }
             let created = user::create(&session.client, &args).await?;
-            session.show(&created, Created::told)
+            session.show(&created, Created::told)?;
+            session.warn(&user::warnings(&session.client, &args).await)
         }
         // Done above, without a daemon.
         Command::Completions { .. }

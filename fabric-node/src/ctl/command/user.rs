@@ -7,7 +7,7 @@ use membership::identity::NodeKey;
 use membership::pki::request;
 use serde::Serialize;
 
-use crate::api::types::{UserCertificate, UserInfo, UserRequest};
+use crate::api::types::{Object, UserCertificate, UserInfo, UserRequest};
 use crate::ctl::args::UserArgs;
 use crate::ctl::client::Client;
 use crate::ctl::client::identity::{unusable, write};
@@ -28,7 +28,7 @@ impl Created {
         let Self { name, not_after, file } = self;
         format!(
             "{file} is the identity of {name} until {not_after}; keep it secret\n\
-             next: fabricctl --api https://HOST --identity {file} status"
+             next: fabricctl --api https://HOST --identity {file} get all"
         )
     }
 }
@@ -48,6 +48,28 @@ pub(super) fn table(users: &[UserInfo]) -> String {
         ]
     });
     grid(&["NAME", "ROLE", "DOMAINS", "EXPIRES"], rows)
+}
+
+/// Likely mistakes in the arguments. They are advice, so failed requests are ignored.
+pub(super) async fn warnings(client: &Client, args: &UserArgs) -> Vec<String> {
+    let (mut warnings, name) = (Vec::new(), args.name.as_str());
+    if let Ok(all) = client.get::<Vec<Object>>("/v1/domains").await {
+        let unknown = args
+            .domains
+            .iter()
+            .filter(|domain| all.iter().all(|it| it.name != domain.as_str()));
+        warnings.extend(unknown.map(|it| format!("there is no domain {it} yet")));
+    }
+    if client
+        .get::<Vec<UserInfo>>("/v1/users")
+        .await
+        .is_ok_and(|all| all.iter().filter(|it| it.name == name).count() > 1)
+    {
+        warnings.push(format!(
+            "an earlier certificate of {name} stays valid with its role; `user revoke` revokes them all"
+        ));
+    }
+    warnings
 }
 
 /// Makes an identity.

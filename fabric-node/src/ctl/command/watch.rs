@@ -49,7 +49,7 @@ async fn watch(client: &Client, output: Output, out: &mut impl Write) -> Result<
 }
 
 /// Whether a pipe has no reader left: without something to write, no write would tell.
-fn reader_is_gone(pipe: impl AsFd) -> bool {
+pub(super) fn reader_is_gone(pipe: impl AsFd) -> bool {
     let mut asked = [PollFd::new(pipe.as_fd(), PollFlags::empty())];
     let found = poll(&mut asked, PollTimeout::ZERO).is_ok();
     found

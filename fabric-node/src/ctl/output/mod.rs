@@ -2,6 +2,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod expiry;
+pub(crate) mod observe;
 pub(crate) mod quarantine;
 pub(crate) mod show;
 pub(crate) mod specs;

@@ -4,11 +4,11 @@ mod plan;
 mod request;
 mod write;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use membership::id::NodeId;
-use membership::record::BATCH_RECORDS_MAX;
+use membership::id::{Label, NodeId};
+use membership::record::{BATCH_RECORDS_MAX, Body, Key};
 use membership::service::Mark;
 use overlay::admission::{Change, Outcome, admit};
 use overlay::catalogue::Catalogue;
@@ -32,6 +32,9 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Manifests of so many bytes take long enough to delay other tasks.
 const LARGE: usize = 64 * 1024;
 
+/// What a dry run would have written to domains that have endpoints.
+type Unwritten = Vec<(Label, BTreeMap<Key, Option<Body>>)>;
+
 /// The locks that keep a plan valid.
 type Locks<'a> = Vec<Box<dyn Send + 'a>>;
 
@@ -42,7 +45,7 @@ pub(crate) async fn apply(
     mut request: Apply,
     only_if: Option<Precondition>,
     replicas: usize,
-) -> Result<Applied, ApiError> {
+) -> Result<(Applied, Unwritten), ApiError> {
     // Also what changes nothing: this node does not know what the others have.
     store.membership.check_member()?;
     let large = request.objects.len() > BATCH_RECORDS_MAX
@@ -65,10 +68,19 @@ pub(crate) async fn apply(
     let saw = version::check(store, &guarded)?;
     let warnings = plans.iter().flat_map(|it| it.warnings(store)).collect();
     if request.dry_run {
-        return Ok(Applied {
-            warnings,
-            ..report(store, plans, true)
-        });
+        let changed = plans
+            .iter_mut()
+            .filter(|it| !it.before.endpoints.is_empty() && it.order.batches.iter().any(|it| !it.is_empty()));
+        let writes = changed
+            .map(|it| (it.domain.clone(), it.order.batches.drain(..).flatten().collect()))
+            .collect();
+        return Ok((
+            Applied {
+                warnings,
+                ..report(store, plans, true)
+            },
+            writes,
+        ));
     }
     let marks = write::write(
         store,
@@ -97,7 +109,7 @@ pub(crate) async fn apply(
             ));
         }
     }
-    Ok(applied)
+    Ok((applied, Unwritten::new()))
 }
 
 async fn plan<'a>(

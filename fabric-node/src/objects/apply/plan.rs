@@ -115,6 +115,18 @@ impl Plan {
         if self.order.fenced && !self.before.endpoints.is_empty() {
             warnings.push(format!("domain {domain}: more than one batch of changes affects policy, so its traffic is denied while they are written"));
         }
+        let removes_fence = || {
+            self.order
+                .batches
+                .iter()
+                .flatten()
+                .any(|(key, _)| &*key.name == order::FENCE)
+        };
+        if self.before.policies.keys().any(|it| it.as_str() == order::FENCE) && !removes_fence() {
+            warnings.push(format!(
+                "domain {domain}: an earlier apply is unfinished, so all traffic is denied until it is repeated"
+            ));
+        }
         let endpoints: Vec<_> = self
             .pruned
             .iter()

@@ -81,6 +81,12 @@ impl Followed {
         (followed, forwarding)
     }
 
+    /// Its holdings, which stay valid if only policies change.
+    #[must_use]
+    pub fn into_holdings(self) -> Holdings {
+        self.holdings
+    }
+
     /// Which domain.
     #[must_use]
     pub fn domain(&self) -> &DomainName {

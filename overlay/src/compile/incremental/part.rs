@@ -16,8 +16,9 @@ use crate::view::fact::{ADDRESS_CLAIM_KIND, ATTACHMENT_KIND, Attachment};
 use crate::view::workload::{LEARNED_KIND, Learned, STANDBY_KIND, Standby};
 use crate::view::{View, claims};
 
-/// Most endpoints of a part: beyond, all is compiled.
-const PART_MAX: usize = 1024;
+/// Most endpoints of a part: beyond, all is compiled. It must exceed what a large apply writes during a full compile, or
+/// each full compile would cause another.
+const PART_MAX: usize = 16_384;
 
 /// The endpoints that a change reaches, and the domain as if it had no others.
 #[derive(Debug)]
@@ -60,6 +61,10 @@ impl Followed {
             waiting: Vec::new(),
             claims: touched.iter().filter(|key| &*key.kind == ADDRESS_CLAIM_KIND).collect(),
         };
+        // Each endpoint is compared with each changed claim.
+        if reach.claims.len() * touched.len() > 1 << 22 {
+            return None;
+        }
         for key in touched {
             reach.touch(key)?;
         }

@@ -1,7 +1,7 @@
 //! Policy evaluation.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use crate::forwarding::{Action, Direction, Forwarding, Group, Peer, Protocol, Rule};
 use crate::model::account::Audit;
@@ -30,6 +30,21 @@ pub(crate) struct Spoken {
 }
 
 impl Spoken {
+    /// Of a connection to this destination. ICMP stands for an echo request.
+    pub(crate) fn to(protocol: u8, destination: SocketAddr) -> Self {
+        let icmp = match (protocol, destination.is_ipv4()) {
+            (1, true) => Some((8, 0)),
+            (58, false) => Some((128, 0)),
+            _ => None,
+        };
+        Self {
+            protocol,
+            port: destination.port(),
+            icmp,
+            unknown: false,
+        }
+    }
+
     /// By the connection, live or not, of which a packet is.
     pub(crate) fn by(initiator: Tuple, live: bool, transport: Transport) -> Self {
         let request = if initiator.source.0.is_ipv4() { 8 } else { 128 };
@@ -52,19 +67,37 @@ impl Spoken {
 pub(crate) fn allows(
     domain: &Forwarding,
     direction: Direction,
-    (local, far): (End<'_>, End<'_>),
+    ends: (End<'_>, End<'_>),
     what: Spoken,
     audits: &mut Vec<Audit>,
 ) -> bool {
-    let rules: Vec<&Rule> = domain.rules.iter().filter(|rule| rule.direction == direction).collect();
-    let decided = rules
+    deciding(&domain.rules, direction, ends, what, audits).map_or(domain.default_policy == DefaultPolicy::Allow, |it| {
+        it.action == Action::Allow
+    })
+}
+
+/// The rule that allows or denies a connection, unless the default policy does.
+pub(crate) fn deciding<'a>(
+    rules: &'a [Rule],
+    direction: Direction,
+    (local, far): (End<'_>, End<'_>),
+    what: Spoken,
+    audits: &mut Vec<Audit>,
+) -> Option<&'a Rule> {
+    let rules: Vec<&Rule> = rules.iter().filter(|rule| rule.direction == direction).collect();
+    rules
         .chunk_by(|a, b| a.policy == b.policy && a.version <= b.version)
-        .find_map(|policy| decide(policy, local, far, what, audits));
-    decided.unwrap_or(domain.default_policy == DefaultPolicy::Allow)
+        .find_map(|policy| decide(policy, local, far, what, audits))
 }
 
 /// What one policy says, if its versions agree on anything. A version that allows says nothing more.
-fn decide(policy: &[&Rule], local: End<'_>, far: End<'_>, what: Spoken, audits: &mut Vec<Audit>) -> Option<bool> {
+fn decide<'a>(
+    policy: &[&'a Rule],
+    local: End<'_>,
+    far: End<'_>,
+    what: Spoken,
+    audits: &mut Vec<Audit>,
+) -> Option<&'a Rule> {
     let versions = policy.first()?.versions;
     let mut allowing = BTreeSet::new();
     for rule in policy {
@@ -73,11 +106,11 @@ fn decide(policy: &[&Rule], local: End<'_>, far: End<'_>, what: Spoken, audits: 
         }
         match rule.action {
             Action::Audit => audits.push(Audit::of(rule)),
-            Action::Deny => return Some(false),
+            Action::Deny => return Some(rule),
             Action::Allow => {
                 allowing.insert(rule.version);
                 if allowing.len() == usize::from(versions) {
-                    return Some(true);
+                    return Some(rule);
                 }
             }
         }

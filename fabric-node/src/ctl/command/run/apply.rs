@@ -10,7 +10,7 @@ use crate::ctl::args::{ApplyArgs, CompareArgs};
 use crate::ctl::client::Client;
 use crate::ctl::command::files;
 use crate::ctl::error::Problem;
-use crate::ctl::output::{changes, tables};
+use crate::ctl::output::{changes, observe, tables};
 
 /// Manifests of so many bytes get a progress bar.
 const LARGE: usize = 256 * 1024;
@@ -18,7 +18,7 @@ const BAR: usize = 40;
 
 impl<O: Write, E: Write> Session<'_, O, E> {
     pub(super) async fn apply(&mut self, args: ApplyArgs) -> Result<(), Problem> {
-        let manifests = files::read(&args.files, args.recursive)?;
+        let manifests = files::read_for_apply(&args.files, args.recursive, args.prune)?;
         let is_large = manifests.iter().map(|it| it.text.len()).sum::<usize>() > LARGE;
         let progress_id = (is_large && std::io::stderr().is_terminal()).then(rand::random);
         let request = Apply {
@@ -37,17 +37,27 @@ impl<O: Write, E: Write> Session<'_, O, E> {
         if progress_id.is_some() {
             write!(self.err, "\r\x1b[K")?;
         }
-        let answer = answer?;
+        let answer = answer.map_err(|problem| match problem {
+            Problem::Silent(why) if !args.dry_run => Problem::Silent(format!(
+                "{why}; repeat the apply: until a large one is complete, the domain's traffic may be denied"
+            )),
+            other => other,
+        })?;
         if !args.dry_run {
             return self.applied(answer, args.replicas);
         }
-        self.show(&answer, |answer| dry_run(&tables::applied(answer)))?;
+        self.show(&answer, |answer| {
+            dry_run(&tables::applied(answer)) + &answer.cut.as_ref().map(observe::cut).unwrap_or_default()
+        })?;
+        if let Some(cut) = &answer.cut {
+            self.warn(&observe::gaps(&cut.coverage, cut.more))?;
+        }
         self.warn(&answer.warnings)
     }
 
     pub(super) async fn compare(&mut self, args: CompareArgs) -> Result<(), Problem> {
         let request = Apply {
-            manifests: files::read(&args.files, args.recursive)?,
+            manifests: files::read_for_apply(&args.files, args.recursive, args.prune)?,
             dry_run: true,
             prune: args.prune,
             ..Apply::default()

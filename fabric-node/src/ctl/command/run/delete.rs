@@ -63,16 +63,19 @@ impl<O: Write, E: Write> Session<'_, O, E> {
             let answer = match send(args.cascade).await {
                 Err(Problem::Api(error)) if error.code == Code::NotFound && args.kind.is_none() => continue,
                 // A real run would have deleted these dependants already.
-                Err(Problem::Api(error))
-                    if args.dry_run && error.details.iter().all(|it| gone.contains(&it.message)) =>
-                {
+                Err(Problem::Api(mut error)) if args.dry_run => {
+                    error.details.retain(|it| !gone.contains(&it.message));
+                    if !error.details.is_empty() {
+                        return Err(error.into());
+                    }
                     send(true).await?
                 }
                 answer => answer?,
             };
             all.deleted
                 .extend(answer.deleted.into_iter().filter(|it| gone.insert(it.clone())));
-            all.warnings.extend(answer.warnings);
+            all.warnings
+                .extend(answer.warnings.into_iter().filter(|it| gone.insert(it.clone())));
             all.replicated = answer.replicated;
             enough(if args.dry_run { 0 } else { args.replicas }, answer.replicated)?;
         }

@@ -19,6 +19,9 @@ pub use ports::{PortRange, Ports};
 pub use rule::{Action, Cidrs, Peer, Rule, Traffic};
 pub use selector::{Requirement, Requirements, Selector, Test, Values};
 
+/// The name of the policy that denies everything during a large apply. It sorts first among those of the highest priority.
+pub const FENCE: &str = "0-apply-in-progress";
+
 /// The content of a SecurityPolicy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Raw", into = "Raw")]

@@ -1,0 +1,49 @@
+//! Turns tracing, capturing and flow logging on and off.
+
+use datapath_common::observe::{OBSERVE_CAPTURE, OBSERVE_FLOWS, OBSERVE_TRACE};
+use overlay::name::DomainName;
+
+use super::datapath::Datapath;
+use crate::error::Error;
+use crate::monitor::observe::{FlowEvents, Observer};
+use crate::table::ids::Name;
+
+impl Datapath {
+    /// A reader that other threads can use.
+    pub fn observer(&self) -> Result<Observer, Error> {
+        Observer::open(&self.stubs.ebpf)
+    }
+
+    /// Starts reporting connections, until the datapath is opened again.
+    pub fn flow_events(&mut self) -> Result<FlowEvents, Error> {
+        self.set_flag(OBSERVE_FLOWS, true)?;
+        FlowEvents::open(&self.stubs.ebpf)
+    }
+
+    /// Tells the programs whether any live trace or capture is running.
+    pub fn set_observing(&mut self, trace: bool, capture: bool) -> Result<(), Error> {
+        self.set_flag(OBSERVE_TRACE, trace)?;
+        self.set_flag(OBSERVE_CAPTURE, capture)
+    }
+
+    /// The local ID of an installed domain, and those of its egress and ingress rule sets.
+    #[must_use]
+    pub fn domain_ids(&self, domain: &DomainName) -> Option<(u32, [u32; 2])> {
+        let id = self.state.numbers.number(&Name {
+            domain: domain.clone(),
+            endpoint: None,
+        })?;
+        self.state
+            .installed
+            .tables()
+            .domains
+            .get(&id)
+            .map(|it| (id, [it.egress, it.ingress]))
+    }
+
+    fn set_flag(&mut self, flag: u32, on: bool) -> Result<(), Error> {
+        let mut settings = self.state.maps.settings()?.ok_or(Error::Part("SETTINGS"))?;
+        settings.kernel = settings.kernel & !flag | if on { flag } else { 0 };
+        self.state.maps.set_settings(settings)
+    }
+}

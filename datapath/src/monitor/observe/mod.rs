@@ -1,0 +1,154 @@
+//! Reads connections, drop samples, live traces and flow log events, beside the task that owns the datapath.
+
+mod events;
+mod record;
+mod trace;
+
+use std::collections::HashMap;
+
+use aya::Ebpf;
+use datapath_common::connection::{State, elapsed};
+use datapath_common::nat::{TRANSLATION_REPLY, Translation};
+use datapath_common::observe::{Sample, SampleKey};
+use datapath_common::{Connection, ConnectionKey, FLOW_EDGE, FLOW_REPLY, Flow, FlowKey, Peer};
+use overlay::model::trace::Tuple;
+
+pub use self::events::FlowEvents;
+use self::record::{Clock, tuple};
+pub use self::record::{Observed, Outcome, RuleMatch};
+pub use self::trace::LiveTrace;
+use super::conntrack_gc::{is_over, seconds};
+use super::nat_gc::connection_of;
+use crate::bpf::maps::elements;
+use crate::error::Error;
+use crate::sys::bpf_syscall::Elements;
+
+/// Handles of the maps.
+#[derive(Debug)]
+pub struct Observer {
+    /// In the order in which the datapath promotes entries, so that none is missed.
+    conntrack: [Elements<ConnectionKey, Connection>; 3],
+    translations: [Elements<ConnectionKey, Translation>; 2],
+    flows: Elements<FlowKey, Flow>,
+    drops: Elements<SampleKey, Sample>,
+    filters: Elements<ConnectionKey, u32>,
+    traced: Elements<SampleKey, Sample>,
+    peers: Elements<u32, Peer>,
+}
+
+type Connections = HashMap<(u32, Tuple), Observed>;
+
+impl Observer {
+    pub(crate) fn open(ebpf: &Ebpf) -> Result<Self, Error> {
+        Ok(Self {
+            conntrack: [
+                elements(ebpf, "CROWDED")?,
+                elements(ebpf, "HALF_OPEN")?,
+                elements(ebpf, "CONNECTIONS")?,
+            ],
+            translations: [elements(ebpf, "NAT_HALF_OPEN")?, elements(ebpf, "TRANSLATIONS")?],
+            flows: elements(ebpf, "FLOWS")?,
+            drops: elements(ebpf, "DROP_SAMPLES")?,
+            filters: elements(ebpf, "TRACE_FILTERS")?,
+            traced: elements(ebpf, "TRACED")?,
+            peers: elements(ebpf, "PEERS")?,
+        })
+    }
+
+    /// The recent drops of the domain with this local ID, or of all.
+    pub fn drops(&self, domain: Option<u32>) -> Result<Vec<Observed>, Error> {
+        let (all, clock) = (self.drops.read_all()?.into_iter(), Clock::read());
+        let own = all.filter(|(key, sample)| sample.time != 0 && domain.is_none_or(|it| it == key.tuple.domain));
+        Ok(own
+            .map(|(key, sample)| Observed::sampled(&key, &sample, clock))
+            .collect())
+    }
+
+    /// The open and the recently closed connections of a domain, or of all.
+    pub fn connections(&self, domain: Option<u32>) -> Result<Vec<Observed>, Error> {
+        let (mut found, now, clock) = (Connections::new(), seconds(), Clock::read());
+        for map in &self.conntrack {
+            for (key, entry) in map.read_all()? {
+                let long_reset =
+                    entry.state == State::Reset as u32 && elapsed(entry.seen, now) > State::Closed.timeout();
+                if domain.is_none_or(|it| it == key.domain) && !is_over(entry, now) && !long_reset {
+                    let time =
+                        clock.millis(u64::from(now) * 1_000_000_000) - u64::from(elapsed(entry.seen, now)) * 1000;
+                    found.insert(
+                        (key.domain, tuple(&key)),
+                        Observed::new(&key, Outcome::Tracked(entry.state), time),
+                    );
+                }
+            }
+        }
+        if !found.is_empty() {
+            self.add_cached(&mut found)?;
+            self.add_translations(&mut found)?;
+        }
+        Ok(found.into_values().collect())
+    }
+
+    /// The flow cache has the counters, and the only record of stateless translations.
+    fn add_cached(&self, found: &mut Connections) -> Result<(), Error> {
+        for (
+            FlowKey {
+                ports,
+                protocol,
+                source,
+                destination,
+                ..
+            },
+            flow,
+        ) in self.flows.read_all()?
+        {
+            let arrived = ConnectionKey {
+                domain: flow.domain,
+                ports,
+                protocol,
+                source,
+                destination,
+            };
+            let (actions, reply) = (flow.actions, flow.flags & FLOW_REPLY != 0);
+            let leaves = match flow.flags & FLOW_EDGE {
+                0 => arrived,
+                _ => ConnectionKey {
+                    ports: actions.ports,
+                    source: actions.source,
+                    destination: actions.destination,
+                    ..arrived
+                },
+            };
+            let (before, after) = record::as_initiated(&arrived, &leaves, reply);
+            if let Some(it) = found.get_mut(&(
+                flow.domain,
+                Tuple {
+                    source: before.source,
+                    ..after
+                },
+            )) {
+                it.translate((before, after));
+                // Closing removes the cache entry of at least one direction.
+                if it.outcome.is_open() {
+                    let count = &mut it.counts[usize::from(reply)];
+                    *count = Some((flow.count.packets, flow.count.bytes)).max(*count);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add_translations(&self, found: &mut Connections) -> Result<(), Error> {
+        for map in &self.translations {
+            for (key, entry) in map
+                .read_all()?
+                .iter()
+                .filter(|(_, it)| it.flags & TRANSLATION_REPLY == 0)
+            {
+                if let Some(it) = found.get_mut(&(entry.domain, tuple(&connection_of(key, entry)))) {
+                    it.translate((tuple(key), tuple(&entry.opposite.reversed())));
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,255 @@
+//! Answers calls about this host's flows, and runs its live traces and captures.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use datapath::{Capture, Captured, LiveTrace, Observed, Observer, PortId};
+use membership::id::Label;
+use overlay::model::trace::Tuple;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::record::{Filter, RECORDS_MAX, Record};
+use super::{blocking, internal};
+use crate::api::types::error::ApiError;
+use crate::reconcile::{gateways, wire};
+use crate::status::report;
+use crate::status::sources::StatusSources;
+
+/// A session ends if it is not polled for so long.
+const LEASE: Duration = Duration::from_secs(60);
+const SESSIONS_MAX: usize = 16;
+const DOMAIN_SESSIONS_MAX: usize = 4;
+/// With one more frame, so many captured bytes still fit one call.
+const CHUNK: usize = 512 * 1024;
+
+/// Each call is answered with a `Result<_, String>` of its own type.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum Call {
+    /// Returns `Vec<Peer>` and `Vec<Report>`.
+    Health,
+    /// Returns `Vec<Record>`, and whether there are more.
+    Flows(Label, Filter),
+    /// Starts the session with this ID.
+    Start(u64, Label, Subject),
+    /// Returns a trace's `Vec<Record>`, or a capture's [`Frames`].
+    Poll(u64),
+    Stop(u64),
+}
+
+/// Captured frames, and how many were missed.
+pub(super) type Frames = (Vec<Captured>, u32);
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum Subject {
+    Trace(BTreeSet<Tuple>),
+    Capture { endpoint: Label, snap_length: u32 },
+}
+
+#[derive(Debug)]
+struct Session {
+    domain: Label,
+    polled: Instant,
+    probe: Probe,
+}
+
+#[derive(Debug)]
+enum Probe {
+    Trace(LiveTrace),
+    Capture(Capture, Label, PortId),
+}
+
+type Sessions = HashMap<u64, Session>;
+
+/// This host's part in observation.
+#[derive(Debug)]
+pub(crate) struct Agent {
+    pub(super) node: Arc<StatusSources>,
+    pub(super) maps: Arc<Observer>,
+    sessions: Mutex<Sessions>,
+    /// A scan copies whole maps, so only one runs at a time.
+    scanning: Arc<Mutex<()>>,
+}
+
+impl Agent {
+    pub(crate) fn new(node: Arc<StatusSources>, maps: Observer) -> Self {
+        Self {
+            node,
+            maps: maps.into(),
+            sessions: Mutex::default(),
+            scanning: Arc::default(),
+        }
+    }
+
+    /// Ends the sessions whose node has gone.
+    pub(crate) async fn expire_sessions(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(LEASE).await;
+            let mut sessions = self.sessions.lock().await;
+            sessions.retain(|_, it| it.polled.elapsed() < LEASE);
+            // The next round tries again.
+            let _ = self.update_flags(&sessions).await;
+        }
+    }
+
+    pub(crate) async fn answer(&self, call: &[u8]) -> Result<Bytes, String> {
+        let answer = match wire::decode(call).map_err(|error| error.to_string())? {
+            Call::Health => encode((
+                report::all_peers(&self.node),
+                gateways::reports(&self.node.reconcile.directory),
+            )),
+            Call::Flows(domain, filter) => self.flows(&domain, filter).await.and_then(encode),
+            Call::Start(id, domain, subject) => self.start(id, domain, subject).await.and_then(encode),
+            Call::Poll(id) => self.poll(id).await,
+            Call::Stop(id) => {
+                let mut sessions = self.sessions.lock().await;
+                sessions.remove(&id);
+                self.update_flags(&sessions).await.and_then(encode)
+            }
+        };
+        answer
+            .or_else(|error| wire::encode(&Err::<(), _>(error.message)))
+            .map_err(|error| error.to_string())
+    }
+
+    async fn flows(&self, domain: &Label, filter: Filter) -> Result<(Vec<Record>, bool), ApiError> {
+        let Some(id) = self.local_id(domain) else {
+            return Ok(Default::default());
+        };
+        let (maps, turn) = (self.maps.clone(), self.scanning.clone().lock_owned().await);
+        let scan = blocking(move || {
+            let all = if filter.dropped {
+                maps.drops(Some(id))
+            } else {
+                maps.connections(Some(id))
+            };
+            drop(turn);
+            all.map(|all| select(all, &filter))
+        });
+        let (seen, more) = scan.await?.map_err(internal)?;
+        Ok((self.records(domain, seen), more))
+    }
+
+    async fn start(&self, id: u64, domain: Label, subject: Subject) -> Result<(), ApiError> {
+        let mut sessions = self.sessions.lock().await;
+        if sessions.len() >= SESSIONS_MAX
+            || sessions.values().filter(|it| it.domain == domain).count() >= DOMAIN_SESSIONS_MAX
+        {
+            return Err(ApiError::refused("too many live traces and captures are running"));
+        }
+        let probe = match subject {
+            Subject::Trace(tuples) => {
+                let id = self
+                    .local_id(&domain)
+                    .ok_or_else(|| ApiError::refused("the domain is not programmed"))?;
+                let trace = LiveTrace::start(self.maps.clone(), id, &tuples).map_err(internal)?;
+                Probe::Trace(trace.ok_or_else(|| ApiError::refused("another live trace is watching this connection"))?)
+            }
+            Subject::Capture { endpoint, snap_length } => {
+                let port = self
+                    .port(&domain, &endpoint)
+                    .ok_or_else(|| ApiError::refused(format!("{endpoint} has no interface")))?;
+                Probe::Capture(
+                    Capture::open(port.ifindex, snap_length).map_err(internal)?,
+                    endpoint,
+                    port,
+                )
+            }
+        };
+        sessions.insert(
+            id,
+            Session {
+                domain,
+                polled: Instant::now(),
+                probe,
+            },
+        );
+        self.update_flags(&sessions).await
+    }
+
+    async fn poll(&self, id: u64) -> Result<Bytes, ApiError> {
+        let mut sessions = self.sessions.lock().await;
+        let session = sessions
+            .get_mut(&id)
+            .ok_or_else(|| ApiError::refused("the daemon has restarted, or the client was too slow"))?;
+        session.polled = Instant::now();
+        match &mut session.probe {
+            Probe::Trace(trace) => {
+                let mut results = trace.results().map_err(internal)?;
+                results.truncate(RECORDS_MAX);
+                encode(self.records(&session.domain, results))
+            }
+            Probe::Capture(capture, endpoint, port) => {
+                let (mut frames, mut size) = (Vec::new(), 0);
+                while size < CHUNK
+                    && let Some(frame) = capture.receive()
+                {
+                    size += frame.data.len() + size_of::<Captured>();
+                    frames.push(frame);
+                }
+                // The interface may belong to another domain by now.
+                if self.port(&session.domain, endpoint) != Some(*port) {
+                    return Err(ApiError::refused(format!("{endpoint} was detached or has moved")));
+                }
+                encode::<Frames>((frames, capture.missed().map_err(internal)?))
+            }
+        }
+    }
+
+    async fn update_flags(&self, sessions: &Sessions) -> Result<(), ApiError> {
+        let traces = sessions
+            .values()
+            .filter(|it| matches!(it.probe, Probe::Trace(_)))
+            .count();
+        let captures = sessions.len() - traces;
+        Ok(self
+            .node
+            .reconcile
+            .with_datapath(move |it| it.set_observing(traces > 0, captures > 0))
+            .await?)
+    }
+
+    /// Names the rules, and discards everything if the local ID has passed to another domain.
+    fn records(&self, domain: &Label, all: Vec<Observed>) -> Vec<Record> {
+        let directory = self.node.reconcile.directory.read();
+        let record = |seen: Observed| {
+            let ids = directory.ids.get(domain).filter(|it| it.domain == seen.domain)?;
+            Some(Record {
+                rules: ids.decisions(&seen).filter(|it| !it.allows).collect(),
+                seen,
+            })
+        };
+        all.into_iter().filter_map(record).collect()
+    }
+
+    fn local_id(&self, domain: &Label) -> Option<u32> {
+        Some(self.node.reconcile.directory.read().ids.get(domain)?.domain)
+    }
+
+    fn port(&self, domain: &Label, endpoint: &Label) -> Option<PortId> {
+        Some(self.node.reconcile.directory.find(domain, endpoint)?.id)
+    }
+}
+
+fn encode<T: Serialize>(value: T) -> Result<Bytes, ApiError> {
+    wire::encode(&Ok::<_, String>(value)).map_err(internal)
+}
+
+/// Takes from each pair of client and service in turn, so that a busy one cannot hide the others.
+fn select(mut all: Vec<Observed>, filter: &Filter) -> (Vec<Observed>, bool) {
+    all.retain(|it| filter.matches(it));
+    all.sort_unstable_by_key(|it| Reverse(it.time));
+    let (mut ranks, more) = (HashMap::new(), all.len() > RECORDS_MAX);
+    all.sort_by_cached_key(|Observed { tuple, .. }| {
+        *ranks
+            .entry((tuple.protocol, tuple.source.ip(), tuple.destination))
+            .and_modify(|it| *it += 1)
+            .or_insert(0)
+    });
+    all.truncate(RECORDS_MAX);
+    (all, more)
+}

@@ -1,0 +1,109 @@
+//! Lists a domain's connections or drops across hosts.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipnet::IpNet;
+use membership::id::{Label, NodeId};
+use overlay::model::trace::Tracer;
+use overlay::text::excerpt;
+
+use super::agent::{Agent, Call};
+use super::record::{self, Filter, RECORDS_MAX, Record};
+use super::{blocking, bounded, tracer};
+use crate::api::types::error::ApiError;
+use crate::api::types::observe::{Flows, FlowsQuery};
+use crate::display::called;
+
+pub(crate) async fn list(agent: &Agent, domain: &Label, query: FlowsQuery) -> Result<Flows, ApiError> {
+    let limit = bounded("the limit", query.limit.unwrap_or(1000), 1..=RECORDS_MAX)?;
+    let tracer = tracer(&agent.node.sight, domain).await?;
+    let (mut hosts, mut result) = (tracer.view.involved_hosts(), Flows::default());
+    if let Some(name) = &query.host {
+        let names = agent.node.sight.names();
+        hosts.retain(|it| names.get(it).is_some_and(|it| it.as_str() == name));
+        if hosts.is_empty() {
+            return Err(ApiError::not_found(format!(
+                "{} has no endpoint or gateway of domain {domain}",
+                excerpt(name)
+            )));
+        }
+    }
+    let records = collect(agent, domain, &hosts, filter(&tracer, &query)?, &mut result).await;
+    result.more |= records.len() > limit;
+    blocking(move || {
+        result
+            .flows
+            .extend(records.into_iter().take(limit).map(|(mut record, hosts)| {
+                // The current rules apply to open connections too.
+                if !query.dropped {
+                    record.rules = record.paths(&tracer).first().map(record::rules).unwrap_or_default();
+                }
+                record.into_flow(&tracer.view.domain, &tracer.names, hosts)
+            }));
+        result
+    })
+    .await
+}
+
+/// Merges the hosts' records of each flow, newest first. Notes in `result` what is missing.
+pub(super) async fn collect(
+    agent: &Agent,
+    domain: &Label,
+    hosts: &BTreeSet<NodeId>,
+    filter: Filter,
+    result: &mut Flows,
+) -> Vec<(Record, Vec<String>)> {
+    let answers = agent
+        .call_all::<(Vec<Record>, bool)>(hosts, &Call::Flows(domain.clone(), filter), &mut result.coverage)
+        .await;
+    let (mut merged, names) = (BTreeMap::new(), agent.node.sight.names());
+    for (host, (records, more)) in answers {
+        result.more |= more;
+        for record in records {
+            let seen = record.seen.clone();
+            let (first, hosts) = merged
+                .entry((seen.tuple, seen.outcome.reason()))
+                .or_insert((record.clone(), Vec::new()));
+            // After a migration, the former host keeps an outdated entry.
+            if seen.time > first.seen.time {
+                (first.seen.time, first.seen.outcome, first.rules) = (seen.time, seen.outcome, record.rules);
+            }
+            let all = &mut first.seen;
+            all.counts = [0, 1].map(|side| all.counts[side].max(seen.counts[side]));
+            all.original_destination = all.original_destination.or(seen.original_destination);
+            all.translated_source = all.translated_source.or(seen.translated_source);
+            hosts.extend(called(&[host], &names));
+            hosts.sort();
+        }
+    }
+    let mut all = Vec::from_iter(merged.into_values());
+    all.sort_by_key(|(it, _)| Reverse(it.seen.time));
+    all
+}
+
+fn filter(tracer: &Tracer, query: &FlowsQuery) -> Result<Filter, ApiError> {
+    let prefixes = |text: &str| match text.parse::<IpNet>() {
+        Ok(prefix) => Ok(vec![prefix]),
+        Err(_) => {
+            let held = tracer
+                .names
+                .iter()
+                .filter(|(_, name)| name.as_str() == text)
+                .map(|(ip, _)| *ip);
+            record::addresses(tracer, text).map(|own| own.into_iter().chain(held).map(IpNet::from).collect())
+        }
+    };
+    let [either, from, to] =
+        [&query.endpoint, &query.from, &query.to].map(|it| it.as_deref().map(prefixes).transpose());
+    let protocol = query.protocol.as_deref().map(record::protocol_number).transpose()?;
+    Ok(Filter {
+        dropped: query.dropped,
+        open_since: None,
+        either: either?,
+        from: from?,
+        to: to?,
+        protocol,
+        port: query.port,
+    })
+}

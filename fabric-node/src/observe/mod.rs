@@ -1,0 +1,49 @@
+//! Traces, flows, captures and the flow log. The node that gets a request asks the `agent` of each host concerned.
+
+mod agent;
+mod blame;
+pub(crate) mod capture;
+pub(crate) mod flow_log;
+pub(crate) mod flows;
+mod live;
+mod record;
+mod remote;
+pub(crate) mod trace;
+pub(crate) mod what_if;
+
+use std::fmt::Display;
+use std::ops::RangeInclusive;
+
+use membership::id::Label;
+use overlay::model::trace::Tracer;
+
+pub(crate) use self::agent::Agent;
+use crate::api::types::error::ApiError;
+use crate::display::no_domain;
+use crate::reconcile::views::Sight;
+
+async fn tracer(sight: &Sight, domain: &Label) -> Result<Tracer, ApiError> {
+    let (sight, domain) = (sight.clone(), domain.clone());
+    blocking(move || {
+        sight
+            .read(&domain)
+            .view
+            .map(Tracer::new)
+            .ok_or_else(|| no_domain(&domain))
+    })
+    .await?
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, ApiError> {
+    tokio::task::spawn_blocking(work).await.map_err(internal)
+}
+
+fn internal(error: impl Display) -> ApiError {
+    ApiError::internal(error.to_string())
+}
+
+fn bounded<T: PartialOrd + Display>(what: &str, value: T, range: RangeInclusive<T>) -> Result<T, ApiError> {
+    Some(value)
+        .filter(|it| range.contains(it))
+        .ok_or_else(|| ApiError::bad_request(format!("{what} must be {} to {}", range.start(), range.end())))
+}

@@ -1,0 +1,222 @@
+//! What hosts report of flows, its filter, and its form in the API.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+
+use datapath::Observed;
+use ipnet::IpNet;
+use membership::hlc::Stamp;
+use membership::id::Label;
+use overlay::forwarding;
+use overlay::model::trace::{Decision, Path, Tracer, Tuple};
+use overlay::text::excerpt;
+use serde::{Deserialize, Serialize};
+
+use crate::api::types::Direction;
+use crate::api::types::error::ApiError;
+use crate::api::types::observe::{DecidingRule, Flow, FlowEnd, Traffic};
+use crate::display::rfc3339;
+
+/// So many records fit one call.
+pub(super) const RECORDS_MAX: usize = 4000;
+pub(super) const ICMP: u8 = 1;
+pub(super) const ICMPV6: u8 = 58;
+const PROTOCOLS: [(&str, u8); 5] = [
+    ("icmp", ICMP),
+    ("tcp", 6),
+    ("udp", 17),
+    ("icmpv6", ICMPV6),
+    ("sctp", 132),
+];
+
+pub(super) type Names = HashMap<IpAddr, Label>;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) seen: Observed,
+    pub(super) rules: Vec<Decision>,
+}
+
+/// Addresses and ports match before and after translation.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Filter {
+    pub(super) dropped: bool,
+    /// Only open connections. Pings and those without a reply must have had a packet since this time.
+    pub(super) open_since: Option<u64>,
+    pub(super) either: Option<Vec<IpNet>>,
+    pub(super) from: Option<Vec<IpNet>>,
+    pub(super) to: Option<Vec<IpNet>>,
+    pub(super) protocol: Option<u8>,
+    pub(super) port: Option<u16>,
+}
+
+impl Filter {
+    pub(super) fn matches(&self, seen: &Observed) -> bool {
+        let Tuple {
+            protocol,
+            source,
+            destination,
+        } = seen.tuple;
+        let ends = [
+            source,
+            seen.translated_source.unwrap_or(source),
+            destination,
+            seen.original_destination.unwrap_or(destination),
+        ];
+        let covers = |prefixes: &Option<Vec<IpNet>>, ends: &[SocketAddr]| {
+            prefixes
+                .as_ref()
+                .is_none_or(|all| ends.iter().any(|end| all.iter().any(|it| it.contains(&end.ip()))))
+        };
+        covers(&self.either, &ends)
+            && covers(&self.from, &ends[..2])
+            && covers(&self.to, &ends[2..])
+            && self
+                .protocol
+                .is_none_or(|it| it == protocol || (it, protocol) == (ICMP, ICMPV6))
+            && self.port.is_none_or(|port| ends.iter().any(|it| it.port() == port))
+            && self.open_since.is_none_or(|time| {
+                matches!(seen.outcome.state(), Some("established" | "closing"))
+                    || seen.outcome.is_open() && seen.time >= time
+            })
+    }
+}
+
+impl Record {
+    /// The connection's paths in some state of its domain.
+    pub(super) fn paths(&self, tracer: &Tracer) -> Vec<Path> {
+        let (real, original) = (self.seen.tuple, self.seen.original_destination);
+        tracer.paths(
+            Tuple {
+                destination: original.unwrap_or(real.destination),
+                ..real
+            },
+            original.and(Some(real.destination)),
+        )
+    }
+
+    pub(super) fn into_flow(self, domain: &Label, names: &Names, hosts: Vec<String>) -> Flow {
+        let Self { seen, rules } = self;
+        let [sent, received] = seen
+            .counts
+            .map(|it| it.map(|(packets, bytes)| Traffic { packets, bytes }));
+        Flow {
+            last_seen: rfc3339(Stamp {
+                millis: seen.time,
+                logical: 0,
+            }),
+            domain: domain.to_string(),
+            hosts,
+            protocol: protocol_name(seen.tuple.protocol),
+            source: end(names, seen.tuple.source),
+            destination: end(names, seen.tuple.destination),
+            translated_source: seen.translated_source.map(|it| end(names, it)),
+            original_destination: seen.original_destination.map(|it| end(names, it)),
+            state: seen
+                .outcome
+                .state()
+                .map_or(
+                    "dropped",
+                    |it| if rules.iter().all(|it| it.allows) { it } else { "denied" },
+                )
+                .into(),
+            reason: seen.outcome.reason().map(Into::into),
+            sent,
+            received,
+            rules: rules.into_iter().map(Into::into).collect(),
+        }
+    }
+}
+
+impl From<Decision> for DecidingRule {
+    fn from(
+        Decision {
+            direction,
+            allows,
+            rule,
+        }: Decision,
+    ) -> Self {
+        let (policy, index) = rule.map(|(policy, index)| (policy.to_string(), index)).unzip();
+        let direction = if direction == forwarding::Direction::Egress {
+            Direction::Egress
+        } else {
+            Direction::Ingress
+        };
+        Self {
+            direction,
+            allows,
+            policy,
+            index,
+        }
+    }
+}
+
+pub(super) fn rules(path: &Path) -> Vec<Decision> {
+    path.steps.iter().filter_map(|it| it.decision.clone()).collect()
+}
+
+pub(super) fn end(names: &Names, at: SocketAddr) -> FlowEnd {
+    FlowEnd {
+        address: at.ip(),
+        port: at.port(),
+        name: names.get(&at.ip()).map(Label::to_string),
+    }
+}
+
+pub(super) fn protocol_name(number: u8) -> String {
+    PROTOCOLS
+        .iter()
+        .find(|it| it.1 == number)
+        .map_or_else(|| number.to_string(), |it| it.0.into())
+}
+
+pub(super) fn protocol_number(name: &str) -> Result<u8, ApiError> {
+    let number = PROTOCOLS
+        .iter()
+        .find(|it| it.0.eq_ignore_ascii_case(name))
+        .map(|it| it.1)
+        .or(name.parse().ok());
+    number.ok_or_else(|| {
+        ApiError::bad_request(format!(
+            "unknown protocol {}; use tcp, udp, sctp, icmp or a number up to 255",
+            excerpt(name)
+        ))
+    })
+}
+
+/// The addresses that a user means by an address, or by the name of an endpoint, load balancer or floating IP.
+pub(super) fn addresses(Tracer { view, .. }: &Tracer, text: &str) -> Result<Vec<IpAddr>, ApiError> {
+    if let Ok(address) = text.parse::<IpAddr>() {
+        return Ok(vec![address.to_canonical()]);
+    }
+    let named = text.parse().ok().and_then(|name: Label| {
+        let balancer = || {
+            Some(
+                view.edge
+                    .balancers
+                    .iter()
+                    .find(|(key, _)| key.1 == name)?
+                    .1
+                    .addresses
+                    .to_vec(),
+            )
+        };
+        let floating = || {
+            Some(vec![
+                view.edge.floating_ips.iter().find(|(key, _)| key.1 == name)?.1.address,
+            ])
+        };
+        view.endpoints
+            .get(&name)
+            .map(|it| it.addresses().collect())
+            .or_else(balancer)
+            .or_else(floating)
+    });
+    named.ok_or_else(|| {
+        ApiError::not_found(format!(
+            "{} is neither an address nor an endpoint or load balancer of domain {}",
+            excerpt(text),
+            view.domain
+        ))
+    })
+}

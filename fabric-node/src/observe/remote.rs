@@ -1,0 +1,100 @@
+//! Calls the agents of any hosts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use membership::id::NodeId;
+use serde::de::DeserializeOwned;
+
+use super::agent::{Agent, Call};
+use crate::api::types::Peer;
+use crate::api::types::edge::Report;
+use crate::api::types::observe::{Coverage, NodePaths, PathMatrix};
+use crate::display::called;
+use crate::reconcile::wire::{self, Request};
+
+const CALL_MAX: Duration = Duration::from_secs(3);
+
+/// The answer to [`Call::Health`].
+pub(super) type HostHealth = (Vec<Peer>, Vec<Report>);
+
+impl Agent {
+    /// The answer or the refusal; nothing if the host does not answer.
+    pub(super) async fn call<T: DeserializeOwned>(&self, host: NodeId, call: &Call) -> Option<Result<T, String>> {
+        let (call, membership) = (wire::encode(call).ok()?, &self.node.membership);
+        let answer = match host == membership.id() {
+            true => self.answer(&call).await.ok()?,
+            false => membership
+                .call(host, wire::encode(&Request::Observe(call)).ok()?, CALL_MAX)
+                .await
+                .ok()?,
+        };
+        let answer: Result<T, String> = wire::decode(&answer).ok()?;
+        Some(answer.map_err(|error| format!("{}: {error}", self.name(host))))
+    }
+
+    /// The answers of these hosts. The others are added to `coverage`.
+    pub(super) async fn call_all<T: DeserializeOwned>(
+        &self,
+        hosts: &BTreeSet<NodeId>,
+        call: &Call,
+        coverage: &mut Coverage,
+    ) -> BTreeMap<NodeId, T> {
+        let mut answers = BTreeMap::new();
+        for (host, answer) in hosts
+            .iter()
+            .zip(join_all(hosts.iter().map(|it| self.call(*it, call))).await)
+        {
+            if let Some(Ok(answer)) = answer {
+                answers.insert(*host, answer);
+            } else {
+                coverage.partial = true;
+                coverage.unreachable.insert(self.name(*host));
+            }
+        }
+        answers
+    }
+
+    pub(super) fn name(&self, host: NodeId) -> String {
+        called(&[host], &self.node.sight.names()).concat()
+    }
+
+    pub(crate) async fn path_matrix(&self) -> PathMatrix {
+        let (names, mut coverage) = (self.node.sight.names(), Coverage::default());
+        let rows = self
+            .call_all::<HostHealth>(&names.keys().copied().collect(), &Call::Health, &mut coverage)
+            .await;
+        let mut nodes = Vec::from_iter(rows.into_iter().map(|(id, (peers, _))| NodePaths {
+            name: names[&id].to_string(),
+            peers,
+        }));
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        PathMatrix { nodes, coverage }
+    }
+}
+
+/// Stops a session on its hosts when the request ends or its client goes away.
+pub(super) struct SessionGuard {
+    pub(super) agent: Arc<Agent>,
+    pub(super) id: u64,
+    hosts: BTreeSet<NodeId>,
+}
+
+impl SessionGuard {
+    pub(super) fn new(agent: &Arc<Agent>, hosts: BTreeSet<NodeId>) -> Self {
+        Self {
+            agent: agent.clone(),
+            id: rand::random(),
+            hosts,
+        }
+    }
+}
+
+impl Drop for SessionGuard {
+    fn drop(&mut self) {
+        let (agent, stop, hosts) = (self.agent.clone(), Call::Stop(self.id), std::mem::take(&mut self.hosts));
+        tokio::spawn(async move { agent.call_all::<()>(&hosts, &stop, &mut Coverage::default()).await });
+    }
+}

@@ -1,0 +1,227 @@
+//! Answers a trace request.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use membership::id::{Label, NodeId, Scope};
+use overlay::forwarding::backends::Health;
+use overlay::model::trace::{Path, Stage, Tracer, Tuple};
+use overlay::object::Kind;
+
+use super::agent::{Agent, Call};
+use super::blame::Blame;
+use super::record::{self, ICMP, ICMPV6};
+use super::remote::HostHealth;
+use super::{blocking, bounded, live, tracer};
+use crate::api::types::Path as PathState;
+use crate::api::types::error::ApiError;
+use crate::api::types::observe::{Coverage, Trace, TracePath, TraceQuery, TraceStep};
+use crate::display::called;
+
+const PATHS_MAX: usize = 16;
+
+pub(crate) async fn trace(agent: &Arc<Agent>, domain: &Label, query: TraceQuery) -> Result<Trace, ApiError> {
+    let timeout = Duration::from_secs(bounded(
+        "the timeout in seconds",
+        query.timeout_s.unwrap_or(10),
+        1..=45,
+    )?);
+    let mut tracer = tracer(&agent.node.sight, domain).await?;
+    let (tuple, mut coverage) = (tuple(&tracer, &query)?, Coverage::default());
+    // Without health, the paths cover all backends.
+    let possible = tracer.paths(tuple, None);
+    let health = agent
+        .call_all(&hosts(&tracer, &possible), &Call::Health, &mut coverage)
+        .await;
+    let names = agent.node.sight.names();
+    add_health(agent, &mut tracer, &possible, &health);
+    let mut paths = tracer.paths(tuple, None);
+    let mut warnings = warnings(&mut paths, &health, query.live);
+    if query.live {
+        let expected = [paths, possible].concat();
+        let sightings = live::watch(
+            agent,
+            &tracer,
+            &expected,
+            health.keys().copied().collect(),
+            timeout,
+            &mut coverage,
+        )
+        .await?;
+        paths = sightings.paths(&tracer, tuple, &expected, &names);
+    }
+    paths.sort_by_key(|it| it.reason.is_none());
+    if paths.len() > PATHS_MAX {
+        warnings.push(format!(
+            "only {PATHS_MAX} of {} paths are shown, those with drops first",
+            paths.len()
+        ));
+        paths.truncate(PATHS_MAX);
+    }
+    let history = agent.node.membership.history(&Scope::Domain(domain.clone())).await?;
+    blocking(move || {
+        let blame = Blame::new(tracer.view.domain, history, &paths);
+        Trace {
+            protocol: record::protocol_name(tuple.protocol),
+            source: record::end(&tracer.names, tuple.source),
+            destination: record::end(&tracer.names, tuple.destination),
+            live: query.live,
+            allowed: paths.first().is_some_and(|it| it.reason.is_none()),
+            paths: paths.into_iter().map(|it| annotate(it, &blame, &names)).collect(),
+            warnings,
+            coverage,
+        }
+    })
+    .await
+}
+
+fn tuple(tracer: &Tracer, query: &TraceQuery) -> Result<Tuple, ApiError> {
+    let (name, port) = query
+        .protocol
+        .split_once(['/', ':'])
+        .map_or((&*query.protocol, None), |(a, b)| (a, Some(b)));
+    let (protocol, port) = match (record::protocol_number(name), port.map(str::parse::<u16>)) {
+        (Ok(protocol @ (6 | 17 | 132)), Some(Ok(port @ 1..))) => (protocol, port),
+        (Ok(protocol), None) if !matches!(protocol, 6 | 17 | 132) => (protocol, 0),
+        _ => {
+            return Err(ApiError::bad_request(
+                "write tcp/PORT, udp/PORT or sctp/PORT with a port of 1 to 65535, icmp, or a protocol number",
+            ));
+        }
+    };
+    let (source, destination) = ends(tracer, query, query.ipv6 || protocol == ICMPV6)?;
+    let protocol = if protocol == ICMP && source.is_ipv6() {
+        ICMPV6
+    } else {
+        protocol
+    };
+    Ok(Tuple {
+        protocol,
+        source: (source, 0).into(),
+        destination: (destination, port).into(),
+    })
+}
+
+/// Prefers a destination on the source's side of the gateway, and then IPv4.
+fn ends(tracer: &Tracer, query: &TraceQuery, ipv6: bool) -> Result<(IpAddr, IpAddr), ApiError> {
+    let (from, mut to) = (
+        record::addresses(tracer, &query.source)?,
+        record::addresses(tracer, &query.destination)?,
+    );
+    let member = query
+        .destination
+        .parse()
+        .ok()
+        .and_then(|it: Label| tracer.domain.edge.members.get(&it));
+    to.extend(member.iter().flat_map(|it| it.floating.values()));
+    let pairs = from
+        .iter()
+        .flat_map(|a| to.iter().map(|b| (*a, *b)))
+        .filter(|(a, b)| a.is_ipv6() == b.is_ipv6() && (a.is_ipv6() || !ipv6));
+    pairs
+        .min_by_key(|(a, b)| (tracer.is_outside(*a) != tracer.is_outside(*b), a.is_ipv6()))
+        .ok_or_else(|| {
+            ApiError::refused(
+                match [(&from, &query.source), (&to, &query.destination)]
+                    .iter()
+                    .find(|it| it.0.is_empty())
+                {
+                    Some((_, name)) => format!("{name} has no address, which an endpoint gets when it is attached"),
+                    None if ipv6 => "one end has no IPv6 address".into(),
+                    None => "the two ends have no address family in common".into(),
+                },
+            )
+        })
+}
+
+/// The hosts on these paths, with all nodes of their gateways.
+fn hosts(tracer: &Tracer, paths: &[Path]) -> BTreeSet<NodeId> {
+    let used = |name| {
+        paths
+            .iter()
+            .flat_map(|it| &it.steps)
+            .any(|it| matches!(&it.object, Some((Kind::Gateway, it)) if it == name))
+    };
+    let gateways = tracer
+        .view
+        .edge
+        .gateways
+        .iter()
+        .filter(|((_, name), _)| used(name))
+        .flat_map(|(_, it)| it.nodes.iter().flatten());
+    paths.iter().flat_map(|it| &it.hosts).chain(gateways).copied().collect()
+}
+
+/// Tells the tracer the active gateway nodes and the usable backends.
+fn add_health(agent: &Agent, tracer: &mut Tracer, paths: &[Path], health: &BTreeMap<NodeId, HostHealth>) {
+    let (names, domain) = (agent.node.sight.names(), &tracer.view.domain);
+    let id = |name: &String| names.iter().find(|it| it.1.as_str() == name).map(|it| *it.0);
+    for report in health.values().flat_map(|it| &it.1).filter(|it| it.domain == *domain) {
+        let active = tracer.active.entry(report.gateway.clone()).or_default();
+        if report.announces || active.is_none() {
+            *active = report.active.as_ref().and_then(id);
+        }
+    }
+    let peers = paths
+        .first()
+        .and_then(|it| health.get(it.hosts.first()?))
+        .into_iter()
+        .flat_map(|it| &it.0);
+    let down = peers
+        .filter(|it| it.path == PathState::Down)
+        .filter_map(|it| id(&it.name))
+        .collect();
+    tracer.domain.edge.health = agent
+        .node
+        .membership
+        .read(|replica| Health::read(replica, domain, &tracer.domain.edge, down));
+}
+
+/// Also qualifies the verdict of a path that is allowed but broken.
+fn warnings(paths: &mut [Path], health: &BTreeMap<NodeId, HostHealth>, live: bool) -> Vec<String> {
+    let down = BTreeSet::from_iter(paths.iter_mut().filter(|it| it.reason.is_none()).filter_map(|path| {
+        let peer = path.hosts.windows(2).find_map(|hop| {
+            health
+                .get(&hop[0])?
+                .0
+                .iter()
+                .find(|it| it.path == PathState::Down && it.id == hop[1].to_string())
+        })?;
+        let (problem, verdict) = (
+            format!("the underlay path to {} is down", peer.name),
+            path.steps.last_mut()?,
+        );
+        verdict.message = format!("would be {}, but {problem}", verdict.message);
+        Some(problem)
+    }));
+    let chained = !live && paths.iter().flat_map(|it| &it.steps).any(|it| it.stage == Stage::Chain);
+    let chained = chained.then(|| "a function or appliance may still drop packets; a live trace shows that".into());
+    down.into_iter().chain(chained).collect()
+}
+
+fn annotate(path: Path, blame: &Blame, names: &BTreeMap<NodeId, Label>) -> TracePath {
+    let steps = path.steps.into_iter().map(|step| {
+        let rule = step.decision.map(Into::into);
+        let decides = rule.is_some() || step.stage == Stage::Verdict && path.reason.is_some();
+        TraceStep {
+            host: called(step.host.as_slice(), names).pop(),
+            stage: step.stage,
+            change: step
+                .object
+                .as_ref()
+                .filter(|_| decides)
+                .and_then(|(kind, name)| blame.origin(&kind.key(name), rule.as_ref())),
+            object: step.object.map(|(kind, name)| format!("{kind}/{name}")),
+            message: step.message,
+            rule,
+        }
+    });
+    let by_policy = matches!(path.reason, None | Some("policy")) && !path.checks.is_empty();
+    TracePath {
+        steps: steps.collect(),
+        reason: path.reason.map(Into::into),
+        since: by_policy.then(|| blame.reversal(&path.checks)).flatten(),
+    }
+}

@@ -1,0 +1,85 @@
+//! Finds the open connections that a change would cut.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use membership::id::Label;
+use membership::record::{Body, Key};
+use overlay::model::trace::{Path, Tracer};
+
+use super::record::{self, Filter, Record};
+use super::{Agent, blocking, flows, tracer};
+use crate::api::types::error::ApiError;
+use crate::api::types::observe::Flows;
+use crate::wallclock;
+
+/// A ping or an unanswered connection counts as over after this time.
+const IDLE: Duration = Duration::from_secs(10);
+
+/// Adds those of an existing domain to `result`.
+pub(crate) async fn cut(
+    agent: &Agent,
+    domain: &Label,
+    writes: BTreeMap<Key, Option<Body>>,
+    result: &mut Flows,
+) -> Result<(), ApiError> {
+    let (before, sight) = (tracer(&agent.node.sight, domain).await?, agent.node.sight.clone());
+    let mut open = flows::collect(
+        agent,
+        domain,
+        &before.view.involved_hosts(),
+        Filter {
+            open_since: Some(wallclock::since_epoch().saturating_sub(IDLE).as_millis() as u64),
+            ..Filter::default()
+        },
+        result,
+    )
+    .await;
+    // A hairpinned connection is tracked again when it comes back.
+    let left = BTreeSet::from_iter(
+        open.iter()
+            .filter_map(|(Record { seen, .. }, _)| Some((seen.translated_source?, Some(seen.tuple.destination)))),
+    );
+    open.retain(|(Record { seen, .. }, _)| !left.contains(&(seen.tuple.source, seen.original_destination)));
+    if open.is_empty() {
+        return Ok(());
+    }
+    let cut = blocking(move || {
+        let after = Tracer::new(sight.preview(&before.view.domain, &writes)?);
+        Some(Vec::from_iter(open.into_iter().filter_map(|(record, hosts)| {
+            let path = breaking(&record, &before, &after)?;
+            let mut flow = record.into_flow(&before.view.domain, &before.names, hosts);
+            flow.reason = Some(path.reason.unwrap_or("translation_changed").into());
+            flow.rules = record::rules(&path)
+                .into_iter()
+                .filter(|it| !it.allows)
+                .map(Into::into)
+                .collect();
+            Some(flow)
+        })))
+    });
+    result.flows.extend(cut.await?.into_iter().flatten());
+    Ok(())
+}
+
+/// The connection's new path, if it works before the change and not after it.
+fn breaking(record: &Record, before: &Tracer, after: &Tracer) -> Option<Path> {
+    let old = record.paths(before).into_iter().find(|it| it.reason.is_none())?.tuple;
+    // A connection keeps its SNAT address while the gateway has it.
+    let keeps_source = record.seen.translated_source.is_some_and(|source| {
+        after
+            .domain
+            .edge
+            .gateways
+            .values()
+            .any(|it| it.spec.snat_addresses.contains(&source.ip()))
+    });
+    let works = |it: &Path| {
+        it.reason.is_none()
+            && it.tuple.destination == old.destination
+            && (keeps_source || it.tuple.source == old.source)
+    };
+    Some(record.paths(after))
+        .filter(|paths| !paths.iter().any(works))?
+        .pop()
+}

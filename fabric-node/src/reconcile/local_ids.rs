@@ -1,0 +1,60 @@
+//! Resolves the IDs in the datapath's samples and events.
+
+use std::collections::BTreeMap;
+
+use datapath::{Datapath, Observed};
+use overlay::forwarding::{Change, Direction};
+use overlay::model::trace::Decision;
+use overlay::name::{DomainName, PolicyName};
+
+use super::directory::Directory;
+use super::incremental::Order;
+
+/// A drop sample may refer to a rule set that has been replaced.
+const SETS_KEPT: usize = 32;
+const DIRECTIONS: [Direction; 2] = [Direction::Egress, Direction::Ingress];
+
+#[derive(Debug, Default)]
+pub(crate) struct LocalIds {
+    pub(crate) domain: u32,
+    sets: [BTreeMap<u32, Vec<(PolicyName, u16)>>; 2],
+}
+
+impl LocalIds {
+    /// Records what has been applied.
+    pub(super) fn update(directory: &Directory, datapath: &Datapath, domain: &DomainName, order: &Order) {
+        let all = &mut directory.write().ids;
+        let (Some((id, sets)), Order::Whole(forwarding) | Order::Change(Change { forwarding, .. })) =
+            (datapath.domain_ids(domain), order)
+        else {
+            return drop(all.remove(domain));
+        };
+        all.retain(|name, it| (it.domain == id) == (name == domain));
+        let own = all.entry(domain.clone()).or_default();
+        own.domain = id;
+        for ((known, set), direction) in own.sets.iter_mut().zip(sets).zip(DIRECTIONS) {
+            if known.len() > SETS_KEPT {
+                known.pop_first();
+            }
+            let rules = forwarding.rules.iter().filter(|it| it.direction == direction);
+            known.insert(set, rules.map(|it| (it.policy.clone(), it.number)).collect());
+        }
+    }
+
+    /// The recorded decisions, as far as their rules are known.
+    pub(crate) fn decisions(&self, seen: &Observed) -> impl Iterator<Item = Decision> {
+        (0..2).filter_map(|side| {
+            let rule = match seen.rules[side]? {
+                (set, Some(index)) => Some(self.sets[side].get(&set)?.get(index as usize)?.clone()),
+                (_, None) => None,
+            };
+            // Evaluation stops at a denial.
+            let allows = seen.outcome.reason().is_none() || side == 0 && seen.rules[1].is_some();
+            Some(Decision {
+                direction: DIRECTIONS[side],
+                allows,
+                rule,
+            })
+        })
+    }
+}

@@ -1,0 +1,203 @@
+//! The load balancer, NAT and gateway steps of a trace.
+
+use std::net::{IpAddr, SocketAddr};
+
+use membership::id::Label;
+
+use super::{Path, Stage, Tracer, Workload};
+use crate::forwarding::edge::Gateway;
+use crate::forwarding::{Direction, Place, Route};
+use crate::model::nat::{TUNNEL_PORTS, UDP, is_routed};
+use crate::model::stage::owner::longest;
+use crate::object::Kind;
+use crate::object::gateway::GatewayMode;
+use crate::types::name::NetworkName;
+
+impl Tracer {
+    /// Continues once for each backend, or unchanged if the destination is no load balancer.
+    pub(super) fn balance(
+        &self,
+        path: Path,
+        client: Option<&NetworkName>,
+        next: &dyn Fn(Path) -> Vec<Path>,
+    ) -> Vec<Path> {
+        let (edge, to) = (&self.domain.edge, path.tuple.destination);
+        let service = edge.balancers.iter().find_map(|(name, it)| {
+            let frontend = it.frontends.iter().find(|it| {
+                it.address == to.ip() && client.map_or(it.network.is_none(), |network| it.scope.contains(network))
+            })?;
+            let port = it
+                .spec
+                .ports
+                .iter()
+                .find(|it| (it.protocol as u8, it.port.get()) == (path.tuple.protocol, to.port()))?;
+            Some((name, frontend, port.target()))
+        });
+        let Some((name, frontend, port)) = service else {
+            return next(path);
+        };
+        let backends: Vec<SocketAddr> = match path.backend {
+            Some(backend) => vec![backend],
+            None => frontend
+                .pool(&edge.health.backends(edge)[name])
+                .into_iter()
+                .map(|it| (it, port).into())
+                .collect(),
+        };
+        let object = Some((Kind::LoadBalancer, name));
+        if backends.is_empty() {
+            return path.dropped("no_backend", object, "no backend is attached".into());
+        }
+        let paths = backends.into_iter().flat_map(|backend| {
+            let mut path = path.clone();
+            path.step(Stage::LoadBalancer, object, format!("{to} to backend {backend}"));
+            path.translate(|it| it.destination = backend);
+            next(path)
+        });
+        paths.collect()
+    }
+
+    pub(super) fn outbound(&self, mut path: Path, from: Workload<'_>) -> Vec<Path> {
+        let Some((name, gateway)) = self.domain.edge.gateway_of(from.network) else {
+            return path.dropped("no_gateway", None, "the router has no gateway".into());
+        };
+        let (to, object, masquerades) = (
+            path.tuple.destination,
+            Some((Kind::Gateway, name)),
+            gateway.spec.mode == GatewayMode::Host,
+        );
+        self.filter(&mut path, Direction::Egress, from, None);
+        if self.domain.edge.node_addresses.contains(&to.ip())
+            || masquerades && path.tuple.protocol == UDP && TUNNEL_PORTS.contains(&to.port())
+        {
+            return path.dropped(
+                "gateway_destination",
+                None,
+                "gateways never send to nodes or tunnel ports".into(),
+            );
+        }
+        if self.snat(&mut path, from, (name, gateway)).is_none() {
+            return path.dropped(
+                "gateway_source",
+                object,
+                "it cannot translate this source or protocol".into(),
+            );
+        }
+        if !masquerades {
+            self.reach_gateway(&mut path, (name, gateway));
+        }
+        let is_service = self.domain.edge.frontends().any(|it| it.address == to.ip());
+        if is_service || self.floating.contains_key(&to.ip()) || gateway.spec.snat_addresses.contains(&to.ip()) {
+            return self.inbound(path);
+        }
+        path.step(
+            Stage::Gateway,
+            object,
+            format!(
+                "out of {}",
+                gateway.spec.interface.as_deref().unwrap_or("the host's uplink")
+            ),
+        );
+        path.end(object, "sent to the outside".into())
+    }
+
+    fn snat(&self, path: &mut Path, from: Workload<'_>, (name, gateway): (&Label, &Gateway)) -> Option<()> {
+        let (source, member) = (
+            path.tuple.source.ip(),
+            self.domain.edge.members.get(&from.station.endpoint),
+        );
+        let (object, external) = match member.and_then(|it| it.floating.get(&source)) {
+            _ if is_routed(gateway, source) => return Some(()),
+            Some(floating) => (self.floating_ip(*floating), Some(*floating)),
+            None if !matches!(path.tuple.protocol, 1 | 6 | 17 | 58) => return None,
+            None if gateway.spec.mode == GatewayMode::Host => (Some((Kind::Gateway, name)), None),
+            None => {
+                let blocks = member
+                    .iter()
+                    .flat_map(|it| &it.blocks)
+                    .filter(|it| !it.retiring)
+                    .map(|it| it.address);
+                let mut addresses = blocks
+                    .chain(gateway.spec.snat_addresses.iter().copied())
+                    .filter(|it| it.is_ipv4() == source.is_ipv4());
+                let first = addresses.next()?;
+                addresses.for_each(|other| path.translate(|it| it.source.set_ip(other)));
+                (Some((Kind::Gateway, name)), Some(first))
+            }
+        };
+        path.step(
+            Stage::Nat,
+            object,
+            format!(
+                "SNAT {source} to {}",
+                external.map_or("the host's address".into(), |it| it.to_string())
+            ),
+        );
+        path.translate(|it| it.source.set_ip(external.unwrap_or(source)));
+        Some(())
+    }
+
+    pub(super) fn inbound(&self, mut path: Path) -> Vec<Path> {
+        let to = path.tuple.destination.ip();
+        let exposes = |it: &Gateway| it.spec.pools(to) || it.spec.snat_addresses.contains(&to) || is_routed(it, to);
+        let Some((name, gateway)) = self.domain.edge.gateways.iter().find(|(_, it)| exposes(it)) else {
+            return path.dropped(
+                "no_translation",
+                None,
+                format!("no gateway makes {to} reachable from outside"),
+            );
+        };
+        let (object, router) = (Some((Kind::Gateway, name)), &gateway.spec.router);
+        self.reach_gateway(&mut path, (name, gateway));
+        path.step(Stage::Gateway, object, format!("receives it for {to}"));
+        if longest(&self.domain.routers[router].routes, path.tuple.source.ip()) != Some(&Route::Gateway) {
+            return path.dropped("gateway_source", None, "the source is not an outside address".into());
+        }
+        self.balance(path, None, &|mut path| {
+            if let Some(inner) = self.floating.get(&to) {
+                if let Some(owner) = self.workload(*inner, None) {
+                    self.tunnel(&mut path, owner.host);
+                }
+                path.step(Stage::Nat, self.floating_ip(to), format!("DNAT {to} to {inner}"));
+                path.translate(|it| it.destination.set_ip(*inner));
+            } else if path.tuple.destination.ip() == to && !is_routed(gateway, to) {
+                return match matches!(path.tuple.protocol, 1 | 58)
+                    && self.domain.edge.announced(&gateway.spec).contains(&to)
+                {
+                    true => path.end(object, "answered on this host".into()),
+                    false => path.dropped(
+                        "no_translation",
+                        None,
+                        "no attached floating IP or load balancer has this address and port".into(),
+                    ),
+                };
+            }
+            self.route(path, None, (router, &self.domain.routers[router]))
+        })
+    }
+
+    fn reach_gateway(&self, path: &mut Path, (name, gateway): (&Label, &Gateway)) {
+        let first = gateway.nodes.iter().find_map(|it| match it {
+            Some(Place::Host(host)) => Some(*host),
+            _ => None,
+        });
+        match self.active.get(name).copied().unwrap_or(first) {
+            Some(node) => self.tunnel(path, node),
+            None => path.deny(
+                "no_gateway",
+                Some((Kind::Gateway, name)),
+                "none of its nodes is ready".into(),
+            ),
+        }
+    }
+
+    fn floating_ip(&self, address: IpAddr) -> Option<(Kind, &Label)> {
+        let ((_, name), _) = self
+            .view
+            .edge
+            .floating_ips
+            .iter()
+            .find(|(_, it)| it.address == address)?;
+        Some((Kind::FloatingIP, name))
+    }
+}

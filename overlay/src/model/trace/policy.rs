@@ -1,0 +1,155 @@
+//! The policy and chain steps of a trace.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Path, Stage, Tracer, Tuple, Workload};
+use crate::compile::policies;
+use crate::forwarding::chain::StepAction;
+use crate::forwarding::condition::Report;
+use crate::forwarding::{Action, Direction, Group, Rule};
+use crate::model::stage::owner::NO_GROUPS;
+use crate::model::stage::policy::{End, Spoken, deciding};
+use crate::object::Kind;
+use crate::object::chain::ChainDirection;
+use crate::object::kinds::domain::DefaultPolicy;
+use crate::types::name::{EndpointName, PolicyName};
+use crate::view::View;
+
+/// One evaluation of the rules.
+#[derive(Debug, Clone)]
+pub struct Check {
+    direction: Direction,
+    tuple: Tuple,
+    /// The endpoint whose rules apply, and its peer unless that is outside.
+    pub ends: [Option<EndpointName>; 2],
+}
+
+/// Its result.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Decision {
+    /// Which list of rules.
+    pub direction: Direction,
+    /// The verdict.
+    pub allows: bool,
+    /// The policy and the index in that list, unless the default policy decides.
+    pub rule: Option<(PolicyName, u16)>,
+}
+
+impl Check {
+    /// Whether all checks pass in another state of the domain. Nothing if it lacks one of their endpoints.
+    #[must_use]
+    pub fn pass_in(checks: &[Self], view: &View) -> Option<bool> {
+        let (default, ruleset) = policies::in_force(view, &mut Report::default());
+        let groups = |end: &Option<EndpointName>| match end {
+            Some(name) => Some(ruleset.groups(&view.endpoints.get(name)?.spec.labels)),
+            None => Some(BTreeSet::new()),
+        };
+        checks.iter().try_fold(true, |all, it| {
+            Some(
+                all & it
+                    .decide(&ruleset.rules, default, [&groups(&it.ends[0])?, &groups(&it.ends[1])?])
+                    .allows,
+            )
+        })
+    }
+
+    fn decide(&self, rules: &[Rule], default: DefaultPolicy, groups: [&BTreeSet<Group>; 2]) -> Decision {
+        let (
+            Tuple {
+                protocol,
+                source,
+                destination,
+            },
+            direction,
+        ) = (self.tuple, self.direction);
+        let addresses = if direction == Direction::Egress {
+            [source, destination]
+        } else {
+            [destination, source]
+        };
+        let ends = [0, 1].map(|end| End {
+            address: addresses[end].ip(),
+            groups: groups[end],
+            asked: true,
+        });
+        let rule = deciding(
+            rules,
+            direction,
+            ends.into(),
+            Spoken::to(protocol, destination),
+            &mut Vec::new(),
+        );
+        Decision {
+            direction,
+            allows: rule.map_or(default == DefaultPolicy::Allow, |it| it.action == Action::Allow),
+            rule: rule.map(|it| (it.policy.clone(), it.number)),
+        }
+    }
+}
+
+impl Decision {
+    pub(super) fn message(&self) -> String {
+        let direction = if self.direction == Direction::Egress {
+            "egress"
+        } else {
+            "ingress"
+        };
+        let verdict = if self.allows { "allows" } else { "denies" };
+        match &self.rule {
+            Some((_, index)) => format!("rule {direction}[{index}] {verdict} it"),
+            None => format!("no {direction} rule matches, and the default policy {verdict} it"),
+        }
+    }
+}
+
+impl Tracer {
+    /// Applies an endpoint's rules and chains.
+    pub(super) fn filter(&self, path: &mut Path, direction: Direction, local: Workload<'_>, far: Option<Workload<'_>>) {
+        let (ends, name) = ([Some(local), far], &local.station.endpoint);
+        let check = Check {
+            direction,
+            tuple: path.tuple,
+            ends: ends.map(|it| Some(it?.station.endpoint.clone())),
+        };
+        let groups = ends.map(|it| it.map_or(&NO_GROUPS, |it| &it.station.groups));
+        let decision = check.decide(&self.domain.rules, self.domain.default_policy, groups);
+        path.decide(&self.view.domain, decision.clone());
+        let (verb, opposite) = match direction {
+            Direction::Egress => ("open", ChainDirection::Ingress),
+            Direction::Ingress => ("accept", ChainDirection::Egress),
+        };
+        if !decision.allows {
+            path.deny("policy", None, format!("{name} may not {verb} this connection"));
+        }
+        path.checks.push(check);
+        self.chains(path, name, opposite);
+    }
+
+    fn chains(&self, path: &mut Path, endpoint: &EndpointName, opposite: ChainDirection) {
+        let labels = &self.view.endpoints[endpoint].spec.labels;
+        for (name, _) in self
+            .view
+            .chains
+            .iter()
+            .filter(|(_, it)| it.direction != opposite && it.applies_to.selects(labels))
+        {
+            for step in &self.domain.chains[name] {
+                let runs = match &step.action {
+                    StepAction::Function(_) => true,
+                    StepAction::Appliance { instances, .. } => !instances.is_empty(),
+                    StepAction::Unavailable => false,
+                };
+                let (chain, what) = (
+                    Some((Kind::Chain, name)),
+                    if runs { "inspects it" } else { "is unavailable" },
+                );
+                path.step(Stage::Chain, chain, format!("{} {what}", step.name));
+                if !runs && !step.fails_open {
+                    path.deny("function_failed", chain, "the step fails closed".into());
+                }
+            }
+        }
+    }
+}
