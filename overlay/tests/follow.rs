@@ -328,10 +328,35 @@ fn most_changes_are_followed() {
 }
 
 #[test]
+fn rule_edits_are_incremental_unless_selectors_or_endpoints_change_too() {
+    let host = lab::node("gamma");
+    let (rule, policy) = ("action: allow, from", Key::new("SecurityPolicy", "web"));
+    let table = [
+        (rule, "action: deny, protocol: tcp, ports: [22], from", None, true),
+        (rule, "action: deny, from", Some(Key::new("Endpoint", "e1")), false),
+        ("{app: a2}", "{app: a0}", None, false),
+    ];
+    for (old, new, also, incremental) in table {
+        let mut world = World::new();
+        let (mut followed, mut installed) = Followed::start(&world.view(), host, Holdings::of(&world));
+        world.intents = lab::Input::read(&GROUND.replace(old, new)).intents();
+        let touched = also.into_iter().chain([policy.clone()]).collect();
+        let part = followed.gather(&touched, &world, &world.cluster(), &verify);
+        assert_eq!(part.is_some(), incremental, "{new}");
+        if let Some(part) = part {
+            let change = followed.advance(part).unwrap();
+            assert_eq!(change.previous_rules.as_ref(), Some(&installed.rules));
+            obey(&mut installed, change);
+            assert_eq!(installed, overlay::compile(&world.view(), host));
+        }
+    }
+}
+
+#[test]
 fn what_is_no_endpoint_is_not_followed() {
     let world = World::new();
     let (followed, _) = Followed::start(&world.view(), lab::node("alpha"), Holdings::of(&world));
-    for kind in ["Domain", "Network", "Router", "SecurityPolicy"] {
+    for kind in ["Domain", "Network", "Router"] {
         let touched = [Key::new(kind, "red")].into();
         assert!(
             followed.gather(&touched, &world, &world.cluster(), &verify).is_none(),

@@ -1,4 +1,4 @@
-//! Applies a change of a few FDB entries without lowering the whole domain.
+//! Applies a change of a few FDB entries, or of the rules, without lowering the whole domain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,7 +70,7 @@ impl Datapath {
             everything: self.state.installed.tables(),
             fresh: &mut self.state.fresh,
         };
-        let mut tables = lower_some(&wanted, ground).ok_or_else(whole)?;
+        let mut tables = lower_some(&wanted, change.previous_rules.as_deref(), ground).ok_or_else(whole)?;
         self.functions.with_functions(numbers.domain, &mut tables);
         let operations = operations(&self.state.installed, &mine, tables, &stations).ok_or_else(whole)?;
         let edge = self
@@ -97,6 +97,9 @@ impl Datapath {
         };
         if mine.peers != peers {
             self.attach_underlay(&peers).await?;
+        }
+        if change.previous_rules.is_some() {
+            self.monitors.audited.set(&wanted);
         }
         self.remember(&wanted);
         debug!(%domain, operations = operations.len(), "changed");

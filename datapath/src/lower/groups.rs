@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use datapath_common::{Groups, ROUTER};
-use overlay::forwarding::{Direction, Forwarding, Group, Peer};
+use overlay::forwarding::{Direction, Forwarding, Group, Peer, Rule};
 
 use super::{Ground, rules};
 use crate::table::registry::Tables;
@@ -57,14 +57,14 @@ type Stay = BTreeMap<(Groups, Groups), (StationOf, bool)>;
 
 /// Chooses the bits.
 pub(super) fn choose(wanted: &Forwarding, ground: &Ground<'_>) -> Bits {
-    let groups = referenced(wanted);
+    let groups = referenced(&wanted.rules);
     let stay = entries_that_stay(wanted, ground, &groups);
-    let by_rules = by_rules(wanted, ground);
+    let by_rules = by_rules(&wanted.rules, ground);
     let installed = ground.installed.domains.get(&ground.numbers.domain);
     let default_stays = installed.is_some_and(|domain| domain.flags == rules::default(wanted));
     if let Some(bits) = &by_rules
         && default_stays
-        && one_changes(bits, &stay)
+        && changes_at_most(1, bits, &stay)
     {
         return bits.clone();
     }
@@ -72,17 +72,18 @@ pub(super) fn choose(wanted: &Forwarding, ground: &Ground<'_>) -> Bits {
 }
 
 /// The bits where nothing changes but some stations, which are all that `wanted` and `ground` have; none where that is not
-/// enough to know.
-pub(super) fn choose_for_some(wanted: &Forwarding, ground: &Ground<'_>) -> Option<Bits> {
-    let bits = by_rules(wanted, ground)?;
+/// enough to know. If `previous` rules are replaced, the new ones must use the same groups, and no station may change groups.
+pub(super) fn choose_for_some(wanted: &Forwarding, previous: Option<&[Rule]>, ground: &Ground<'_>) -> Option<Bits> {
+    let groups = referenced(&wanted.rules);
+    let bits = by_rules(previous.unwrap_or(&wanted.rules), ground).filter(|bits| bits.0.keys().eq(&groups))?;
     let domain = ground.installed.domains.get(&ground.numbers.domain)?;
-    let stay = entries_that_stay(wanted, ground, &referenced(wanted));
-    (domain.flags == rules::default(wanted) && one_changes(&bits, &stay)).then_some(bits)
+    let stay = entries_that_stay(wanted, ground, &groups);
+    (domain.flags == rules::default(wanted) && changes_at_most(previous.is_none().into(), &bits, &stay)).then_some(bits)
 }
 
 /// The groups that rules look at.
-fn referenced(wanted: &Forwarding) -> BTreeSet<Group> {
-    let groups = wanted.rules.iter().flat_map(|rule| {
+fn referenced(rules: &[Rule]) -> BTreeSet<Group> {
+    let groups = rules.iter().flat_map(|rule| {
         let peer = match rule.peer {
             Peer::Group(group) => Some(group),
             Peer::Any | Peer::Prefix(_) => None,
@@ -120,7 +121,7 @@ fn entries_that_stay(wanted: &Forwarding, ground: &Ground<'_>, groups: &BTreeSet
 }
 
 /// The bits that make the wanted rules the installed ones, if there are such.
-fn by_rules(wanted: &Forwarding, ground: &Ground<'_>) -> Option<Bits> {
+fn by_rules(wanted: &[Rule], ground: &Ground<'_>) -> Option<Bits> {
     let domain = ground.installed.domains.get(&ground.numbers.domain)?;
     let same = Bits::same(referenced(wanted));
     let (mut bits, mut given) = (BTreeMap::new(), BTreeMap::new());
@@ -131,7 +132,7 @@ fn by_rules(wanted: &Forwarding, ground: &Ground<'_>) -> Option<Bits> {
         *bits.entry(group).or_insert(bit) == bit && *given.entry(bit).or_insert(group) == group
     };
     for (direction, set) in [(Direction::Egress, domain.egress), (Direction::Ingress, domain.ingress)] {
-        let wanted = rules::list(&wanted.rules, direction, &same)?;
+        let wanted = rules::list(wanted, direction, &same)?;
         let installed = ground.installed.rules_of(set);
         if wanted.len() != installed.len() {
             return None;
@@ -150,8 +151,8 @@ fn by_rules(wanted: &Forwarding, ground: &Ground<'_>) -> Option<Bits> {
     Some(Bits(bits))
 }
 
-/// Whether at most one station has other groups than these bits say.
-fn one_changes(bits: &Bits, stay: &Stay) -> bool {
+/// Whether at most `most` stations, zero or one, have other groups than these bits say.
+fn changes_at_most(most: usize, bits: &Bits, stay: &Stay) -> bool {
     let mut looked_at = [0; 4];
     bits.0.values().for_each(|bit| set(&mut looked_at, *bit));
     let mut changed = BTreeSet::new();
@@ -166,7 +167,7 @@ fn one_changes(bits: &Bits, stay: &Stay) -> bool {
             }
         }
     }
-    changed.len() <= 1
+    changed.len() <= most
 }
 
 fn by_members(groups: &BTreeSet<Group>, stay: &Stay, hint: Option<&Bits>, ground: &Ground<'_>) -> Bits {

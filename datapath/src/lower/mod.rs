@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use datapath_common as map;
-use overlay::forwarding::{Forwarding, Segment};
+use overlay::forwarding::{Forwarding, Rule, Segment};
 use overlay::name::{EndpointName, NetworkName};
 use overlay::object::domain::Encapsulation;
 
@@ -70,8 +70,8 @@ impl Ground<'_> {
 }
 
 /// As [`lower`], of those stations only that `wanted` has; none if what they have cannot be said without the others.
-pub(crate) fn lower_some(wanted: &Forwarding, ground: Ground<'_>) -> Option<Tables> {
-    let bits = groups::choose_for_some(wanted, &ground)?;
+pub(crate) fn lower_some(wanted: &Forwarding, previous_rules: Option<&[Rule]>, ground: Ground<'_>) -> Option<Tables> {
+    let bits = groups::choose_for_some(wanted, previous_rules, &ground)?;
     Some(lower_with(wanted, ground, &bits))
 }
 

@@ -358,6 +358,7 @@ fn a_change_of_a_domain_without_local_networks_needs_no_full_apply() {
         forwarding,
         endpoints: [label("web")].into(),
         stations: [].into(),
+        previous_rules: None,
     };
     assert_eq!(a.change(&change).operations, 0);
     assert!(a.domains().is_empty());

@@ -61,6 +61,7 @@ fn many(stations: u32, a: &Host, b: &Host, web: &Namespace) -> Forwarding {
 fn one(wanted: &Forwarding, number: u32, comes: bool) -> Change {
     let (mac, station) = station(number);
     Change {
+        previous_rules: None,
         forwarding: Forwarding {
             stations: BTreeMap::new(),
             ..wanted.clone()

@@ -1,6 +1,6 @@
 //! Chooses between full and incremental compilation of a domain.
 //!
-//! It is compiled in full again when something else than endpoints changed, and after the datapath failed.
+//! It is compiled in full again when something other than endpoints or rules changed, and after the datapath failed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -60,16 +60,18 @@ pub struct Forwarding {
     pub chains: chain::Chains,
 }
 
-/// What changes of a domain on a host where only endpoints did.
+/// What changes of a domain on a host where only endpoints did, or only rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     /// The domain as it is to be, but without stations, and of the conditions of endpoints with those of [`Self::endpoints`]
-    /// only. Rules, numbers of groups, VNIs and the encapsulation are as they were.
+    /// only. The selectors of groups, VNIs and the encapsulation are as they were.
     pub forwarding: Forwarding,
     /// The endpoints that were looked at.
     pub endpoints: BTreeSet<EndpointName>,
     /// Stations that may differ: as they are to be, or none if they are to go. All others stay.
     pub stations: BTreeMap<(Vni, Mac), Option<Station>>,
+    /// The rules before the change, if it replaces them.
+    pub previous_rules: Option<Vec<Rule>>,
 }
 
 impl Change {

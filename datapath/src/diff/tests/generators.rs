@@ -25,7 +25,7 @@ pub(crate) struct Domains {
     allow: bool,
     networks: [bool; 2],
     stations: Vec<Sketch>,
-    rules: Vec<RuleSketch>,
+    pub(super) rules: Vec<RuleSketch>,
     route: u8,
 }
 

@@ -54,7 +54,9 @@ impl Machine {
         let stations = incremental::concerned(&change, &wanted);
         let installed = self.installed.clone();
         let mine = installed.part_of(first, &wanted, &stations)?;
-        let tables = self.on(domain, &mine, |ground| lower_some(&wanted, ground))?;
+        let tables = self.on(domain, &mine, |ground| {
+            lower_some(&wanted, change.previous_rules.as_deref(), ground)
+        })?;
         incremental::operations(&installed, &mine, tables, &stations)
     }
 
@@ -115,6 +117,7 @@ fn change_between(before: &Forwarding, after: &Forwarding) -> model::Change {
             ..after.clone()
         },
         endpoints: BTreeSet::new(),
+        previous_rules: (before.rules != after.rules).then(|| before.rules.clone()),
         stations: changed
             .into_iter()
             .map(|key| (key, after.stations.get(&key).cloned()))
@@ -437,6 +440,7 @@ proptest! {
     #[test]
     fn a_change_of_some_stations_does_what_the_whole_would_do(
         first in domains(), second in domains(), third in domains(), mask in 0..16_u16, who in 0..2_usize,
+        reorder_rules in any::<bool>(),
     ) {
         let mut machine = Machine { installed: Installed::default(), fresh: Fresh::above(0) };
         for ((number, name), sketch) in names().iter().zip([&first, &second]) {
@@ -446,7 +450,10 @@ proptest! {
         let base = [&first, &second][who];
         let (number, name) = &names()[who];
         // Bits 2 to 5 are the stations.
-        let sketch = mixed(base, &third, mask << 2);
+        let mut sketch = mixed(base, &third, if reorder_rules { mask & 1 } else { mask } << 2);
+        if reorder_rules {
+            sketch.rules.reverse();
+        }
         let [from, to] = [base, &sketch].map(|sketch| forwarding(name.as_str(), *number, sketch));
         let before = machine.installed.tables().clone();
         let Some(operations) = machine.change_some(*number, &from, &to) else {

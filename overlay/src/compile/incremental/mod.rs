@@ -4,9 +4,9 @@
 //!
 //! A change reaches an endpoint if it is about it, or if the endpoint has, or had, a thing that can have one owner only
 //! in common with one that the change reaches: a MAC address, an address, a prefix, a claim (`holdings`). Endpoints that
-//! routes lead over are always in the part. Whatever else changes (a network, a router, a policy, the tunnel ends) makes
-//! a full compile necessary, and [`Followed::gather`] says so; nothing is kept of endpoints that a full one could not
-//! make again.
+//! routes lead over are always in the part. A change of policies alone reaches no endpoint if their selectors stay the same.
+//! Whatever else changes (a network, a router, a selector, the tunnel ends) makes a full compile necessary, and
+//! [`Followed::gather`] says so; nothing is kept of endpoints that a full one could not make again.
 
 mod holdings;
 mod part;
@@ -16,8 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use membership::id::NodeId;
 
+use super::ruleset::Ruleset;
 use super::{compile, compile_part};
 use crate::forwarding::{Change, Forwarding, Place, Station};
+use crate::object::policy::Selector;
 use crate::types::name::{DomainName, EndpointName, Mac, NetworkName, Vni};
 use crate::view::View;
 
@@ -38,6 +40,8 @@ pub struct Followed {
     /// How many stations each other host has in each segment.
     counts: BTreeMap<(Vni, NodeId), u32>,
     holdings: Holdings,
+    /// The selector of each group.
+    selectors: Option<Vec<Selector>>,
 }
 
 /// Where a station is.
@@ -74,6 +78,7 @@ impl Followed {
             secondary: BTreeMap::new(),
             counts: BTreeMap::new(),
             holdings,
+            selectors: Ruleset::selectors(&view.policies),
         };
         for (at, station) in &forwarding.stations {
             followed.place(*at, station);
@@ -102,6 +107,8 @@ impl Followed {
         if !self.same_ground(&compiled) {
             return None;
         }
+        let previous_rules = (compiled.rules != self.forwarding.rules)
+            .then(|| std::mem::replace(&mut self.forwarding.rules, compiled.rules));
         let mut stations = BTreeMap::new();
         for name in &part.names {
             if let Some(gone) = self.displace(name) {
@@ -131,6 +138,7 @@ impl Followed {
             forwarding,
             endpoints,
             stations,
+            previous_rules,
         })
     }
 
@@ -149,7 +157,7 @@ impl Followed {
                 networks.map(|(name, segment)| (name.clone(), segment.vni, segment.mtu, segment.router.clone()));
             ground.collect::<Vec<_>>()
         };
-        numbers(compiled) == numbers(&self.forwarding) && compiled.rules == self.forwarding.rules
+        numbers(compiled) == numbers(&self.forwarding)
     }
 
     fn place(&mut self, (vni, mac): (Vni, Mac), station: &Station) {

@@ -7,6 +7,7 @@ use membership::record::{Intent, Key};
 
 use super::holdings::{Holdings, Holds, Thing, claimed};
 use super::{Followed, Records};
+use crate::compile::ruleset::Ruleset;
 use crate::object::kinds::router::Target;
 use crate::object::{Kind, Spec};
 use crate::types::name::EndpointName;
@@ -46,7 +47,7 @@ impl Followed {
     /// The part of the domain that is to be compiled after these keys changed in its records; `cluster` must be what the
     /// view was made with that all was started from. `verify` says whether a claim has its witnesses.
     ///
-    /// None if something else than endpoints changed, or the domain is gone: then all is to be started anew.
+    /// None if something else than endpoints or rules changed, or both did, or the domain is gone: then all is to be started anew.
     pub fn gather(
         &self,
         touched: &BTreeSet<Key>,
@@ -65,7 +66,8 @@ impl Followed {
         if reach.claims.len() * touched.len() > 1 << 22 {
             return None;
         }
-        for key in touched {
+        let only_policies = touched.iter().all(|key| &*key.kind == Kind::SecurityPolicy.as_str());
+        for key in touched.iter().filter(|_| !only_policies) {
             reach.touch(key)?;
         }
         let others = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Endpoint);
@@ -86,6 +88,9 @@ impl Followed {
             cluster,
             verify,
         )?;
+        if only_policies && Ruleset::selectors(&view.policies) != self.selectors {
+            return None;
+        }
         let names = reach.holds.keys().cloned().collect();
         Some(Part {
             names,

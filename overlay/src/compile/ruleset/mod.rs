@@ -72,6 +72,11 @@ impl<'a> Ruleset<'a> {
         Ok(builder.done())
     }
 
+    /// The selector of each group of these policies; nothing if they are too large.
+    pub(crate) fn selectors(policies: &'a BTreeMap<PolicyName, Vec<PolicyVersion>>) -> Option<Vec<Selector>> {
+        Some(Self::of(policies).ok()?.selectors.into_iter().cloned().collect())
+    }
+
     /// The groups of endpoints with these labels.
     pub(crate) fn groups(&self, labels: &Labels) -> BTreeSet<Group> {
         let selected = (0..)
