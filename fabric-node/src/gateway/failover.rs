@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use datapath::{GATEWAY_INTERVAL, GatewayMonitor, WantedUplink};
+use membership::id::NodeId;
+use membership::service::Liveness;
 use overlay::forwarding::Place;
 use overlay::view::edge::SINCE;
 use tokio::time::sleep;
@@ -21,11 +23,18 @@ const FIRST_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
     let reconcile = &local.waiter.reconcile;
     let (mut force, mut wanted, mut programmed) = (reconcile.force(), BTreeMap::new(), BTreeMap::new());
+    let (mut members, mut dead) = (local.membership.members_changed(), BTreeSet::new());
     force.mark_changed();
     loop {
-        let before = wanted.len();
-        if force.borrow_and_update().has_changed() || wanted.is_empty() {
-            wanted = uplinks(local);
+        let (before, mut changed) = (wanted.len(), force.borrow_and_update().has_changed());
+        if members.borrow_and_update().has_changed() || !dead.is_empty() {
+            let all = local.membership.members().into_iter();
+            dead = all.filter(|it| it.liveness == Liveness::Dead).map(|it| it.id).collect();
+            changed = true;
+        }
+        if changed || wanted.is_empty() {
+            let trusted = local.membership.may_act_on_liveness();
+            wanted = uplinks(local, |host| trusted && dead.contains(host));
         }
         match monitor.round(&wanted, is_drained(&local.membership)).await {
             Ok(statuses) => {
@@ -62,7 +71,7 @@ pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
     }
 }
 
-fn uplinks(local: &LocalEndpoints) -> BTreeMap<u64, WantedUplink> {
+fn uplinks(local: &LocalEndpoints, is_stopped: impl Fn(&NodeId) -> bool) -> BTreeMap<u64, WantedUplink> {
     let edges: Vec<_> = local
         .waiter
         .reconcile
@@ -81,6 +90,9 @@ fn uplinks(local: &LocalEndpoints) -> BTreeMap<u64, WantedUplink> {
             };
             let uplink = uplinks.entry(gateway.uplink()).or_insert_with(|| WantedUplink {
                 nodes: gateway.nodes.iter().map(vtep).collect(),
+                stopped: (0..gateway.nodes.len())
+                    .filter(|it| matches!(&gateway.nodes[*it], Some(Place::Host(host)) if is_stopped(host)))
+                    .collect(),
                 own: gateway.position(),
                 interface: gateway.spec.interface.clone().unwrap_or_default(),
                 next_hops: gateway.spec.next_hops.to_vec(),

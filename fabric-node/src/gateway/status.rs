@@ -8,7 +8,7 @@ use membership::id::Label;
 use overlay::forwarding::backends::{Backend, BackendState, Health};
 use overlay::object::Kind;
 
-use crate::api::types::edge::{BackendStatus, Report};
+use crate::api::types::edge::{BackendStatus, GatewayNode, Report};
 use crate::api::types::{Condition, Object, ObjectStatus};
 use crate::display::called;
 
@@ -66,12 +66,25 @@ fn gateway(status: &mut ObjectStatus, reports: &[(String, Report)]) {
     if status.active.is_none() && !status.nodes.is_empty() {
         add(status, "NoActiveNode", "no gateway node reaches a next hop");
     }
-    if status.active.is_some() && status.nodes.iter().all(|it| it.state != "ready") {
-        add(
-            status,
-            "DrainedNodeActive",
-            "the active node is drained, because no other node is ready",
-        );
+    for GatewayNode { name, state } in status.nodes.clone() {
+        match (&*state, status.active.as_ref() == Some(&name)) {
+            ("drained", true) => add(
+                status,
+                "DrainedNodeActive",
+                "the active node is drained, because no other node is ready",
+            ),
+            ("drained", false) => add(
+                status,
+                "NodeDrained",
+                &format!("{name} is drained; `fabricctl node undrain {name}` returns it to service"),
+            ),
+            ("stopped", _) => add(
+                status,
+                "NodeNotReady",
+                &format!("{name}: its daemon is down, so its link is not monitored"),
+            ),
+            _ => {}
+        }
     }
     for (host, report) in reports {
         status.ports.extend_from_slice(&report.ports);

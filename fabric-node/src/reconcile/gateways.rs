@@ -32,7 +32,7 @@ pub(crate) fn reports(directory: &Directory) -> Vec<Report> {
             .collect();
         let active = status
             .and_then(|it| nodes.get(it.uplink.active as usize))
-            .filter(|it| matches!(&*it.state, "ready" | "drained"));
+            .filter(|it| matches!(&*it.state, "ready" | "drained" | "stopped"));
         let local = content
             .workloads
             .values()

@@ -32,6 +32,7 @@ fn failures(world: &World) -> Result<()> {
         load.drain()?;
         load.event("the external link is cut", "fab2", || link("down"))?;
         load.event("the external link returns", "fab1", || link("up"))?;
+        load.stopped_daemon(link)?;
         load.partitions()?;
         load.power_cycle()?;
     }
@@ -67,6 +68,19 @@ impl Load<'_> {
             .context(command)?;
         }
         Ok(())
+    }
+
+    /// The datapath of a node without a daemon goes on answering probes, whatever becomes of its link.
+    fn stopped_daemon<T>(&self, link: impl Fn(&'static str) -> Result<T>) -> Result<()> {
+        self.event("the daemon is killed and the link cut", "fab2", || {
+            self.world.lab.sh(&["kill", "fab1"])?;
+            link("down").map(drop)
+        })?;
+        self.sites[0].shows("describe gateway out", &["stopped"])?;
+        self.event("both return", "fab1", || {
+            link("up")?;
+            self.world.lab.sh(&["start", "fab1"])
+        })
     }
 
     fn partitions(&self) -> Result<()> {

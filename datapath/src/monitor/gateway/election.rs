@@ -36,6 +36,8 @@ pub(super) struct Readiness {
     /// Higher is better; 0 means down.
     pub(super) level: u8,
     pub(super) mtu: u16,
+    /// Its daemon is down, so the reply may be out of date. Not sent.
+    stopped: bool,
 }
 
 impl Readiness {
@@ -44,6 +46,16 @@ impl Readiness {
         Self {
             level: (2 * families).saturating_sub(drained.into()),
             mtu,
+            stopped: false,
+        }
+    }
+
+    /// Ranks a node without a daemon like a drained one: it still forwards, but cannot notice that its link fails.
+    pub(super) fn without_daemon(self) -> Self {
+        Self {
+            level: Self::new(self.level.div_ceil(2), true, 0).level,
+            stopped: true,
+            ..self
         }
     }
 
@@ -55,12 +67,14 @@ impl Readiness {
         Self {
             level: (word >> 16) as u8,
             mtu: word as u16,
+            stopped: false,
         }
     }
 
     pub(super) fn name(self) -> &'static str {
         match self.level {
             0 => "down",
+            _ if self.stopped => "stopped",
             level if level % 2 == 1 => "drained",
             _ => "ready",
         }
@@ -139,6 +153,17 @@ mod tests {
             ([ready, Some((2, false))], 1),
         ] {
             assert_eq!(round(&mut election, replies), active, "{replies:?}");
+        }
+    }
+
+    #[test]
+    fn a_node_without_a_daemon_is_active_only_if_no_other_is_ready() {
+        for (families, active) in [(1, 1), (0, 0)] {
+            let mut election = Election::default();
+            election.nodes[0].update(Some(Readiness::new(1, false, 1500).without_daemon()));
+            election.nodes[1].update(Some(Readiness::new(families, false, 1500)));
+            election.choose();
+            assert_eq!((election.active, election.nodes[0].last.name()), (active, "stopped"));
         }
     }
 

@@ -14,6 +14,7 @@ use datapath_common::gateway::{ReadinessKey, Uplink};
 use datapath_common::probe::readiness_request;
 use overlay::fact::Vtep;
 
+use self::election::Readiness;
 use self::uplink::Watched;
 use super::probe::Request;
 use super::probe::sockets::Sockets;
@@ -32,6 +33,8 @@ pub const GATEWAY_INTERVAL: Duration = Duration::from_millis(100);
 pub struct WantedUplink {
     /// The tunnel endpoints of the nodes; `None` for this host and for unknown ones.
     pub nodes: Vec<Option<Vtep>>,
+    /// The positions of those whose daemon is down.
+    pub stopped: BTreeSet<usize>,
     /// This host's position among them.
     pub own: Option<usize>,
     /// The external interface.
@@ -47,7 +50,7 @@ pub struct WantedUplink {
 pub struct UplinkStatus {
     /// The input of [`crate::Datapath::set_uplinks`].
     pub uplink: Uplink,
-    /// The state of each node: `ready`, `drained`, `down` or `unreachable`.
+    /// The state of each node: `ready`, `drained`, `stopped`, `down` or `unreachable`.
     pub nodes: Vec<&'static str>,
     /// What is wrong with this host as a gateway node.
     pub problem: Option<String>,
@@ -92,7 +95,7 @@ impl GatewayMonitor {
         let (replies, mut statuses) = (BTreeMap::from_iter(self.replies.drain()?), BTreeMap::new());
         for (&id, wanted) in wanted {
             let reply = |node| replies.get(&ReadinessKey { uplink: id, node }).copied();
-            let nodes = wanted.nodes.iter().map(|vtep| {
+            let nodes = wanted.nodes.iter().enumerate().map(|(position, vtep)| {
                 let ends = self.local.tunnel(vtep.as_ref()?)?;
                 let request = Request {
                     ends,
@@ -103,7 +106,11 @@ impl GatewayMonitor {
                 };
                 // A probe that cannot be sent counts as lost.
                 let _ = self.sockets.send(&request, self.local.port, &readiness_request(id));
-                reply(address(ends.1))
+                let readiness = Readiness::decode(reply(address(ends.1))?);
+                Some(match wanted.stopped.contains(&position) {
+                    true => readiness.without_daemon(),
+                    false => readiness,
+                })
             });
             let (nodes, installed) = (Vec::from_iter(nodes), self.installed.get(&id)?);
             let watched = self.watched.entry(id).or_insert_with(|| Watched::new(id, installed));

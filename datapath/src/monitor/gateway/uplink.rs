@@ -52,7 +52,7 @@ impl Watched {
     }
 
     /// Takes each node's reply, and whether another host has probed this one.
-    pub(super) fn observe(&mut self, replies: &[Option<u32>], probed: bool) {
+    pub(super) fn observe(&mut self, replies: &[Option<Readiness>], probed: bool) {
         self.underlay
             .update((probed || replies.iter().any(Option::is_some)).then_some(()));
         let heartbeats = self
@@ -62,7 +62,7 @@ impl Watched {
             .map(|it| it.heartbeats(self.id))
             .unwrap_or_default();
         for (position, reply) in replies.iter().enumerate() {
-            self.election.nodes[position].update(reply.map(Readiness::decode));
+            self.election.nodes[position].update(*reply);
             self.election.heartbeats[position].update(heartbeats.iter().rfind(|it| it.position == position).copied());
         }
     }

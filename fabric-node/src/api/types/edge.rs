@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 pub struct GatewayNode {
     /// Its name.
     pub name: String,
-    /// `ready`, `drained`, `down` or `unreachable`.
+    /// `ready`, `drained`, `stopped` (its daemon is down), `down` or `unreachable`.
     pub state: String,
 }
 

@@ -29,17 +29,15 @@ pub(super) fn healthy(status: &ObjectStatus) -> String {
 }
 
 pub(super) fn sections(status: &ObjectStatus) -> String {
-    let role = |name| {
-        if status.active.as_ref() == Some(name) {
-            "active"
-        } else {
-            "standby"
-        }
+    let role = |name, state: &str| match state {
+        _ if status.active.as_ref() == Some(name) => "active",
+        "down" | "unreachable" => "-",
+        _ => "standby",
     };
     let nodes = status
         .nodes
         .iter()
-        .map(|it| vec![it.name.clone(), it.state.clone(), role(&it.name).to_owned()]);
+        .map(|it| vec![it.name.clone(), it.state.clone(), role(&it.name, &it.state).to_owned()]);
     let ports = status
         .ports
         .iter()
