@@ -51,6 +51,7 @@ fn dscp_mark(lab: &Lab) -> Result<()> {
             end,
             &format!("{{function: builtin/dscp-mark, config: {{dscp: {dscp}}}}}"),
         )?;
+        site.counts_each_packet_once()?;
         site.carries_everything()?;
         for vm in [&site.client, &site.server] {
             captures(

@@ -1,6 +1,7 @@
 //! A domain that trusts one author, with a client and a server.
 
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::api;
@@ -176,6 +177,24 @@ impl<'a> Site<'a> {
             flow::udp(&from, &to, &[1, 1382, 4000])?;
             output(&from.netns, &format!("ping -n -c 1 -W 10 {ip}")).map(drop)
         })
+    }
+
+    /// `fabricctl flows` counts no packet twice. It may miss the first one.
+    pub(super) fn counts_each_packet_once(&self) -> Result<()> {
+        static PORT: AtomicU16 = AtomicU16::new(7100);
+        let port = PORT.fetch_add(1, Ordering::Relaxed);
+        for flow in Connection::udp(&self.client.netns, &self.server.netns, port)? {
+            (0..5).try_for_each(|_| {
+                flow.request("hello", "hello")
+                    .and_then(|()| flow.respond("hello", "hello"))
+            })?;
+        }
+        let answer: Value = self.ctl(&format!("flows --port {port} -o json"))?.parse()?;
+        for (flow, side) in [(0, "sent"), (0, "received"), (1, "sent"), (1, "received")] {
+            let packets = answer["flows"][flow][side]["packets"].as_u64();
+            ensure!(matches!(packets, Some(4 | 5)), "{answer}");
+        }
+        Ok(())
     }
 
     /// Makes the guests send single segments, and compute and verify checksums.

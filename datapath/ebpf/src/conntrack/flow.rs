@@ -48,6 +48,19 @@ pub fn tell(walk: &mut Walk, entry: *mut Flow, quick: &Quick, length: u32) -> Op
     Some(())
 }
 
+/// Takes a packet out of its flow's counters, because it passes the flow cache twice.
+#[inline(never)]
+pub fn uncount(walk: &Walk, fast: bool, length: u32) {
+    if (fast || walk.cacheable())
+        && let Some(entry) = FLOWS.get_ptr_mut(&walk.key)
+    {
+        // SAFETY: as in `tell`.
+        let count = unsafe { &mut (*entry).count };
+        count.packets = count.packets.saturating_sub(1);
+        count.bytes = count.bytes.saturating_sub(length.into());
+    }
+}
+
 /// The counters of a cache entry.
 #[inline(always)]
 pub fn counted(entry: Option<*const Flow>) -> Count {

@@ -13,6 +13,7 @@ use crate::base::packet::Packet;
 use crate::base::verdict::Verdict;
 use crate::base::walk::Walk;
 use crate::base::{entry, tail_call};
+use crate::conntrack::flow;
 
 /// The leg of an endpoint for a packet, or 0.
 #[inline(always)]
@@ -125,6 +126,7 @@ pub fn send(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     if mark & MARK_KIND == MARK_RESUME {
         passed = mark & !MARK_KIND;
         packet.set_mark(0);
+        flow::uncount(walk, walk.pending.load.fast, packet.len());
     }
     enter(packet, walk, (leg, passed), EMIT)
 }

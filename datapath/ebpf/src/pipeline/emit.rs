@@ -13,7 +13,7 @@ use crate::base::maps::SETTINGS;
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::Walk;
-use crate::conntrack::events;
+use crate::conntrack::{events, flow};
 use crate::function::legs;
 use crate::output::drop::action;
 use crate::output::encap::{self, Tunnel};
@@ -49,6 +49,7 @@ fn try_emit(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Result
         if inner.start == 0 || !needs_device(packet, walk, settings) {
             protocol_agrees = decap::shrink(packet, &inner, settings.kernel)?;
         } else if !is_leaving_tcp(walk) || !decap::shrink_gso(packet, &inner) {
+            flow::uncount(walk, inner.fast, packet.len() - inner.start as u32);
             return Ok(Verdict::Pass);
         }
         let load = &mut walk.pending.load;
