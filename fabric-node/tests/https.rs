@@ -217,7 +217,7 @@ async fn a_user_does_everything_from_another_host() {
         .local(&format!("user create alice --ttl 8h --out {}", file.display()))
         .await;
     assert_eq!(made.code, 0, "{made:?}");
-    assert!(made.out.contains("identity of alice"), "{made:?}");
+    assert!(made.out.contains("user alice"), "{made:?}");
     let mode = std::fs::metadata(&file).expect("a file").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
     let again = node.local(&format!("user create alice --out {}", file.display())).await;

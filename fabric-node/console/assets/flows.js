@@ -17,6 +17,7 @@ export const dropsView = async (domain, signal) => liveTable(domain, signal, tru
 
 /** @param {string} domain @param {AbortSignal} viewSignal @param {boolean} dropped */
 function liveTable(domain, viewSignal, dropped) {
+    const headings = HEADINGS.map((heading) => (dropped && heading === "State" ? "Reason" : heading));
     const results = html("div", { class: "scroll" });
     const pause = html("input", { type: "checkbox" });
     const nextSignal = latestOnly(viewSignal);
@@ -30,7 +31,7 @@ function liveTable(domain, viewSignal, dropped) {
             return [
                 partialNotice(answer),
                 answer.more && notice("plain", `Showing only ${answer.flows.length} entries. Filter to see the others.`),
-                answer.flows.length ? table(HEADINGS, answer.flows.map(row)) : placeholder(dropped ? "No recent drops." : "No connections."),
+                answer.flows.length ? table(headings, answer.flows.map(row)) : placeholder(dropped ? "No recent drops." : "No connections."),
             ];
         }));
     });

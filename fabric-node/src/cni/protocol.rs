@@ -156,6 +156,13 @@ impl From<Problem> for Failure {
             Problem::NoDaemon(_) | Problem::Silent(_) => TRY_AGAIN,
             _ => FAILED,
         };
-        Self::new(code, problem.text().trim())
+        // The user wrote no manifest and ran no fabricctl.
+        let message = match &problem {
+            Problem::Api(error) if !error.details.is_empty() => {
+                Vec::from_iter(error.details.iter().map(|it| it.message.as_str())).join("; ")
+            }
+            _ => problem.text().trim().trim_start_matches("fabricctl: ").to_owned(),
+        };
+        Self::new(code, &message)
     }
 }

@@ -79,7 +79,7 @@ Create tokens with `fabricctl token create` on an anchor, by default one of the 
     #[command(
         after_help = "Options set by neither a flag nor the configuration file use the values given to `init` or `join`.
 
-The API serves metrics for Prometheus at /metrics, on the socket and, with a user's certificate, over TLS:
+The API serves metrics for Prometheus at /metrics, on the socket and, with an admin's certificate, over TLS:
   curl --unix-socket /run/fabric/api.sock http://localhost/metrics"
     )]
     Run {

@@ -48,7 +48,7 @@ pub enum ResolveError {
     #[error("underlay.port and underlay.geneve_port cannot both be {0}: VXLAN's is 4789, Geneve's 6081")]
     SamePort(u16),
     /// The host's name is no label.
-    #[error("the host name {0:?} is no node name (a-z, 0-9 and '-'): give one with --name (node.name)")]
+    #[error("the host name {0:?} is not a valid node name (a-z, 0-9 and '-'): give one with --name (node.name)")]
     Name(String),
 }
 

@@ -184,7 +184,13 @@ impl Backend for Node {
         only_if: Option<Precondition>,
     ) -> Result<Deleted, ApiError> {
         let object = delete::Named { kind, domain, name };
-        delete::delete(&self.objects, author, &object, ask, only_if).await
+        let (mut deleted, unwritten) = delete::delete(&self.objects, author, &object, ask, only_if).await?;
+        if ask.connections && !unwritten.is_empty() {
+            let (writes, mut cut) = (unwritten.into_iter().map(|key| (key, None)).collect(), Flows::default());
+            observe::what_if::cut(&self.agent, domain, writes, &mut cut).await?;
+            deleted.cut = Some(cut).filter(|it| *it != Flows::default());
+        }
+        Ok(deleted)
     }
 
     async fn history(

@@ -54,7 +54,7 @@ pub(super) enum Trouble {
     #[error("it let this node's lease expire")]
     Expired,
     /// Somebody wrote where only this node writes.
-    #[error("somebody else changed or deleted this node's entry")]
+    #[error("another client changed or deleted this node's entry")]
     Overwritten,
 }
 

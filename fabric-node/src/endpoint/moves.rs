@@ -20,7 +20,7 @@ const STAMPS: usize = 5;
 
 /// Why an endpoint cannot be attached.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("it moved {MOVES_IN_WINDOW} times within {} s; two hosts may be fighting for it; try again in {wait} s", WINDOW.as_secs())]
+#[error("it moved {MOVES_IN_WINDOW} times within {} s; two hosts may be competing for it; detach it first, or try again in {wait} s", WINDOW.as_secs())]
 pub(crate) struct TooManyMoves {
     /// Seconds until it can move again.
     wait: u64,

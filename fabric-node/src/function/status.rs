@@ -9,8 +9,10 @@ use overlay::object::{ChainSpec, Kind};
 use serde::Deserialize as _;
 
 use crate::api::types::chain::StepStatus;
+use crate::api::types::error::ApiError;
 use crate::api::types::{Condition, Object};
 use crate::display::called;
+use crate::reconcile::Handle;
 use crate::reconcile::programmed::Waiter;
 use crate::reconcile::wire::{Request, Response};
 
@@ -59,6 +61,14 @@ async fn domain(waiter: &Waiter, chains: &mut [Object]) -> Option<()> {
         }
     }
     Some(())
+}
+
+/// The chains of a domain whose steps have problems on this host, with a message for each.
+pub(crate) async fn problems(reconcile: &Handle, host: &str, domain: Label) -> Result<Vec<(Label, String)>, ApiError> {
+    let all = reconcile.with_datapath(|it| it.steps()).await?;
+    let own = all.iter().filter(|it| it.place.0 == domain);
+    let problems = own.flat_map(|step| conditions(host, step).map(|it| (step.place.1.clone(), it.message)));
+    Ok(problems.collect())
 }
 
 fn sum<'a>(name: String, reports: impl Iterator<Item = &'a StepReport>) -> StepStatus {

@@ -1,9 +1,10 @@
 //! Deletes an object and, with `cascade`, its dependants.
 
 use membership::id::{Label, Scope};
-use membership::record::BATCH_RECORDS_MAX;
+use membership::record::{BATCH_RECORDS_MAX, Key};
 use membership::service::IntentWrite;
-use overlay::admission::{self, DeleteError};
+use overlay::admission::{self, DeleteError, hazards};
+use overlay::catalogue::Catalogue;
 use overlay::object::Kind;
 
 use super::store::ObjectStore;
@@ -22,14 +23,15 @@ pub(crate) struct Named<'a> {
     pub(crate) name: &'a Label,
 }
 
-/// Deletes an object, if it is as asked; answers when so many other nodes as asked for have that on disk.
+/// Deletes an object, if it is as asked; answers when so many other nodes as asked for have that on disk. Also returns
+/// the keys that a dry run would have deleted.
 pub(crate) async fn delete(
     store: &ObjectStore,
     author: &Author,
     &Named { kind, domain, name }: &Named<'_>,
     ask: DeleteQuery,
     only_if: Option<Precondition>,
-) -> Result<Deleted, ApiError> {
+) -> Result<(Deleted, Vec<Key>), ApiError> {
     replicas::check(&store.sight, ask.replicas)?;
     let _domain = store.writes.domain(domain).read_owned().await;
     let turn = store.writes.lock().await;
@@ -60,13 +62,16 @@ pub(crate) async fn delete(
     let endpoints = gone.iter().filter(|(kind, _)| *kind == Kind::Endpoint);
     let endpoints: Vec<&Label> = endpoints.map(|(_, name)| name).collect();
     let cut_off = read::attachments(store, domain, &endpoints);
-    let warnings = cut_off.iter().map(|(name, at)| warning(domain, name, at)).collect();
+    let mut warnings = Vec::from_iter(cut_off.iter().map(|(name, at)| warning(domain, name, at)));
+    let released = |catalogue: &Catalogue| Some(hazards::released_ports(catalogue.domain(domain)?, &[], &gone));
+    warnings.extend(store.sight.with_catalogue(released).into_iter().flatten());
+    let mut answer = Deleted {
+        deleted,
+        warnings,
+        ..Deleted::default()
+    };
     if ask.dry_run {
-        return Ok(Deleted {
-            deleted,
-            warnings,
-            replicated: None,
-        });
+        return Ok((answer, gone.iter().map(|(kind, name)| kind.key(name)).collect()));
     }
     let mut marks = Vec::new();
     // What depends on others goes first, so that each batch leaves a consistent domain.
@@ -87,17 +92,14 @@ pub(crate) async fn delete(
     }
     drop(turn);
     tracing::info!(%author, %domain, %kind, %name, objects = gone.len(), "deleted");
-    Ok(Deleted {
-        replicated: replicas::wait(&store.sight, &marks, ask.replicas).await,
-        deleted,
-        warnings,
-    })
+    answer.replicated = replicas::wait(&store.sight, &marks, ask.replicas).await;
+    Ok((answer, Vec::new()))
 }
 
 pub(super) fn warning(domain: &Label, name: &Label, at: &Attachment) -> String {
     let endpoint = title(Kind::Endpoint, domain, name);
     format!(
-        "the workload of {endpoint} on {} ({}) loses its network with this deletion",
+        "the workload of {endpoint} on {} ({}) loses connectivity",
         at.name, at.binding
     )
 }
@@ -115,7 +117,9 @@ fn refusal(error: &DeleteError, domain: &Label) -> ApiError {
             let what = title(*kind, domain, name);
             ApiError {
                 code: Code::Refused,
-                message: format!("{what} is not deleted: these depend on it; delete them first or give --cascade"),
+                message: format!(
+                    "cannot delete {what}: these objects depend on it; delete them first or use --cascade"
+                ),
                 details: dependants.iter().map(detail).collect(),
             }
         }
@@ -156,6 +160,6 @@ mod tests {
         assert_eq!(error.code, Code::Refused);
         let listed: Vec<_> = error.details.iter().map(|detail| detail.message.as_str()).collect();
         assert_eq!(listed, ["Endpoint red/web-1", "Network red/lan"]);
-        assert!(error.message.starts_with("Domain red is not deleted"), "{error}");
+        assert!(error.message.starts_with("cannot delete Domain red"), "{error}");
     }
 }

@@ -161,7 +161,11 @@ fn compare(timeline: &Timeline, held: &BTreeMap<Key, Siblings>, at: Stamp) -> Ch
             Then::Shown(version) => Some(version.clone()),
         };
         let now = held.get(key);
-        if body(then.as_ref().map(Signed::value)) != body(now.map(Siblings::shown)) {
+        if differ(
+            key,
+            body(then.as_ref().map(Signed::value)),
+            body(now.map(Siblings::shown)),
+        ) {
             let (key, now) = (key.clone(), now.cloned());
             all.changes.push(Change { key, then, now });
         } else {
@@ -169,6 +173,12 @@ fn compare(timeline: &Timeline, held: &BTreeMap<Key, Siblings>, at: Stamp) -> Ch
         }
     }
     all
+}
+
+/// Bodies of the same spec may differ in the age that they record.
+fn differ(key: &Key, then: Option<&Body>, now: Option<&Body>) -> bool {
+    let spec = |body: Option<&Body>| Spec::decode(Kind::of_key(key)?.0, body?).ok();
+    then != now && spec(then).is_none_or(|then| Some(then) != spec(now))
 }
 
 fn body(version: Option<&Intent>) -> Option<&Body> {

@@ -101,9 +101,8 @@ pub(crate) fn unwritten(store: &ObjectStore, error: WriteError, guarded: &[Guard
 fn refusal(store: &ObjectStore, wrong: &[Guarded]) -> ApiError {
     ApiError {
         code: Code::PreconditionFailed,
-        message:
-            "changed by somebody else: fetch the current version (`fabricctl get … -o yaml`) and repeat the change"
-                .to_owned(),
+        message: "version conflict: fetch the current version (`fabricctl get … -o yaml`) and repeat the change"
+            .to_owned(),
         details: wrong.iter().map(|it| detail(store, it)).collect(),
     }
 }

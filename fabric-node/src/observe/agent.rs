@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::record::{Filter, RECORDS_MAX, Record};
 use super::{blocking, internal};
 use crate::api::types::error::ApiError;
+use crate::function;
 use crate::reconcile::{gateways, wire};
 use crate::status::report;
 use crate::status::sources::StatusSources;
@@ -39,6 +40,8 @@ pub(super) enum Call {
     /// Returns a trace's `Vec<Record>`, or a capture's [`Frames`].
     Poll(u64),
     Stop(u64),
+    /// Returns `Vec<(Label, String)>`: chains of the domain, and what is wrong with their steps here.
+    ChainProblems(Label),
 }
 
 /// Captured frames, and how many were missed.
@@ -105,6 +108,11 @@ impl Agent {
             Call::Flows(domain, filter) => self.flows(&domain, filter).await.and_then(encode),
             Call::Start(id, domain, subject) => self.start(id, domain, subject).await.and_then(encode),
             Call::Poll(id) => self.poll(id).await,
+            Call::ChainProblems(domain) => {
+                function::status::problems(&self.node.reconcile, &self.node.sight.name(), domain)
+                    .await
+                    .and_then(encode)
+            }
             Call::Stop(id) => {
                 let mut sessions = self.sessions.lock().await;
                 sessions.remove(&id);

@@ -74,15 +74,19 @@ impl Blame {
         ))
     }
 
-    /// The latest write that reversed the policy's verdict.
-    pub(super) fn reversal(&self, checks: &[Check]) -> Option<ObjectChange> {
+    /// The latest write that reversed the policy's verdict. Before a load balancer or floating IP on the `route` was last edited,
+    /// the connection may have had another destination, so the search ends there.
+    pub(super) fn reversal(&self, checks: &[Check], route: &[Key]) -> Option<ObjectChange> {
         let mut entries = self.timeline.entries();
-        entries.retain(|it| {
-            matches!(
-                Kind::of_key(&it.version.value().key),
-                Some((Kind::Domain | Kind::SecurityPolicy | Kind::Endpoint, _))
-            )
-        });
+        let kind = |it: &Entry<'_>| Kind::of_key(&it.version.value().key).map(|(kind, _)| kind);
+        let redirects = |it: &&Entry<'_>| {
+            matches!(kind(it), Some(Kind::LoadBalancer | Kind::FloatingIP)) && route.contains(&it.version.value().key)
+        };
+        let redirected = entries
+            .iter()
+            .find(redirects)
+            .map_or(0, |it| it.version.value().stamp.millis);
+        entries.retain(|it| matches!(kind(it), Some(Kind::Domain | Kind::SecurityPolicy | Kind::Endpoint)));
         let cluster = Cluster::default();
         let passes = |state: &BTreeMap<&Key, &Intent>| {
             Check::pass_in(
@@ -99,6 +103,7 @@ impl Blame {
         let verdict = passes(&state)?;
         for batch in entries
             .chunk_by(|a, b| a.version.value().stamp.millis == b.version.value().stamp.millis)
+            .take_while(|batch| batch[0].version.value().stamp.millis >= redirected)
             .take(UNDONE_MAX)
         {
             // A batch is atomic, so only a reversal that lasts to its end counts.

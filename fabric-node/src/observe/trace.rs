@@ -38,7 +38,15 @@ pub(crate) async fn trace(agent: &Arc<Agent>, domain: &Label, query: TraceQuery)
     let names = agent.node.sight.names();
     add_health(agent, &mut tracer, &possible, &health);
     let mut paths = tracer.paths(tuple, None);
+    let problems = chain_problems(agent, &tracer, &mut paths).await;
     let mut warnings = warnings(&mut paths, &health, query.live);
+    warnings.extend(problems);
+    if query.protocol.parse::<u8>().is_ok() {
+        warnings.push(format!(
+            "{0} is an IP protocol number; for a port, write tcp/{0} or udp/{0}",
+            query.protocol
+        ));
+    }
     if query.live {
         let expected = [paths, possible].concat();
         let sightings = live::watch(
@@ -179,6 +187,29 @@ fn add_health(agent: &Agent, tracer: &mut Tracer, paths: &[Path], health: &BTree
         .read(|replica| Health::read(replica, domain, &tracer.domain.edge, down));
 }
 
+/// What hosts report of the chain steps that they run for these paths. Qualifies the verdict of a path with such a step.
+async fn chain_problems(agent: &Agent, tracer: &Tracer, paths: &mut [Path]) -> BTreeSet<String> {
+    let chains = |path: &Path| {
+        let steps = path.steps.iter().filter(|it| it.stage == Stage::Chain);
+        Vec::from_iter(steps.filter_map(|it| Some((it.host?, it.object.as_ref()?.1.clone()))))
+    };
+    let hosts = paths.iter().flat_map(chains).map(|(host, _)| host).collect();
+    let call = Call::ChainProblems(tracer.view.domain.clone());
+    let reports: BTreeMap<NodeId, Vec<(Label, String)>> = agent.call_all(&hosts, &call, &mut Coverage::default()).await;
+    let mut all = BTreeSet::new();
+    for path in paths.iter_mut().filter(|it| it.reason.is_none()) {
+        let problems = Vec::from_iter(chains(path).into_iter().flat_map(|(host, chain)| {
+            let own = reports.get(&host).into_iter().flatten().filter(move |it| it.0 == chain);
+            own.map(|(chain, problem)| format!("Chain {chain}, {problem}"))
+        }));
+        if let Some(verdict) = path.steps.last_mut().filter(|_| !problems.is_empty()) {
+            verdict.message += ", unless the failing chain step drops it";
+        }
+        all.extend(problems);
+    }
+    all
+}
+
 /// Also qualifies the verdict of a path that is allowed but broken.
 fn warnings(paths: &mut [Path], health: &BTreeMap<NodeId, HostHealth>, live: bool) -> Vec<String> {
     let down = BTreeSet::from_iter(paths.iter_mut().filter(|it| it.reason.is_none()).filter_map(|path| {
@@ -196,12 +227,19 @@ fn warnings(paths: &mut [Path], health: &BTreeMap<NodeId, HostHealth>, live: boo
         verdict.message = format!("would be {}, but {problem}", verdict.message);
         Some(problem)
     }));
-    let chained = !live && paths.iter().flat_map(|it| &it.steps).any(|it| it.stage == Stage::Chain);
+    let passed = paths.iter().filter(|it| !live && it.reason.is_none());
+    let chained = passed.flat_map(|it| &it.steps).any(|it| it.stage == Stage::Chain);
     let chained = chained.then(|| "a function or appliance may still drop packets; a live trace shows that".into());
     down.into_iter().chain(chained).collect()
 }
 
 fn annotate(path: Path, blame: &Blame, names: &BTreeMap<NodeId, Label>) -> TracePath {
+    let route = Vec::from_iter(
+        path.steps
+            .iter()
+            .filter_map(|it| it.object.as_ref())
+            .map(|(kind, name)| kind.key(name)),
+    );
     let steps = path.steps.into_iter().map(|step| {
         let rule = step.decision.map(Into::into);
         let decides = rule.is_some() || step.stage == Stage::Verdict && path.reason.is_some();
@@ -222,6 +260,6 @@ fn annotate(path: Path, blame: &Blame, names: &BTreeMap<NodeId, Label>) -> Trace
     TracePath {
         steps: steps.collect(),
         reason: path.reason.map(Into::into),
-        since: by_policy.then(|| blame.reversal(&path.checks)).flatten(),
+        since: by_policy.then(|| blame.reversal(&path.checks, &route)).flatten(),
     }
 }

@@ -293,6 +293,7 @@ impl Backend for Fleet {
             });
         }
         Ok(Deleted {
+            cut: None,
             deleted: vec![text("Endpoint red/web-1"), text("Domain red")],
             warnings: vec![text(
                 "Endpoint red/web-1 was attached on host-2 (interface tap0): its workload is cut off",

@@ -55,7 +55,7 @@ pub enum PkiError {
     #[error("not a signed request for a certificate of an Ed25519 key (PKCS #10): {0}")]
     Request(String),
     /// A user's certificate for no time, or for more than is given out.
-    #[error("a user's certificate lives from 1 s to {} days", USER_LIFE_MAX.as_secs() / 86_400)]
+    #[error("a user certificate's lifetime must be between 1 s and {} days", USER_LIFE_MAX.as_secs() / 86_400)]
     Life,
     /// The library refused to make one.
     #[error("the certificate could not be made: {0}")]

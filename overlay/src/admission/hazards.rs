@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use membership::id::Label;
+
 use super::contents::Contents;
 use super::{Change, Outcome};
-use crate::object::Spec;
 use crate::object::chain::{ChainDirection, ChainSpec, STEPS_MAX};
+use crate::object::{Kind, Spec};
 
 /// One message for each hazard.
 #[must_use]
@@ -63,15 +65,42 @@ pub fn of(before: &Contents, changes: &[Change]) -> Vec<String> {
     warnings
 }
 
+/// A warning if appliance ports become ordinary endpoints, between which the appliance is a loop.
+#[must_use]
+pub fn released_ports(before: &Contents, changes: &[Change], deleted: &[(Kind, Label)]) -> Option<String> {
+    let mut chains = BTreeMap::from_iter(&before.chains);
+    chains.extend(changes.iter().filter_map(|it| match &it.object.spec {
+        Spec::Chain(spec) => Some((&it.object.name, spec)),
+        _ => None,
+    }));
+    let stays = |kind, name: &Label| !deleted.iter().any(|it| it.0 == kind && it.1 == *name);
+    let kept = chains.into_iter().filter(|(name, _)| stays(Kind::Chain, name));
+    let kept = BTreeSet::from_iter(kept.flat_map(|(_, it)| ports(it)));
+    let all = BTreeSet::from_iter(before.chains.values().flat_map(ports));
+    let released = Vec::from_iter(
+        all.difference(&kept)
+            .filter(|it| stays(Kind::Endpoint, it))
+            .map(Label::as_str),
+    );
+    (!released.is_empty()).then(|| {
+        format!(
+            "{} become ordinary endpoints; detach them, or the appliance's bridge may form a loop",
+            released.join(", ")
+        )
+    })
+}
+
+fn ports(chain: &ChainSpec) -> BTreeSet<Label> {
+    chain
+        .steps
+        .iter()
+        .flat_map(|step| step.appliance_ports())
+        .cloned()
+        .collect()
+}
+
 /// Existing endpoints that a chain turns into appliance ports.
 fn taken_ports(before: &Contents, chain: &ChainSpec) -> Vec<String> {
-    let ports = |it: &ChainSpec| {
-        it.steps
-            .iter()
-            .flat_map(|step| step.appliance_ports())
-            .cloned()
-            .collect::<BTreeSet<_>>()
-    };
     let known = before.chains.values().flat_map(ports).collect();
     ports(chain)
         .difference(&known)
@@ -111,5 +140,29 @@ mod tests {
             warnings(&(appliance + "\n---\n{kind: Endpoint, domain: red, name: new, spec: {network: lan}}")),
             "endpoint web becomes an appliance port, and carries only the chain's traffic"
         );
+    }
+
+    #[test]
+    fn deleting_a_chain_warns_of_appliance_ports_that_stay() {
+        let (mut catalogue, label) = (Catalogue::default(), |text: &str| text.parse().unwrap());
+        apply(&mut catalogue, 1, RED);
+        apply(
+            &mut catalogue,
+            2,
+            "{kind: Endpoint, domain: red, name: new, spec: {network: lan}}",
+        );
+        apply(
+            &mut catalogue,
+            3,
+            &chain("fw", "{appliance: {instances: [{in: web, out: new}]}}", 1),
+        );
+        let all = [
+            (super::Kind::Chain, label("fw")),
+            (super::Kind::Endpoint, label("web")),
+            (super::Kind::Endpoint, label("new")),
+        ];
+        let warning = |count| super::released_ports(catalogue.domain(&label("red")).unwrap(), &[], &all[..count]);
+        assert!(warning(1).unwrap().starts_with("new, web become ordinary"));
+        assert_eq!((warning(0), warning(3)), (None, None));
     }
 }

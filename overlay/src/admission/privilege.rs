@@ -24,7 +24,7 @@ pub fn needs_admin(contents: &Contents, old: Option<&Spec>, new: Option<&Spec>) 
 fn privileged(contents: &Contents, spec: &Spec) -> Vec<(&'static str, Value)> {
     let mut settings = match spec {
         Spec::Domain(it) => vec![
-            ("which domains exist", json!(true)),
+            ("the set of domains", json!(true)),
             ("spec.trustedSigners", json!(it.trusted_signers)),
             ("spec.encapsulation", json!(it.encapsulation)),
         ],

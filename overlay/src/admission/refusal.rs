@@ -75,10 +75,10 @@ pub enum Rule {
     #[error("a Domain is its own domain: leave the field out or write {0}")]
     DomainOfDomain(Label),
     /// No Domain, neither stored nor given.
-    #[error("there is no domain {0}; apply a Domain of that name first or together with this")]
+    #[error("there is no domain {0}; create it first")]
     NoDomain(Label),
     /// No Network, neither stored nor given.
-    #[error("there is no network {0} in this domain; apply a Network of that name first or together with this")]
+    #[error("there is no network {0} in this domain; create it first, or in the same apply")]
     NoNetwork(Label),
     /// Subnets of two networks of a domain.
     #[error("{mine} overlaps {theirs} of network {network}")]
@@ -110,7 +110,7 @@ pub enum Rule {
     #[error("an endpoint stays in its network ({0}); delete it and create it again in the other one")]
     NetworkFixed(Label),
     /// Another endpoint of the network has it.
-    #[error("{mac} is endpoint {endpoint}'s")]
+    #[error("{mac} is already assigned to endpoint {endpoint}")]
     MacTaken {
         /// The address.
         mac: Mac,
@@ -141,7 +141,7 @@ pub enum Rule {
         why: Unusable,
     },
     /// Another endpoint has it.
-    #[error("{address} is endpoint {endpoint}'s")]
+    #[error("{address} is already assigned to endpoint {endpoint}")]
     AddressTaken {
         /// The address.
         address: IpAddr,
@@ -152,10 +152,10 @@ pub enum Rule {
     #[error("no free address was found in {0}; give one")]
     NoAddressLeft(Subnet),
     /// With the computed ones there are more than an object holds.
-    #[error("with one in each subnet there are more than {0} addresses; give fewer")]
+    #[error("with one address per subnet, it would have more than {0} addresses; list fewer")]
     TooManyAddresses(usize),
     /// More than a record holds.
-    #[error("its {0} bytes are more than the {BODY_MAX} that a record holds; write it as several objects")]
+    #[error("its {0} bytes exceed the limit of {BODY_MAX} per object; split it into several objects")]
     TooLarge(usize),
     /// It is the network's gateway.
     #[error("{mac} belongs to router {router}")]
@@ -167,7 +167,7 @@ pub enum Rule {
     },
     /// A router's computed address.
     #[error(
-        "the MAC address that is computed from it, {mac}, is endpoint {endpoint}'s; choose another name, or change that endpoint"
+        "the MAC address derived from it, {mac}, is already assigned to endpoint {endpoint}; choose another name, or change that endpoint"
     )]
     RouterMacTaken {
         /// The address.
@@ -212,7 +212,7 @@ pub enum Rule {
         router: Label,
     },
     /// A route that is there without being written.
-    #[error("{prefix} is a subnet of network {network}, which the router joins: there is such a route already")]
+    #[error("{prefix} is a subnet of network {network}, which the router joins: that route already exists")]
     RouteConnected {
         /// The destination.
         prefix: Prefix,
@@ -237,7 +237,7 @@ pub enum Rule {
     },
     /// More than hosts hold.
     #[error(
-        "with it the policies of the domain come to {rules} rules with {groups} different selectors; at most {RULES_MAX} and {GROUPS_MAX} are held (a rule counts once for each cidr and each range of ports)"
+        "the domain's policies would have {rules} rules with {groups} different selectors; the limits are {RULES_MAX} and {GROUPS_MAX} (a rule counts once for each CIDR and each port range)"
     )]
     TooManyRules {
         /// Rules of both directions.

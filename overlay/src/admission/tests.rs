@@ -139,13 +139,11 @@ fn rules_between_objects() {
     let table: &[(&str, &[&str])] = &[
         (
             "{kind: Network, domain: blue, name: lan, spec: {subnets: [10.0.0.0/24]}}",
-            &["0 domain: there is no domain blue; apply a Domain of that name first or together with this"],
+            &["0 domain: there is no domain blue; create it first"],
         ),
         (
             "{kind: Endpoint, domain: red, name: db, spec: {network: wan}}",
-            &[
-                "0 spec.network: there is no network wan in this domain; apply a Network of that name first or together with this",
-            ],
+            &["0 spec.network: there is no network wan in this domain; create it first, or in the same apply"],
         ),
         (
             "{kind: Network, domain: red, name: wan, spec: {subnets: [10.1.0.0/24, 10.0.0.128/25]}}",
@@ -153,7 +151,7 @@ fn rules_between_objects() {
         ),
         (
             "{kind: Endpoint, domain: red, name: db, spec: {network: lan, addresses: [10.0.0.5]}}",
-            &["0 spec.addresses: 10.0.0.5 is endpoint web's"],
+            &["0 spec.addresses: 10.0.0.5 is already assigned to endpoint web"],
         ),
         (
             "{kind: Endpoint, domain: red, name: db, spec: {network: lan, addresses: [10.0.1.5]}}",
@@ -163,9 +161,9 @@ fn rules_between_objects() {
             "{kind: Endpoint, domain: red, name: db, spec: {network: lan, addresses: [10.0.0.0, 10.0.0.1, 10.0.0.255, 'fd00::1']}}",
             &[
                 "0 spec.addresses: 10.0.0.0 is the address of the subnet itself (10.0.0.0/24)",
-                "0 spec.addresses: 10.0.0.1 is kept for its gateway (10.0.0.0/24)",
-                "0 spec.addresses: 10.0.0.255 is its broadcast address (10.0.0.0/24)",
-                "0 spec.addresses: fd00::1 is kept for its gateway (fd00::/64)",
+                "0 spec.addresses: 10.0.0.1 is the router address of its subnet (10.0.0.0/24)",
+                "0 spec.addresses: 10.0.0.255 is the broadcast address of its subnet (10.0.0.0/24)",
+                "0 spec.addresses: fd00::1 is the router address of its subnet (fd00::/64)",
             ],
         ),
         (
@@ -185,8 +183,8 @@ fn rules_between_objects() {
         (
             "{kind: Endpoint, domain: red, name: a, spec: {network: lan, addresses: [10.0.0.9], mac: '02:00:00:00:00:01'}}\n---\n{kind: Endpoint, domain: red, name: b, spec: {network: lan, addresses: [10.0.0.9], mac: '02:00:00:00:00:01'}}",
             &[
-                "1 spec.mac: 02:00:00:00:00:01 is endpoint a's",
-                "1 spec.addresses: 10.0.0.9 is endpoint a's",
+                "1 spec.mac: 02:00:00:00:00:01 is already assigned to endpoint a",
+                "1 spec.addresses: 10.0.0.9 is already assigned to endpoint a",
             ],
         ),
         (
@@ -241,7 +239,7 @@ fn claimed_addresses_count_as_used() {
     let other = "{kind: Endpoint, domain: red, name: x, spec: {network: lan, addresses: [10.0.0.77]}}";
     assert_eq!(
         shown(&admit(&catalogue, &objects(other))),
-        ["0 spec.addresses: 10.0.0.77 is endpoint db's"]
+        ["0 spec.addresses: 10.0.0.77 is already assigned to endpoint db"]
     );
     let own = "{kind: Endpoint, domain: red, name: db, spec: {network: lan, addresses: [10.0.0.77]}}";
     assert_eq!(shown(&admit(&catalogue, &objects(own))), ["0 configured"]);

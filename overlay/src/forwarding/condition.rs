@@ -22,7 +22,7 @@ use crate::types::subnet::{Subnet, Unusable};
 pub type Conditions = BTreeMap<(Kind, String), Vec<Condition>>;
 
 /// What is said of each endpoint that is nowhere: of thousands, perhaps.
-const NOT_ATTACHED: &str = "no host has it; attach it with `fabricctl endpoint attach`";
+const NOT_ATTACHED: &str = "it is not attached to any host; attach it with `fabricctl endpoint attach`";
 
 /// Why an object is not in force.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

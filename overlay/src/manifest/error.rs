@@ -78,7 +78,7 @@ impl std::error::Error for ManifestError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Cause {
     /// Larger than is read.
-    #[error("{0} bytes are more than the {TEXT_MAX} that are read; split the file")]
+    #[error("{0} bytes exceed the limit of {TEXT_MAX}; split the file")]
     TooLarge(usize),
     /// More documents than are read.
     #[error("more than {DOCUMENTS_MAX} documents; split the file")]
@@ -90,7 +90,7 @@ pub enum Cause {
     #[error("{0}")]
     Syntax(String),
     /// A field that no object of the kind has.
-    #[error("there is no field `{given}`; {}", meant(nearest.as_deref(), known))]
+    #[error("there is no field `{given}`; {}", meant(given, nearest.as_deref(), known))]
     UnknownField {
         /// As written.
         given: String,
@@ -122,8 +122,11 @@ pub enum Cause {
     DocumentTooLarge,
 }
 
-fn meant(nearest: Option<&str>, known: &[String]) -> String {
+fn meant(given: &str, nearest: Option<&str>, known: &[String]) -> String {
     match nearest {
+        _ if given.starts_with(|c: char| c.is_ascii_digit()) => {
+            "within { }, put a list in brackets, such as [80, 443]".into()
+        }
         Some(name) => format!("did you mean `{name}`?"),
         None => format!("the fields there are `{}`", known.join("`, `")),
     }
@@ -132,7 +135,9 @@ fn meant(nearest: Option<&str>, known: &[String]) -> String {
 fn duplicate_hint(key: &str) -> &'static str {
     match key {
         "kind" => "put a line with --- between two documents",
-        _ => "a key has one value. To select by several values of a label, use matchExpressions with `operator: In`",
+        "<<" => "merge several mappings with `<<: [*first, *second]`",
+        "name" | "domain" | "spec" | "network" | "action" | "protocol" | "ports" => "give it once",
+        _ => "give it once; to select by several values of a label, use matchExpressions with `operator: In`",
     }
 }
 

@@ -20,7 +20,9 @@ pub(super) fn text<'a>(field: &str, text: &'a str) -> Cow<'a, str> {
             text.split('.').next().map(str::to_ascii_lowercase)
         }
         "cidrs" | "prefix" | "routedPrefixes" | "addressPool" => {
-            text.parse::<IpAddr>().ok().map(|it| IpNet::from(it).to_string())
+            // By 0.0.0.0 or ::, the writer may mean every address.
+            let host = text.parse::<IpAddr>().ok().filter(|it| !it.is_unspecified());
+            host.map(|it| IpNet::from(it).to_string())
         }
         "address" | "addresses" | "snatAddresses" | "nextHops" | "via" => {
             // Without host bits, the writer may mean the whole prefix.

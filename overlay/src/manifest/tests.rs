@@ -246,7 +246,7 @@ fn routers_and_policies_say_where_they_are_wrong() {
         ),
         (
             policy("").replace("{}", ""),
-            "line 5: spec.appliesTo: it is empty: give a value or omit the field",
+            "line 5: spec.appliesTo: it is empty: give a value ({} selects everything), or omit an optional field",
         ),
         (
             policy("  priority: 70000\n"),
@@ -254,18 +254,18 @@ fn routers_and_policies_say_where_they_are_wrong() {
         ),
         (
             ingress("{action: allow, to: {cidrs: []}}"),
-            "demo.yaml: document 1, line 8: spec.ingress[1]: an ingress rule says with `from` who may connect; `to` belongs in an egress rule",
+            "demo.yaml: document 1, line 8: spec.ingress[1]: ingress rules use `from`; `to` belongs in an egress rule",
         ),
         (
             egress("{action: allow, from: {cidrs: []}}"),
-            "line 7: spec.egress[0]: an egress rule says with `to` whom to connect to; `from` belongs in an ingress rule",
+            "line 7: spec.egress[0]: egress rules use `to`; `from` belongs in an ingress rule",
         ),
         (ingress("{action: permit}"), "spec.ingress[1].action: expected one of allow, deny, audit"),
         (ingress("{action: allow, from: }"), "spec.ingress[1].from: it is empty"),
-        (ingress("{action: allow, from: {}}"), "spec.ingress[1].from: a peer is either `selector` or `cidrs`"),
+        (ingress("{action: allow, from: {}}"), "spec.ingress[1].from: specify either `selector` or `cidrs`"),
         (
             ingress("{action: allow, from: {selector: {}, cidrs: []}}"),
-            "spec.ingress[1].from: a peer is either `selector` or `cidrs`",
+            "spec.ingress[1].from: specify either `selector` or `cidrs`",
         ),
         (ingress("{action: allow, from: {selector: }}"), "spec.ingress[1].from.selector: it is empty"),
         (ingress("{action: allow, from: {cidrs: }}"), "spec.ingress[1].from.cidrs: it is empty"),
@@ -295,7 +295,7 @@ fn routers_and_policies_say_where_they_are_wrong() {
         (ingress("{action: allow, protocol: tcp, ports: }"), "spec.ingress[1].ports: it is empty"),
         (
             ingress("{action: allow, protocol: tcp, ports: [80, http]}"),
-            "spec.ingress[1].ports[1]: a port is a number from 1 to 65535 or a range as 8000-8999, not \"http\"",
+            "spec.ingress[1].ports[1]: a port is a number from 1 to 65535 or a range such as 8000-8999, not \"http\"",
         ),
         (ingress("{action: allow, protocol: tcp, ports: [80-90, 85]}"), "80-90 and 85 overlap"),
         (

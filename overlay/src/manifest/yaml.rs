@@ -108,13 +108,16 @@ impl<'a> Builder<'a> {
     }
 
     fn map(&mut self, line: usize, depth: usize) -> Result<Node, Failure> {
-        let (mut entries, mut merged) = (Vec::new(), Vec::new());
+        let (mut entries, mut merged, mut merges) = (Vec::new(), Vec::new(), false);
         while let Some(key) = self.child(depth)?
             && let Some(value) = self.child(depth)?
         {
             if !key.is("<<") {
                 entries.push((key, value));
                 continue;
+            }
+            if std::mem::replace(&mut merges, true) {
+                return Err(Failure::new(Cause::Duplicate("<<".into()), key.line));
             }
             for source in value.items() {
                 let source = source
@@ -149,6 +152,9 @@ fn syntax(text: &str, error: &ScanError) -> Failure {
         _ if message.contains("recursion") || message.contains("nesting") => Cause::TooDeep,
         _ if indentation.any(|c| c == '\t') => {
             Cause::Syntax("this line is indented with a tab; YAML needs spaces".into())
+        }
+        _ if message.contains("found a tab") => {
+            Cause::Syntax("a tab follows this line's value, or indents the next line; YAML needs spaces".into())
         }
         _ => Cause::Syntax(message),
     };

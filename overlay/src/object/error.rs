@@ -74,7 +74,7 @@ pub enum SpecError {
     #[error("a label's value is at most 63 characters of a-z, A-Z, 0-9, '.', '_' and '-', not {0:?}")]
     NoLabelValue(String),
     /// A field with nothing behind it.
-    #[error("it is empty: give a value or omit the field")]
+    #[error("it is empty: give a value ({{}} selects everything), or omit an optional field")]
     Null,
     /// Twice in one list.
     #[error("{0} is listed twice")]

@@ -31,13 +31,13 @@ pub enum ValueError {
     #[error("a VNI is a number from {min} to {max}, not {0}", min = Vni::MIN, max = Vni::MAX)]
     Vni(u64),
     /// Not six hexadecimal octets.
-    #[error("a MAC address is six octets as 02:00:5e:10:00:01, not {0:?}")]
+    #[error("a MAC address is six octets such as 02:00:5e:10:00:01, not {0:?}")]
     MacSyntax(String),
     /// A group address or all zeros.
     #[error("{0} is not a unicast MAC address")]
     MacNotUnicast(String),
     /// Not an IP prefix.
-    #[error("a subnet is an IPv4 or IPv6 prefix as 10.0.0.0/24 or fd00::/64, not {0:?}")]
+    #[error("a subnet is an IPv4 or IPv6 prefix such as 10.0.0.0/24 or fd00::/64, not {0:?}")]
     SubnetSyntax(String),
     /// Not an IP prefix.
     #[error("a prefix is written as 10.0.0.0/24 or fd00::/64, one address as 10.0.0.5/32, not {0:?}")]

@@ -25,10 +25,10 @@ pub enum Unusable {
     #[error("is the address of the subnet itself")]
     Network,
     /// All host bits one (IPv4).
-    #[error("is its broadcast address")]
+    #[error("is the broadcast address of its subnet")]
     Broadcast,
     /// The first usable address.
-    #[error("is kept for its gateway")]
+    #[error("is the router address of its subnet")]
     Gateway,
 }
 

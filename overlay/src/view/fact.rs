@@ -53,7 +53,7 @@ pub enum FactError {
     #[error("an interface's name is 1 to {INTERFACE_NAME_MAX} bytes without '/', ':' and blanks, not {0:?}")]
     Interface(String),
     /// Not absolute.
-    #[error("a namespace is given by an absolute path as /run/netns/web, not {0}")]
+    #[error("a namespace is given by an absolute path such as /run/netns/web, not {0}")]
     NamespacePath(PathBuf),
 }
 

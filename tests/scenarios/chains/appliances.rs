@@ -64,6 +64,7 @@ fn filters(site: &Site<'_>, firewall: &Firewall) -> Result<()> {
         connection.request("edit.......", "edit.a11b11")?;
         connection.respond("edit.......", "edit.a12b12")?;
     }
+    site.counts_each_packet_once()?;
     site.carries_everything()?;
     ensure!(firewall.replies()? > before, "replies bypass the firewall");
     denied.iter().try_for_each(|flow| flow.server.is_silent())
@@ -110,6 +111,8 @@ fn fail_modes(lab: &Lab) -> Result<()> {
     site.egress(&appliance(&["only"], "closed"))?;
     site.reports("0/instances/only-in", false)?;
     site.blocks("hello", "function_failed")?;
+    let trace = site.ctl(&format!("trace {} {} udp/53", CLIENT.name, SERVER.name))?;
+    ensure!(trace.contains("unless the failing chain step drops it"), "{trace}");
     site.egress(&appliance(&["only"], "open"))?;
     site.reports("0/instances/only-in", false)?;
     site.carries_everything()?;

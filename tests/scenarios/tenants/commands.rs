@@ -33,6 +33,18 @@ pub(super) fn directory(lab: &Lab) -> Result<()> {
     shell.exits(0, "apply -R -f d", &["tree/c created", "tree/e0 configured"])?;
     shell.exits(0, "delete -R -f d --dry-run", &["Domain tree", "tree/c"])?;
     shell.ok("diff -R -f d")?;
+    shell.write("old.yaml", shell.ok("get endpoints -d tree -o yaml")?)?;
+    let edited = document("Endpoint", "tree", "e0", "network: lan, labels: {edited: yes}");
+    shell.apply(&edited)?;
+    shell.exits(1, "delete -f old.yaml", &["version conflict"])?;
+    let version = shell.ok("get endpoint tree/e0 -o json")?.parse::<serde_json::Value>()?["version"].take();
+    let rollback = format!("rollback -d tree --to {}", version.as_str().unwrap_or_default());
+    shell.ok("delete endpoint tree/e0")?;
+    shell.exits(0, &rollback, &["tree/e0 created"])?;
+    ensure!(
+        !shell.ok(&rollback)?.contains("tree/e0"),
+        "a second rollback changes it again"
+    );
     shell.ok("delete endpoint tree/b tree/e0")?;
     shell.lists("endpoints -d tree", &["tree/c"])?;
     shell.ok("delete -R -f d")?;
@@ -57,7 +69,7 @@ pub(super) fn prune(lab: &Lab) -> Result<()> {
     shell.exits(
         0,
         "delete domain red --cascade --dry-run",
-        &["red/web-1 on fab1", "loses its network"],
+        &["red/web-1 on fab1", "loses connectivity"],
     )?;
 
     // This is what an interrupted apply leaves.

@@ -36,7 +36,7 @@ pub(super) fn apply(lab: &Lab) -> Result<()> {
             document("Domain", "shop", "shop", "encapsulation: geneve"),
             "spec.encapsulation",
         ),
-        (manifest("unborn", 0, "web"), "which domains exist"),
+        (manifest("unborn", 0, "web"), "the set of domains"),
         (manifest("blue", 0, "web"), "may not change"),
     ] {
         editor.write(
@@ -71,6 +71,8 @@ pub(super) fn indirect(lab: &Lab) -> Result<()> {
     ] {
         editor.exits(DENIED, line, &["only an admin"])?;
     }
+    editor.write("all.yaml", manifest("mill", 1, "web"))?;
+    editor.exits(DENIED, "delete -f all.yaml --cascade", &["only an admin"])?;
     editor.write("m.yaml", manifest("mill", 0, "web") + &pinned)?;
     for line in ["delete endpoint mill/e0", "apply --prune -f m.yaml"] {
         editor.lists("endpoints", &["mill/e0", "mill/pinned"])?;

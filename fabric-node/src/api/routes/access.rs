@@ -51,7 +51,8 @@ pub(super) async fn check(
                 .extract_parts::<RawPathParams>()
                 .await
                 .map_err(|error| ApiError::bad_request(error.body_text()))?;
-            author.check(parts.iter().next().map_or("", |(_, domain)| domain), edits)?;
+            let domain = parts.iter().next().map_or("", |(_, domain)| domain);
+            author.check(domain, edits && !route.ends_with("/capture"))?;
             if route.ends_with("/capture") {
                 return Ok(next.run(request).await);
             }

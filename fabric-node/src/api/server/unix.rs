@@ -25,7 +25,7 @@ pub enum ServeError {
     #[error("another daemon listens on {0}; stop it or choose another --api")]
     InUse(PathBuf),
     /// Something else than a socket is there.
-    #[error("{0} exists and is no socket; choose another --api")]
+    #[error("{0} exists and is not a socket; choose another --api")]
     NotASocket(PathBuf),
     /// The group does not exist.
     #[error("there is no group {0:?} (api.group)")]

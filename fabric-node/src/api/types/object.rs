@@ -227,6 +227,9 @@ pub struct Deleted {
     /// With `replicas`: how many other nodes have that on their disks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicated: Option<Replicated>,
+    /// With `dry_run` and `connections`: the open connections that the deletion would cut.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cut: Option<Flows>,
 }
 
 /// `GET …?programmed=false`.
@@ -262,6 +265,8 @@ pub struct DeleteQuery {
     pub cascade: bool,
     /// Report what would be deleted, without deleting anything.
     pub dry_run: bool,
+    /// With `dry_run`: also list the open connections that would be cut.
+    pub connections: bool,
     /// Answer when so many other nodes have that on their disks, too, or after 20 s; `replicated` tells.
     pub replicas: usize,
 }

@@ -286,7 +286,7 @@ pub struct ApplyArgs {
     #[arg(short = 'R', long)]
     pub recursive: bool,
 
-    /// Delete the objects of these domains that the manifests lack, except Functions and the endpoints of containers
+    /// Delete objects that are not in the manifests, in the domains that they define, except Functions and the endpoints of containers
     #[arg(long)]
     pub prune: bool,
 

@@ -40,10 +40,10 @@ pub struct DeleteManyArgs {
     /// The objects, as NAME or DOMAIN/NAME
     #[arg(value_name = "NAME", required_unless_present = "files")]
     pub names: Vec<Label>,
-    /// Their domain; not needed for a Domain
+    /// The domain of the objects; not needed for a Domain
     #[arg(short, long)]
     pub domain: Option<Label>,
-    /// Delete the objects of these manifests, as far as they exist
+    /// Delete the objects of these manifests, skipping any that do not exist
     #[arg(short, long = "file", value_name = "FILE|DIR|-", conflicts_with_all = ["kind", "domain", "only_if"])]
     pub files: Vec<PathBuf>,
     /// Include subdirectories
@@ -75,7 +75,7 @@ pub struct CompareArgs {
     /// Include what `apply --prune` would delete
     #[arg(long, conflicts_with = "at")]
     pub prune: bool,
-    /// The domain to compare with its past
+    /// The domain to compare with an earlier state
     #[arg(short, long, required_unless_present = "files")]
     pub domain: Option<Label>,
     /// A time (2026-01-31T14:00:00Z), an age (15m), or a version
@@ -86,6 +86,8 @@ pub struct CompareArgs {
 fn kind_list(text: &str) -> Result<Box<[Kind]>, String> {
     if text == "all" {
         Ok(Kind::ALL.into())
+    } else if matches!(text, "node" | "nodes") {
+        Err("nodes are not objects; use `fabricctl node list`".into())
     } else {
         text.split(',').map(kinds::parse).collect()
     }

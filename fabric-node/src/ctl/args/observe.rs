@@ -45,7 +45,7 @@ pub struct TraceArgs {
   fabricctl flows shop/db --port 5432 --follow
   fabricctl flows -d shop --dropped --from 10.1.0.0/24
 
-An END is the name of an endpoint or load balancer, an address or a prefix.")]
+A source or destination is the name of an endpoint or load balancer, an address or a prefix.")]
 pub struct FlowsArgs {
     /// A domain, or one endpoint of it; all domains by default
     #[arg(value_name = "DOMAIN[/NAME]")]
@@ -53,14 +53,14 @@ pub struct FlowsArgs {
     /// The domain
     #[arg(short, long)]
     pub domain: Option<Label>,
-    /// Only flows from or to this end
-    #[arg(long, value_name = "END")]
+    /// Only flows with this source or destination
+    #[arg(long, value_name = "NAME|ADDRESS")]
     pub endpoint: Option<String>,
-    /// Only flows from this end
-    #[arg(long, value_name = "END")]
+    /// Only flows from this source
+    #[arg(long, value_name = "NAME|ADDRESS")]
     pub from: Option<String>,
-    /// Only flows to this end
-    #[arg(long, value_name = "END")]
+    /// Only flows to this destination
+    #[arg(long, value_name = "NAME|ADDRESS")]
     pub to: Option<String>,
     /// Only tcp, udp, sctp, icmp or a protocol number
     #[arg(long)]

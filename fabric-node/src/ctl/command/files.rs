@@ -50,7 +50,7 @@ pub(crate) fn read_for_apply(paths: &[PathBuf], recursive: bool, prune: bool) ->
         if let Some(skipped) = all.find(|path| manifests.iter().all(|it| Path::new(&it.source) != path)) {
             return Err(problem(
                 &skipped,
-                "its objects would be pruned; give -R, or name the files",
+                "it is in a subdirectory, so its objects would be pruned; use -R, or name the files",
             ));
         }
     }

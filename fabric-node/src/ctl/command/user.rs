@@ -27,7 +27,7 @@ impl Created {
     pub(crate) fn told(&self) -> String {
         let Self { name, not_after, file } = self;
         format!(
-            "{file} is the identity of {name} until {not_after}; keep it secret\n\
+            "wrote {file} (user {name}, expires {not_after}); keep it secret\n\
              next: fabricctl --api https://HOST --identity {file} get all"
         )
     }

@@ -75,7 +75,7 @@ fn rows(rules: &[Rule]) -> impl Iterator<Item = Vec<String>> {
 
 fn peer(peer: Option<&Peer>) -> String {
     match peer {
-        None => "anybody".to_owned(),
+        None => "any".to_owned(),
         Some(Peer::Cidrs(cidrs)) if cidrs.is_empty() => "nobody".to_owned(),
         Some(Peer::Cidrs(cidrs)) => joined(cidrs.iter()),
         Some(Peer::Selector(by)) => selector(by),
@@ -142,7 +142,7 @@ mod tests {
         let text = described("SecurityPolicy", &spec).expect("a policy");
         for part in [
             "app=web, a in (x, y), b notin (z), c, !d",
-            "anybody",
+            "any",
             "nobody",
             "all endpoints",
             "icmp type 8 code 0",

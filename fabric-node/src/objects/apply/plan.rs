@@ -109,7 +109,8 @@ impl Plan {
             .collect();
         warnings.extend(
             hazards::of(&self.before, &self.changes)
-                .iter()
+                .into_iter()
+                .chain(hazards::released_ports(&self.before, &self.changes, &self.pruned))
                 .map(|it| format!("domain {domain}: {it}")),
         );
         if self.order.fenced && !self.before.endpoints.is_empty() {

@@ -37,7 +37,7 @@ pub(super) fn read(request: &Apply) -> Result<Vec<Document>, ApiError> {
         let sources = sources.chain(request.manifests.is_empty().then(|| "request".into()));
         let nothing = |source| Detail {
             source: Some(source),
-            message: "there is no object in it".to_owned(),
+            message: "it contains no object".to_owned(),
             ..Detail::default()
         };
         return Err(invalid(sources.map(nothing).collect()));
@@ -138,7 +138,7 @@ pub(super) fn admitted(verdicts: Verdicts, documents: &[Document]) -> Result<Vec
 fn invalid(details: Vec<Detail>) -> ApiError {
     ApiError {
         code: Code::InvalidManifest,
-        message: "invalid; nothing was changed".to_owned(),
+        message: "the manifest is invalid; nothing was changed".to_owned(),
         details,
     }
 }

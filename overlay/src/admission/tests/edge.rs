@@ -54,7 +54,7 @@ FloatingIP red x gateway: out, address: 203.0.113.17 | used by FloatingIP ip
 FloatingIP red x gateway: out, address: 203.0.113.18 | conflicts with LoadBalancer lb
 FloatingIP red x gateway: out, address: 203.0.113.19, endpoint: web | one per address family
 LoadBalancer red x WEB, addresses: [10.0.0.5] | used by Endpoint web
-LoadBalancer red x WEB, addresses: [10.0.0.1] | gateway
+LoadBalancer red x WEB, addresses: [10.0.0.1] | router address
 LoadBalancer red x WEB, addresses: [10.0.0.100] | 10.0.0.100:80 is also used by LoadBalancer lb
 LoadBalancer red x WEB, addresses: [10.9.0.1] | in no subnet
 LoadBalancer red x WEB, addresses: [10.0.0.9], healthCheck: {type: http, path: '/a b'} | spec.healthCheck.path

@@ -32,7 +32,7 @@ fn routers_and_sources_among_other_objects() {
             "{kind: Router, domain: red, name: r, spec: {networks: [lan, wan]}}",
             &[
                 "0 spec.networks: network lan is joined by router core; a network has one router",
-                "0 spec.networks: there is no network wan in this domain; apply a Network of that name first or together with this",
+                "0 spec.networks: there is no network wan in this domain; create it first, or in the same apply",
             ],
         ),
         (
@@ -42,8 +42,8 @@ fn routers_and_sources_among_other_objects() {
         (
             "{kind: Router, domain: red, name: core, spec: {networks: [lan, dmz], routes: [{prefix: 10.1.0.0/24, blackhole: true}, {prefix: 10.9.0.0/16, via: [10.0.0.1, 10.0.0.5, 10.2.0.5]}]}}",
             &[
-                "0 spec.routes: 10.1.0.0/24 is a subnet of network dmz, which the router joins: there is such a route already",
-                "0 spec.routes: 10.0.0.1 is kept for its gateway (10.0.0.0/24)",
+                "0 spec.routes: 10.1.0.0/24 is a subnet of network dmz, which the router joins: that route already exists",
+                "0 spec.routes: 10.0.0.1 is the router address of its subnet (10.0.0.0/24)",
                 "0 spec.routes: 10.2.0.5, a next hop to 10.9.0.0/16, is in no subnet of the router's networks",
             ],
         ),
@@ -53,7 +53,7 @@ fn routers_and_sources_among_other_objects() {
             &[
                 "0 spec.allowedAddresses: 10.1.0.0/25 holds 10.1.0.1, which is reserved for the gateway of 10.1.0.0/24",
                 "0 spec.allowedAddresses: 10.1.0.1 holds 10.1.0.1, which is reserved for the gateway of 10.1.0.0/24",
-                "0 spec.allowedAddresses: 10.1.0.9 is endpoint out's",
+                "0 spec.allowedAddresses: 10.1.0.9 is already assigned to endpoint out",
             ],
         ),
     ];
@@ -74,7 +74,7 @@ fn a_name_whose_mac_is_taken_is_refused() {
     let router = "{kind: Router, domain: red, name: core, spec: {networks: [lan]}}";
     let refused = shown(&admit(&catalogue, &objects(router)));
     let expected = format!(
-        "0 name: the MAC address that is computed from it, {mac}, is endpoint thief's; choose another name, or change that endpoint"
+        "0 name: the MAC address derived from it, {mac}, is already assigned to endpoint thief; choose another name, or change that endpoint"
     );
     assert_eq!(refused, [expected]);
 }
@@ -115,11 +115,11 @@ fn policies_are_as_large_as_a_host_can_hold() {
         &catalogue,
         &objects(&format!("{{kind: Domain, name: red}}\n---\n{}", policy("c", 0, 0..1))),
     ));
-    let held = "at most 1024 and 256 are held (a rule counts once for each cidr and each range of ports)";
+    let held = "the limits are 1024 and 256 (a rule counts once for each CIDR and each port range)";
     assert_eq!(
         refused,
         [format!(
-            "1 spec: with it the policies of the domain come to 1025 rules with 8 different selectors; {held}"
+            "1 spec: the domain's policies would have 1025 rules with 8 different selectors; {held}"
         )]
     );
     let swapped = [policy("a", 0, 0..0), policy("c", 0, 0..200), policy("d", 0, 200..257)].join("\n---\n");
@@ -127,7 +127,7 @@ fn policies_are_as_large_as_a_host_can_hold() {
     assert_eq!(
         refused,
         [format!(
-            "2 spec: with it the policies of the domain come to 769 rules with 257 different selectors; {held}"
+            "2 spec: the domain's policies would have 769 rules with 257 different selectors; {held}"
         )]
     );
     // As if two nodes had taken one each: what is too much can become less, and other objects are not held up.
@@ -157,7 +157,7 @@ fn an_object_fits_into_a_record() {
     );
     assert_eq!(
         shown(&admit(&catalogue, &objects(&large))),
-        ["0 spec: its 12744 bytes are more than the 12288 that a record holds; write it as several objects"]
+        ["0 spec: its 12744 bytes exceed the limit of 12288 per object; split it into several objects"]
     );
 }
 

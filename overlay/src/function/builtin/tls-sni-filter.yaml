@@ -7,5 +7,5 @@ capabilities: [write]
 config:
   - {name: allow, type: names, default: ["*"], description: Names that pass unless they are denied.}
   - {name: deny, type: names, default: [], description: Names that are blocked.}
-  - {name: ports, type: integers, default: [443], description: TCP ports to inspect. UDP to these ports is dropped.}
+  - {name: ports, type: integers, min: 1, max: 65535, default: [443], description: TCP ports to inspect. UDP to these ports is dropped.}
 counters: [allowed, blocked]

@@ -87,6 +87,18 @@ fn ambiguous_and_oversized_input_is_refused_in_one_short_line() {
             "line 2: duplicate field `app`",
         ),
         (
+            policy("ingress: [{<<: {action: allow}, <<: {action: deny}}]"),
+            "duplicate field `<<`",
+        ),
+        (
+            policy("ingress: [{action: deny, from: {cidrs: [0.0.0.0]}}]"),
+            "a prefix is written as",
+        ),
+        (
+            policy("ingress: [{action: deny, protocol: tcp, ports: 80,443}]"),
+            "put a list in brackets",
+        ),
+        (
             r#"{"spec": {"labels": {"a": "1", "a": "2"}}}"#.into(),
             "duplicate field `a`",
         ),

@@ -268,7 +268,7 @@ fn an_invalid_policy_or_router_cannot_be_read() {
     let error = Spec::decode(Kind::SecurityPolicy, &ports).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "a port is a number from 1 to 65535 or a range as 8000-8999, not \"90-80\""
+        "a port is a number from 1 to 65535 or a range such as 8000-8999, not \"90-80\""
     );
     // Network a; 10.0.0.0/33 to nowhere.
     let route = body(&[1, 1, b'a', 1, 0, 10, 0, 0, 0, 33, 1]);

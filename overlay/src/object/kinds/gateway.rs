@@ -20,7 +20,7 @@ pub struct GatewaySpec {
     /// The router that gets default routes.
     #[schema(value_type = String)]
     pub router: Label,
-    /// How packets leave.
+    /// The egress mode.
     pub mode: GatewayMode,
     /// Gateway nodes, in order of preference.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]

@@ -173,6 +173,7 @@ pub(super) fn what_if(world: &World) -> Result<()> {
         &(apply(&site, DENY)? + " --dry-run"),
         &["would cut: 4", "new ingress[0] deny"],
     )?;
+    exits(&site, 0, "delete floatingip @/ipv4 --dry-run", &["would cut: 2"])?;
     all_work()?;
     exits(&site, 0, &(apply(&site, DENY)? + " --wait"), &[])?;
     [0, 2, 3, 4]

@@ -212,6 +212,18 @@ pub(super) fn blame(world: &World) -> Result<()> {
         site.tenant.apply(&[NICS[1].endpoint(labels)])?;
         ensure!(same(&path(code)?["since"], &latest()?), "a label change is not found");
     }
+    // The policy is older than the load balancer, so it never reversed this verdict.
+    let balancer = "addresses: [10.1.0.200], ports: [{protocol: udp, port: 80, targetPort: 5432}]";
+    site.tenant.apply(&[object(
+        "LoadBalancer",
+        "db",
+        &format!("{balancer}, backends: {{addresses: [{}]}}", NICS[1].addresses()[0]),
+    )])?;
+    let balanced = json(&site, 1, "trace @/one @/db udp/80")?["paths"][0].take();
+    ensure!(
+        balanced["reason"] == "policy" && balanced["since"].is_null(),
+        "{balanced}"
+    );
     site.ctl("fab1", "delete policy db")?;
     exits(
         &site,

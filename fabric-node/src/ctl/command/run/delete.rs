@@ -1,4 +1,4 @@
-//! `delete` of several objects. Each is one request, so an error leaves the rest.
+//! `delete` of several objects. Each is one request, so a dry run of all comes first.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -8,10 +8,18 @@ use overlay::manifest;
 use super::{Session, dry_run, enough, object_path, replicas};
 use crate::api::types::Deleted;
 use crate::api::types::error::{ApiError, Code};
+use crate::api::types::observe::{Flow, Flows};
+use crate::api::types::version::{NotAVersion, Precondition};
 use crate::ctl::args::{DeleteArgs, DeleteManyArgs, NamedArgs};
 use crate::ctl::command::files;
 use crate::ctl::error::Problem;
-use crate::ctl::output::tables;
+use crate::ctl::output::{observe, tables};
+
+/// A dry run lists cut connections for up to so many objects, since each costs a scan on every host.
+const PREVIEWED_MAX: usize = 32;
+
+/// An object, and the version that it must have.
+type Target = (NamedArgs, Option<Precondition>);
 
 impl<O: Write, E: Write> Session<'_, O, E> {
     pub(super) async fn delete(&mut self, args: DeleteArgs) -> Result<(), Problem> {
@@ -37,33 +45,59 @@ impl<O: Write, E: Write> Session<'_, O, E> {
     }
 
     pub(super) async fn delete_many(&mut self, args: DeleteManyArgs) -> Result<(), Problem> {
-        let mut all = Deleted::default();
-        let result = self.delete_each(&args, &mut all).await;
+        let (objects, mut all) = (objects(&args)?, Deleted::default());
+        if !args.dry_run && objects.len() > 1 {
+            let mut preview = Deleted::default();
+            self.delete_each(&args, &objects, true, &mut preview).await?;
+        }
+        let result = self.delete_each(&args, &objects, args.dry_run, &mut all).await;
         if result.is_ok() || !all.deleted.is_empty() {
             self.show(&all, |it| {
                 if args.dry_run {
-                    dry_run(&tables::deleted(it))
+                    dry_run(&tables::deleted(it)) + &it.cut.as_ref().map(observe::cut).unwrap_or_default()
                 } else {
                     tables::deleted(it)
                 }
             })?;
+            if let Some(cut) = &all.cut {
+                self.warn(&observe::gaps(&cut.coverage, cut.more))?;
+            }
+            if args.dry_run && objects.len() > PREVIEWED_MAX {
+                all.warnings.push(format!(
+                    "cut connections are not listed for more than {PREVIEWED_MAX} objects"
+                ));
+            }
+            if all.deleted.is_empty() {
+                all.warnings.push("none of these objects exists".into());
+            }
             self.warn(&all.warnings)?;
         }
         result
     }
 
-    async fn delete_each(&self, args: &DeleteManyArgs, all: &mut Deleted) -> Result<(), Problem> {
-        let (mut gone, preview) = (BTreeSet::new(), if args.dry_run { "&dry_run=true" } else { "" });
-        for object in objects(args)? {
-            let path = object_path(&object)?;
+    async fn delete_each(
+        &self,
+        args: &DeleteManyArgs,
+        objects: &[Target],
+        dry_run: bool,
+        all: &mut Deleted,
+    ) -> Result<(), Problem> {
+        let preview = match (dry_run, args.dry_run && objects.len() <= PREVIEWED_MAX) {
+            (false, _) => "",
+            (true, false) => "&dry_run=true",
+            (true, true) => "&dry_run=true&connections=true",
+        };
+        let mut gone = BTreeSet::new();
+        for (object, version) in objects {
+            let path = object_path(object)?;
             let send = async |cascade: bool| {
                 let path = format!("{path}?cascade={cascade}{}{preview}", replicas('&', args.replicas));
-                self.client.delete_if::<Deleted>(&path, args.only_if.as_ref()).await
+                self.client.delete_if::<Deleted>(&path, version.as_ref()).await
             };
             let answer = match send(args.cascade).await {
                 Err(Problem::Api(error)) if error.code == Code::NotFound && args.kind.is_none() => continue,
                 // A real run would have deleted these dependants already.
-                Err(Problem::Api(mut error)) if args.dry_run => {
+                Err(Problem::Api(mut error)) if dry_run && error.code == Code::Refused => {
                     error.details.retain(|it| !gone.contains(&it.message));
                     if !error.details.is_empty() {
                         return Err(error.into());
@@ -76,32 +110,57 @@ impl<O: Write, E: Write> Session<'_, O, E> {
                 .extend(answer.deleted.into_iter().filter(|it| gone.insert(it.clone())));
             all.warnings
                 .extend(answer.warnings.into_iter().filter(|it| gone.insert(it.clone())));
+            if let Some(cut) = answer.cut {
+                merge(all.cut.get_or_insert_default(), cut);
+            }
             all.replicated = answer.replicated;
-            enough(if args.dry_run { 0 } else { args.replicas }, answer.replicated)?;
+            enough(if dry_run { 0 } else { args.replicas }, answer.replicated)?;
         }
         Ok(())
     }
 }
 
+/// Adds the connections that `all` lacks.
+fn merge(all: &mut Flows, mut more: Flows) {
+    let ends = |it: &Flow| {
+        let [from, to] = [&it.source, &it.destination].map(|end| (end.address, end.port));
+        (it.domain.clone(), it.protocol.clone(), from, to)
+    };
+    let known = BTreeSet::from_iter(all.flows.iter().map(ends));
+    all.flows
+        .extend(more.flows.into_iter().filter(|it| !known.contains(&ends(it))));
+    all.more |= more.more;
+    all.coverage.partial |= more.coverage.partial;
+    all.coverage.unreachable.append(&mut more.coverage.unreachable);
+}
+
 /// In deletion order.
-fn objects(args: &DeleteManyArgs) -> Result<Vec<NamedArgs>, Problem> {
+fn objects(args: &DeleteManyArgs) -> Result<Vec<Target>, Problem> {
     let named = args.names.iter().filter_map(|name| {
-        Some(NamedArgs {
+        let object = NamedArgs {
             kind: args.kind?,
             name: name.clone(),
             domain: args.domain.clone(),
-        })
+        };
+        Some((object, args.only_if.clone()))
     });
     let mut objects = Vec::from_iter(named);
     for file in files::read(&args.files, args.recursive)? {
         let documents = manifest::parse(&file.source, &file.text)
             .map_err(|errors| ApiError::new(Code::InvalidManifest, errors[0].to_string()))?;
-        objects.extend(documents.into_iter().map(|it| NamedArgs {
-            kind: it.object.kind(),
-            name: it.object.name,
-            domain: Some(it.object.domain),
-        }));
+        for document in documents {
+            let version = document.version.as_deref().map(str::parse).transpose();
+            let version = version.map_err(|error: NotAVersion| {
+                ApiError::new(Code::InvalidManifest, format!("{}: {error}", file.source))
+            })?;
+            let object = NamedArgs {
+                kind: document.object.kind(),
+                name: document.object.name,
+                domain: Some(document.object.domain),
+            };
+            objects.push((object, version.map(|it| Precondition::Version(vec![it]))));
+        }
     }
-    objects.sort_by_key(|it| it.kind.info().deletion_order);
+    objects.sort_by_key(|(it, _)| it.kind.info().deletion_order);
     Ok(objects)
 }

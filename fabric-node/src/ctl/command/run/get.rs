@@ -49,7 +49,7 @@ impl<O: Write, E: Write> Session<'_, O, E> {
             }
             before
                 .keys()
-                .try_for_each(|it| writeln!(self.err, "{it} is no longer listed"))?;
+                .try_for_each(|it| writeln!(self.err, "{it} was deleted or no longer matches"))?;
         }
     }
 

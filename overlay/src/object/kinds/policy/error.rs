@@ -12,13 +12,13 @@ pub enum PolicyError {
     #[error("a priority is a number from 0 to 65535, not {0}")]
     Priority(u64),
     /// `to` in an ingress rule.
-    #[error("an ingress rule says with `from` who may connect; `to` belongs in an egress rule")]
+    #[error("ingress rules use `from`; `to` belongs in an egress rule")]
     ToInIngress,
     /// `from` in an egress rule.
-    #[error("an egress rule says with `to` whom to connect to; `from` belongs in an ingress rule")]
+    #[error("egress rules use `to`; `from` belongs in an ingress rule")]
     FromInEgress,
     /// Neither or both of the two forms of a peer.
-    #[error("a peer is either `selector` or `cidrs`; for anybody leave the whole field out")]
+    #[error("specify either `selector` or `cidrs`; omit the field to match any peer")]
     Peer,
     /// Not a protocol.
     #[error("a protocol is any, tcp, udp, sctp, icmp, icmpv6 or a number from 0 to 255, not {0}")]
@@ -30,7 +30,7 @@ pub enum PolicyError {
     #[error("`ports` is empty; leave it out for all ports")]
     NoPorts,
     /// Not a port and not a range.
-    #[error("a port is a number from 1 to 65535 or a range as 8000-8999, not {0:?}")]
+    #[error("a port is a number from 1 to 65535 or a range such as 8000-8999, not {0:?}")]
     Port(String),
     /// Two ranges have a port in common.
     #[error("{0} and {1} overlap")]

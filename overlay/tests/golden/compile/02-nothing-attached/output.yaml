@@ -6,7 +6,7 @@ alpha:
   hosts: {}
   conditions:
     Endpoint web:
-    - 'NotAttached: no host has it; attach it with `fabricctl endpoint attach`'
+    - 'NotAttached: it is not attached to any host; attach it with `fabricctl endpoint attach`'
 beta:
   domain: red, Allow
   networks: {}
@@ -15,7 +15,7 @@ beta:
   hosts: {}
   conditions:
     Endpoint web:
-    - 'NotAttached: no host has it; attach it with `fabricctl endpoint attach`'
+    - 'NotAttached: it is not attached to any host; attach it with `fabricctl endpoint attach`'
 gamma:
   domain: red, Allow
   networks: {}
@@ -24,4 +24,4 @@ gamma:
   hosts: {}
   conditions:
     Endpoint web:
-    - 'NotAttached: no host has it; attach it with `fabricctl endpoint attach`'
+    - 'NotAttached: it is not attached to any host; attach it with `fabricctl endpoint attach`'

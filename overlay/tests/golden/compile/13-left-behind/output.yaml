@@ -22,7 +22,7 @@ alpha:
     Endpoint odd:
     - 'AddressMissing: it has no address in fd00::/64; apply it again to give it one'
     - 'AddressOutside: 10.1.0.5 is in no subnet of network lan: it is not used; change spec.addresses'
-    - 'AddressUnusable: 10.0.0.1 is kept for its gateway (10.0.0.0/24): it is not used; change spec.addresses'
+    - 'AddressUnusable: 10.0.0.1 is the router address of its subnet (10.0.0.0/24): it is not used; change spec.addresses'
     Endpoint orphan:
     - 'NoNetwork: there is no network gone; apply it, or delete this endpoint'
     Endpoint unfilled:
@@ -39,7 +39,7 @@ beta:
     Endpoint odd:
     - 'AddressMissing: it has no address in fd00::/64; apply it again to give it one'
     - 'AddressOutside: 10.1.0.5 is in no subnet of network lan: it is not used; change spec.addresses'
-    - 'AddressUnusable: 10.0.0.1 is kept for its gateway (10.0.0.0/24): it is not used; change spec.addresses'
+    - 'AddressUnusable: 10.0.0.1 is the router address of its subnet (10.0.0.0/24): it is not used; change spec.addresses'
     Endpoint orphan:
     - 'NoNetwork: there is no network gone; apply it, or delete this endpoint'
     Endpoint unfilled:
@@ -56,7 +56,7 @@ gamma:
     Endpoint odd:
     - 'AddressMissing: it has no address in fd00::/64; apply it again to give it one'
     - 'AddressOutside: 10.1.0.5 is in no subnet of network lan: it is not used; change spec.addresses'
-    - 'AddressUnusable: 10.0.0.1 is kept for its gateway (10.0.0.0/24): it is not used; change spec.addresses'
+    - 'AddressUnusable: 10.0.0.1 is the router address of its subnet (10.0.0.0/24): it is not used; change spec.addresses'
     Endpoint orphan:
     - 'NoNetwork: there is no network gone; apply it, or delete this endpoint'
     Endpoint unfilled:

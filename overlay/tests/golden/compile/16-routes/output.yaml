@@ -56,7 +56,7 @@ alpha:
     Network gone:
     - 'NoVni: it has no VNI; apply it again to give it one'
     Endpoint out-2:
-    - 'NotAttached: no host has it; attach it with `fabricctl endpoint attach`'
+    - 'NotAttached: it is not attached to any host; attach it with `fabricctl endpoint attach`'
     Router core:
     - 'HopMissing: 10.0.1.66, a next hop to 192.168.5.0/24, is the address of no attached endpoint in its networks: it is not used; attach that endpoint or change spec.routes'
     - 'HopMissing: 10.0.1.9, a next hop to 0.0.0.0/0, is the address of no attached endpoint in its networks: it is not used; attach that endpoint or change spec.routes'
@@ -123,7 +123,7 @@ beta:
     Network gone:
     - 'NoVni: it has no VNI; apply it again to give it one'
     Endpoint out-2:
-    - 'NotAttached: no host has it; attach it with `fabricctl endpoint attach`'
+    - 'NotAttached: it is not attached to any host; attach it with `fabricctl endpoint attach`'
     Router core:
     - 'HopMissing: 10.0.1.66, a next hop to 192.168.5.0/24, is the address of no attached endpoint in its networks: it is not used; attach that endpoint or change spec.routes'
     - 'HopMissing: 10.0.1.9, a next hop to 0.0.0.0/0, is the address of no attached endpoint in its networks: it is not used; attach that endpoint or change spec.routes'

@@ -6,9 +6,9 @@ alpha:
   hosts: {}
   conditions:
     Endpoint app:
-    - 'NotAttached: no host has it; attach it with `fabricctl endpoint attach`'
+    - 'NotAttached: it is not attached to any host; attach it with `fabricctl endpoint attach`'
     Endpoint web:
-    - 'NotAttached: no host has it; attach it with `fabricctl endpoint attach`'
+    - 'NotAttached: it is not attached to any host; attach it with `fabricctl endpoint attach`'
 beta:
   domain: red, Allow
   networks:
@@ -38,9 +38,9 @@ beta:
     - 192.0.2.3
   conditions:
     Endpoint app:
-    - 'NotAttached: no host has it; attach it with `fabricctl endpoint attach`'
+    - 'NotAttached: it is not attached to any host; attach it with `fabricctl endpoint attach`'
     Endpoint web:
-    - 'NotAttached: no host has it; attach it with `fabricctl endpoint attach`'
+    - 'NotAttached: it is not attached to any host; attach it with `fabricctl endpoint attach`'
 gamma:
   domain: red, Allow
   networks:
@@ -70,6 +70,6 @@ gamma:
     - 192.0.2.2
   conditions:
     Endpoint app:
-    - 'NotAttached: no host has it; attach it with `fabricctl endpoint attach`'
+    - 'NotAttached: it is not attached to any host; attach it with `fabricctl endpoint attach`'
     Endpoint web:
-    - 'NotAttached: no host has it; attach it with `fabricctl endpoint attach`'
+    - 'NotAttached: it is not attached to any host; attach it with `fabricctl endpoint attach`'
