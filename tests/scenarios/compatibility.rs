@@ -76,13 +76,15 @@ fn text(path: &Path) -> Result<&str> {
     path.to_str().context("the path is not UTF-8")
 }
 
-/// Fails unless `current` has every field and list item of `recorded`. Additions are compatible.
+/// Fails unless `current` has every field and list item of `recorded`. Additions and reworded messages are compatible.
 fn includes(current: &Value, recorded: &Value) -> Result<()> {
     match (current, recorded) {
         (Value::Object(current), Value::Object(recorded)) => {
             for (key, value) in recorded {
                 let found = current.get(key).with_context(|| format!("{key} is missing"))?;
-                includes(found, value).with_context(|| key.clone())?;
+                if key != "message" || !found.is_string() {
+                    includes(found, value).with_context(|| key.clone())?;
+                }
             }
         }
         (Value::Array(items), Value::Array(recorded)) => {

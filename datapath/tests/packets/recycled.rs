@@ -48,6 +48,7 @@ fn a_decision_for_another_flow_is_not_followed() {
             ] {
                 if (Flow {
                     told: own.told,
+                    count: own.count,
                     ..taken
                 }) == own
                 {

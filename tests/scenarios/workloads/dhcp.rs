@@ -1,6 +1,7 @@
 //! DHCPv4, DHCPv6 and router advertisements, with dhclient, udhcpc and dhcpcd. All domains deny by default.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use fabric_tests::capture::Capture;
 use fabric_tests::deadline::eventually;
 use fabric_tests::lab::Lab;
 use fabric_tests::sandbox::{Sandbox, contains, lacks};
@@ -77,6 +78,29 @@ fn start_dhclient(vm: &Vm<'_>, family: u8) -> Result<Sandbox> {
 fn start_udhcpc(vm: &Vm<'_>, flags: &str) -> Result<Sandbox> {
     let script = format!("busybox udhcpc -f -i eth0 -s /etc/hook {flags} & read line; kill -USR1 $!; wait");
     Sandbox::start(&vm.netns.name, &[("hook", UDHCPC_SCRIPT)], &script)
+}
+
+/// Checks on the wire that udhcpc's unicast renewal is answered, and returns its log. The log cannot show that: udhcpc sends from
+/// a temporary socket, loses a reply that arrives before it has closed that socket, and then broadcasts.
+fn renew(vm: &Vm<'_>, client: &Sandbox) -> Result<String> {
+    let capture = Capture::start(&vm.netns.name, "eth0")?;
+    client.resume()?;
+    let log = client.logs(&["done renew 10.1.0.12\n"])?;
+    eventually("a reply to every request", || {
+        let [unicast, requests, replies] = [
+            "dst host 10.1.0.1 and udp dst port 67",
+            "udp dst port 67",
+            "udp src port 67",
+        ]
+        .map(|it| capture.so_far(it));
+        let (requests, replies) = (requests?, replies?);
+        ensure!(
+            !unicast?.is_empty() && requests.len() == replies.len(),
+            "{requests:?} {replies:?}"
+        );
+        Ok(())
+    })?;
+    Ok(log)
 }
 
 fn shows(vm: &Vm<'_>, arguments: &str, texts: &[&str]) -> Result<()> {
@@ -170,11 +194,7 @@ fn renewal(lab: &Lab) -> Result<()> {
         "siaddr=10.1.0.69\n",
     ])?;
     vm.relocate("fab1", "fab2")?;
-    client.resume()?;
-    lacks(
-        &client.logs(&["done renew 10.1.0.12\n"])?,
-        &["NAK", "broadcasting renew"],
-    )
+    lacks(&renew(&vm, &client)?, &["NAK"])
 }
 
 fn no_router(lab: &Lab) -> Result<()> {
@@ -183,9 +203,7 @@ fn no_router(lab: &Lab) -> Result<()> {
     let vm = Vm::unconfigured(tenant, CLIENT, "fab1")?;
     let client = start_udhcpc(&vm, "-O search -O staticroutes")?;
     client.logs(&["done bound 10.1.0.12\n", "dns=10.1.0.53\n"])?;
-    client.resume()?;
-    let log = client.logs(&["done renew 10.1.0.12\n"])?;
-    lacks(&log, &["router=", "staticroutes=", ".internal", "broadcasting renew"])?;
+    lacks(&renew(&vm, &client)?, &["router=", "staticroutes=", ".internal"])?;
     shows(&vm, "-6 address show -tentative", &["fe80::"])?;
     start_dhclient(&vm, 6)?.logs(&["new_ip6_address=fd01::c\n", "nameserver fd01::53\n"])?;
     shows(&vm, "-6 route", &["fd01::/64 dev eth0"])?;
