@@ -170,6 +170,7 @@ impl Datapath {
         };
         let kept = self.ports.kept.entry(wanted.domain.clone()).or_default();
         let ready = workbench.ready_all(wanted, kept).await;
+        self.ports.outdated.remove(&wanted.domain);
         if kept.is_empty() {
             self.ports.kept.remove(&wanted.domain);
         }

@@ -46,7 +46,10 @@ impl Datapath {
         let here = self.here.remove(domain).ok_or_else(whole)?;
         let wanted = with_stations(change, here);
         let numbers = self.assign(&wanted)?;
-        let untouched = self.untouched_ports(&wanted).filter(|_| !change.stations.is_empty());
+        // A change of nothing asks for a check of the ports.
+        let is_empty = change.stations.is_empty() && change.endpoints.is_empty() && change.previous_rules.is_none();
+        let needs_check = is_empty || self.ports.outdated.contains(domain);
+        let untouched = self.untouched_ports(&wanted).filter(|_| !needs_check);
         let is_untouched = untouched.is_some();
         let (interfaces, ports) = match untouched {
             Some(ports) => ports,

@@ -102,6 +102,9 @@ impl Datapath {
             };
             self.refresh.settled = Instant::now() + rest;
         }
+        if self.refresh.changed {
+            self.ports.outdated = self.ports.kept.keys().cloned().collect();
+        }
         std::mem::take(&mut self.refresh.changed)
     }
 

@@ -42,6 +42,8 @@ pub enum PortState {
 pub(crate) struct Ports {
     pub(crate) kept: BTreeMap<DomainName, KeptPorts>,
     pub(crate) watch: Watch,
+    /// Domains whose ports must be checked in their next change, because an interface or a namespace changed.
+    pub(crate) outdated: BTreeSet<DomainName>,
 }
 
 /// A port that was made ready, and all that can be seen of it from outside its namespace.

@@ -363,3 +363,35 @@ fn a_change_of_a_domain_without_local_networks_needs_no_full_apply() {
     assert_eq!(a.change(&change).operations, 0);
     assert!(a.domains().is_empty());
 }
+
+/// The next hops of routes are part of every change of their domain.
+#[test]
+fn a_replaced_tap_is_attached_by_a_change_of_other_stations() {
+    if !privileged("a_replaced_tap_is_attached_by_a_change_of_other_stations") {
+        return;
+    }
+    let (a, b) = two_hosts(true, false);
+    a.namespace.must("ip tuntap add dev tap0 mode tap");
+    let (vm, hop) = (
+        Workload::on_interface("vm", 1, &a, "tap0"),
+        Workload::on_interface("hop", 2, &b, "tap0"),
+    );
+    let mut forwarding = domain("red", 100, &[&vm, &hop], &a, &[&b]);
+    a.program(&forwarding);
+    let stations = std::mem::take(&mut forwarding.stations).into_iter();
+    let change = Change {
+        forwarding,
+        endpoints: [label("hop")].into(),
+        stations: stations
+            .filter(|(_, it)| it.endpoint == label("hop"))
+            .map(|(key, it)| (key, Some(it)))
+            .collect(),
+        previous_rules: None,
+    };
+    a.namespace.must("ip link delete tap0");
+    a.namespace.must("ip tuntap add dev tap0 mode tap");
+    eventually("the new tap has the programs", || {
+        a.change(&change);
+        !a.programs("tap0").is_empty()
+    });
+}
