@@ -81,13 +81,19 @@ sandbox() {
     netns=/proc/$(on 1 'systemctl show -P MainPID container')/ns/net
     eventually 1 "fabricctl endpoint attach blue/web-1 --netns $netns"
     # Reads the tap, as a virtual machine would, until the container's ping arrives.
-    on 1 "nsenter --net=$netns ping -w 300 -p c0ffee 10.0.0.12 >/dev/null 2>&1 &"
+    on 1 "nsenter --net=$netns ping -w 900 -p c0ffee 10.0.0.12 >/dev/null 2>&1 &"
     expect 2 "timeout 300 python3 -c '
 import fcntl, os, struct
 TUNSETIFF, IFF_TAP = 0x400454CA, 2
 tap = os.open(\"/dev/net/tun\", os.O_RDWR)
 fcntl.ioctl(tap, TUNSETIFF, struct.pack(\"16sH22x\", b\"tap0\", IFF_TAP))
 while bytes.fromhex(\"c0ffee\" * 4) not in os.read(tap, 2048): pass'"
+    # A chain loads programs at run time, and a capture opens a packet socket.
+    eventually 1 "echo '{kind: Chain, domain: blue, name: mark, spec: {appliesTo: {},
+        steps: [{function: builtin/dscp-mark, config: {dscp: 10}}]}}' | fabricctl apply --wait -f -"
+    reports 1 'get chain blue/mark' '.status.steps[0] | .packets > 0 and .failures == 0'
+    eventually 1 "fabricctl capture blue/web-1 -c 1 -w - | LC_ALL=C grep -aqP '\xc0\xff\xee'"
+    expect 1 'fabricctl delete chain blue/mark'
     expect 1 'fabricctl endpoint detach blue/web-1'
     expect 2 'fabricctl endpoint detach blue/web-2'
     expect 1 '! journalctl -u fabric-node | grep -Ei "read-only|not permitted|permission denied"'
