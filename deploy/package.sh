@@ -25,6 +25,7 @@ stage() {
     local share=$tree/share program section
     install -D -t "$tree/bin" "$bin/fabric-node" "$bin/fabricctl"
     install -D -t "$tree/lib/cni" "$bin/fabric-cni"
+    install -D "$bin/fabric-netavark" "$tree/libexec/netavark/fabric"
     install -D "$repo/deploy/libvirt/hook.sh" "$tree/lib/fabric/libvirt-hook"
     install -D -m 644 -t "$tree/lib/systemd/system" "$repo/deploy/systemd/fabric-node.service"
     install -D -m 644 -t "$doc/guide" "$repo"/deploy/guide/*.{md,png} "$repo"/datapath/{CARRIERS,DROPS,TABLES}.md \
@@ -99,8 +100,9 @@ if [[ -z ${FABRIC_BIN:-} ]]; then
     "$repo/deploy/setup.sh"
     (use_toolchain && cargo build --manifest-path "$repo/Cargo.toml" --release --locked -p fabric-node)
 fi
-[[ -x $bin/fabric-node && -x $bin/fabricctl && -x $bin/fabric-cni ]] ||
-    die "'$bin' does not contain fabric-node, fabricctl and fabric-cni"
+for program in fabric-node fabricctl fabric-cni fabric-netavark; do
+    [[ -x $bin/$program ]] || die "'$bin' does not contain $program"
+done
 
 : "${SOURCE_DATE_EPOCH:=$(git -C "$repo" log -1 --format=%ct 2>/dev/null || date +%s)}"
 export SOURCE_DATE_EPOCH

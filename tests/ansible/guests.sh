@@ -132,7 +132,8 @@ remove_and_purge() {
     expect 2 'test -s /var/lib/fabric/node.key && test -s /var/lib/fabric/store.redb'
     expect 2 'dpkg --install /var/cache/fabric/fabric-node.deb'
     pings 1 2
-    expect 2 'dpkg --purge fabric-node && test ! -e /var/lib/fabric && test ! -e /etc/fabric'
+    expect 2 'touch /var/log/fabric/flows.jsonl'
+    expect 2 'dpkg --purge fabric-node && test ! -e /var/lib/fabric && test ! -e /etc/fabric && test ! -e /var/log/fabric'
 }
 
 isolate

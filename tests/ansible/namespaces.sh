@@ -13,7 +13,7 @@ prepare() {
     # Symbols are a third of a debug build, and every host copies, unpacks and hashes the programs.
     if [[ -z ${FABRIC_LONG:-} ]]; then
         bin=$work/bin
-        install -D --strip -t "$bin" "$FABRIC_BIN"/{fabric-node,fabricctl,fabric-cni}
+        install -D --strip -t "$bin" "$FABRIC_BIN"/{fabric-node,fabricctl,fabric-cni,fabric-netavark}
     fi
     FABRIC_BIN=$bin "$repo/deploy/package.sh" --no-deb --fast --out "$work" >/dev/null
 }
@@ -29,7 +29,7 @@ install_twice() {
     printed 'Join with the token'
     ! grep -F fabric1. "$work/output" || fail "the output contains a token"
     expect 1 'fabricctl token create | grep -F fabric1.'
-    expect 1 'test -x /etc/libvirt/hooks/qemu.d/fabric && test -x /usr/lib/cni/fabric-cni'
+    expect 1 'test -x /etc/libvirt/hooks/qemu.d/fabric && test -x /usr/lib/cni/fabric-cni && test -x /usr/libexec/netavark/fabric'
     reports 3 status '.node.name == "host3" and .peers.live == 2 and (.cluster.anchors | length) == 3'
     play site
     unchanged
