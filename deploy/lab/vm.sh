@@ -71,11 +71,12 @@ after_vm() {
     exit "$status"
 }
 
-# Prints the directory of Debian's cloud kernel, unpacked in the cache that tests/kernels uses too.
+# vm_kernel [METAPACKAGE]: prints the directory of a Debian kernel, unpacked in the cache that tests/kernels uses too.
+# shellcheck disable=SC2120 # tests/nics passes the argument
 vm_kernel() {
-    local name dir
-    name=$(apt-cache depends linux-image-cloud-amd64 | awk '$1 == "Depends:" && $2 ~ /^linux-image-/ { print $2 }')
-    [[ -n $name ]] || die "apt does not know linux-image-cloud-amd64; run apt-get update"
+    local meta=${1:-linux-image-cloud-amd64} name dir
+    name=$(apt-cache depends "$meta" | awk '$1 == "Depends:" && $2 ~ /^linux-image-/ { print $2 }')
+    [[ -n $name ]] || die "apt does not know $meta; run apt-get update"
     dir=$(realpath -m "${FABRIC_KERNELS:-${CARGO_TARGET_DIR:-$repo/target}/kernels}/$name")
     if [[ ! -e $dir/complete ]]; then
         say "downloading $name"

@@ -1,0 +1,22 @@
+#!/bin/busybox sh
+# shellcheck shell=dash
+# The guests' init. Runs each line from the second serial port as a command, and replies with its output and exit status.
+/bin/busybox mount -t proc proc /proc
+mkdir -p /sys /run /tmp /var
+ln -s /run /var/run
+mount -t sysfs sysfs /sys
+mount -t devtmpfs dev /dev
+mount -t bpf bpf /sys/fs/bpf
+mount -t tmpfs tmpfs /run
+depmod
+for module in /lib/modules/*/*.ko; do modprobe "$(basename "$module" .ko)"; done
+exec <>/dev/ttyS1 >&0
+stty raw -echo
+echo ready >/dev/console
+while read -r command; do
+    timeout 600 sh -ec "$command" </dev/null >/tmp/output 2>&1
+    status=$?
+    cat /tmp/output
+    rm /tmp/output
+    printf '\0%s\n' "$status"
+done
