@@ -8,7 +8,7 @@ source "$repo/deploy/lab/say.sh"
 # shellcheck source=deploy/lab/toolchain.sh
 source "$repo/deploy/lab/toolchain.sh"
 
-readonly PREVIOUS=cfdc837273c1c62623b65148d904e754baa4729b
+readonly PREVIOUS=95e20c038fd7b037cf904311e7e933e29c2961c3
 
 main() {
     local target=${CARGO_TARGET_DIR:-$repo/target} folder

@@ -42,6 +42,29 @@ apply <<<'{kind: Endpoint, domain: red, name: vm, spec: {network: lan, labels: {
 fabricctl endpoint attach red/vm --interface port0
 fabricctl delete endpoint db-1 -d blue
 
+# A signed function in a chain, and a container behind it.
+signer=$(fabricctl function keygen author.key)
+fabricctl function new gate --lang c
+fabricctl function build gate
+fabricctl function sign gate/gate.fpk --key author.key
+cp gate/gate.fpk "$out"
+apply <<EOF
+{kind: Domain, name: signed, spec: {defaultPolicy: allow, trustedSigners: ["$signer"]}}
+---
+{kind: Network, domain: signed, name: lan, spec: {subnets: [10.0.0.0/24]}}
+---
+{kind: Endpoint, domain: signed, name: client, spec: {network: lan, labels: {app: client}}}
+EOF
+fabricctl function push signed/gate gate/gate.fpk
+apply <<<'{kind: Chain, domain: signed, name: guard, spec: {appliesTo: {matchLabels: {app: client}}, direction: egress,
+    steps: [{function: gate, config: {port: 8000}}]}}'
+ip netns add release-container
+CNI_COMMAND=ADD CNI_CONTAINERID=0123456789abcdef CNI_IFNAME=eth0 CNI_NETNS=/run/netns/release-container CNI_ARGS=IP=10.0.0.77 \
+    fabric-cni <<<'{"cniVersion": "1.0.0", "name": "signed", "type": "fabric-cni", "domain": "signed", "network": "lan"}'
+for plural in $(get /v1/kinds | jq -r '.[].plural'); do
+    get "/v1/objects/$plural" | jq -e 'length > 0'
+done
+
 # The state of a deletion changes when its tombstone is garbage-collected.
 {
     get /v1/kinds | jq -r '"/v1/objects/" + .[].plural'

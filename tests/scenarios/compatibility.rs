@@ -1,6 +1,8 @@
 //! What each release stored and offered still works. `tests/releases/record.sh` records the fixtures.
 
 use std::fs;
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
@@ -8,19 +10,21 @@ use anyhow::{Context as _, Result, ensure};
 use fabric_tests::api;
 use fabric_tests::deadline::{DEADLINE, eventually};
 use fabric_tests::lab::{repository, tested};
-use fabric_tests::netns::{Netns, command, run};
+use fabric_tests::netns::{Netns, command, inside, run};
 use fabric_tests::peer::Peer;
 use fabric_tests::scenario::{on, step};
 use serde_json::Value;
 
-const RELEASES: [&str; 1] = ["cfdc837"];
+const RELEASES: [&str; 2] = ["cfdc837", "95e20c0"];
+/// The namespace of the recorded container. Without it the daemon would delete the endpoint.
+const CONTAINER: &str = "release-container";
 
 pub(crate) fn main() -> ExitCode {
     on(
         "compatibility",
-        || RELEASES.into_iter().map(Release::open).collect::<Result<Vec<_>>>(),
+        Releases::open,
         vec![
-            step("data_directory_opens_with_objects_and_history", |all: &Vec<Release>| {
+            step("data_directory_opens_with_objects_and_history", |all: &Releases| {
                 all.iter().try_for_each(data_directory)
             }),
             step("backup_restores_every_object", |all| all.iter().try_for_each(backup)),
@@ -31,8 +35,29 @@ pub(crate) fn main() -> ExitCode {
             step("compiled_function_still_filters_packets", |all| {
                 all.iter().try_for_each(function)
             }),
+            step("signed_package_still_guards_a_container", |all| {
+                let mut releases = all.iter().skip(1);
+                releases.try_for_each(|release| package(release, &all.container))
+            }),
         ],
     )
+}
+
+struct Releases {
+    all: Vec<Release>,
+    container: Netns,
+}
+
+impl Releases {
+    fn open() -> Result<Self> {
+        let container = Netns::make(CONTAINER)?;
+        let all = RELEASES.into_iter().map(Release::open).collect::<Result<_>>()?;
+        Ok(Self { all, container })
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &Release> {
+        self.all.iter()
+    }
 }
 
 /// This build's daemon, running on a release's data directory.
@@ -180,4 +205,30 @@ fn function(release: &Release) -> Result<()> {
         .json(&["function", "load", "red/small", "--hook", "packet", text(&object)?])?;
     ensure!(ping("1200").is_err(), "the function did not drop a large packet");
     ping("100").map(drop)
+}
+
+/// The stored package resets connections to port 8000, and its file can be pushed again.
+fn package(release: &Release, container: &Netns) -> Result<()> {
+    let (node, client) = (&release.node, Netns::make(format!("{}-client", release.host.name))?);
+    node.json(&["endpoint", "attach", "signed/client", "--netns", &client.name])?;
+    let listen = |port| inside(&container.name, || Ok(TcpListener::bind(("0.0.0.0", port))?));
+    let _listeners = (listen(8000)?, listen(8001)?);
+    let connect = |port| {
+        let server = SocketAddr::from(([10, 0, 0, 77], port));
+        inside(&client.name, || Ok(TcpStream::connect_timeout(&server, DEADLINE)))
+    };
+    let guarded = || {
+        eventually("the chain passes port 8001", || Ok(connect(8001)??))?;
+        let refused = connect(8000)?.map_err(|error| error.kind());
+        ensure!(matches!(refused, Err(ErrorKind::ConnectionRefused)), "{refused:?}");
+        Ok(())
+    };
+    guarded()?;
+    node.json(&[
+        "function",
+        "push",
+        "signed/again",
+        text(&release.fixtures.join("gate.fpk"))?,
+    ])?;
+    guarded()
 }
