@@ -12,6 +12,8 @@ source "$here/lab/toolchain.sh"
 readonly BPF_LINKER=0.13.0
 readonly CARGO_DENY=0.20.2
 readonly CARGO_DEB=3.8.0
+readonly NETAVARK=1.17.2
+readonly PODMAN=5.8.2
 
 usage() {
     cat <<'USAGE'
@@ -19,6 +21,8 @@ usage: setup.sh [--for GROUP]…
   lab      always installed: the compilers, and the tools of deploy/lab.sh
   vm       for deploy/lab.sh vm: QEMU, BusyBox
   libvirt  for tests/libvirt: the group vm, libvirtd without its system service
+  nics     for tests/nics: the group vm, Wireshark, ethtool
+  runtimes for tests/runtimes: containerd; in ~/.cache/fabric/runtimes, netavark and, if micromamba is on the path, Podman 5
   package  for deploy/package.sh: cargo-deb
   ansible  for tests/ansible: ansible-core and linters from PyPI, in ~/.cache/fabric/python
   tests    for tests/run.sh: the groups ansible and vm, Wireshark, Open vSwitch, etcd, DHCP and DNS tools, keepalived,
@@ -38,6 +42,8 @@ readonly -a TESTS=(tcpdump tshark ethtool openvswitch-switch etcd-server bpftool
 readonly -a BENCH=(iperf3 sockperf ethtool bpftool dnsperf dnsmasq-base)
 readonly -a VM=(qemu-system-x86 busybox-static cpio)
 readonly -a LIBVIRT=(libvirt-daemon libvirt-clients libxml2-utils)
+readonly -a NICS=(tshark ethtool)
+readonly -a RUNTIMES=(containerd runc busybox-static bind9-dnsutils)
 readonly -a PACKAGE=(dpkg-dev)
 readonly -a ANSIBLE=(python3-venv shellcheck)
 readonly -a LONG=(ansible-core lintian qemu-system-x86 mmdebstrap e2fsprogs openssh-client)
@@ -142,6 +148,22 @@ install_python_tools() {
     cp "$requirements" "$venv/"
 }
 
+# Debian 12's Podman and netavark are too old for plugins.
+install_netavark() {
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/runtimes
+    if command -v micromamba >/dev/null; then
+        ! compgen -G "$prefix/conda-meta/podman-$PODMAN-*" >/dev/null || return 0
+        say "installing Podman $PODMAN and netavark $NETAVARK from conda-forge in $prefix"
+        rm -rf "$prefix"
+        quietly "$log" retry 3 micromamba create -y -p "$prefix" --override-channels -c conda-forge \
+            "podman=$PODMAN" "netavark=$NETAVARK" || die "Podman cannot be installed"
+    elif [[ ! -x $prefix/bin/netavark && ! -x $prefix/bin/podman ]]; then
+        say "building netavark $NETAVARK (some minutes)"
+        quietly "$log" retry 3 cargo install netavark --version "$NETAVARK" --locked --debug --bin netavark --root "$prefix" ||
+            die "netavark cannot be built"
+    fi
+}
+
 install_console_tools() {
     local console=${here%/*}/fabric-node/console
     ! cmp -s "$console/package-lock.json" "$console/node_modules/.installed" || return 0
@@ -157,11 +179,11 @@ main() {
             --for)
                 need_value "$@"
                 case $2 in
-                    lab | vm | package | ansible | bench) groups[$2]=1 ;;
-                    libvirt) groups+=([libvirt]=1 [vm]=1) ;;
+                    lab | vm | runtimes | package | ansible | bench) groups[$2]=1 ;;
+                    libvirt | nics) groups+=(["$2"]=1 [vm]=1) ;;
                     tests) groups+=([tests]=1 [ansible]=1 [vm]=1) ;;
                     long) groups+=([long]=1 [ansible]=1 [package]=1) ;;
-                    *) usage_error "--for takes lab, vm, libvirt, package, ansible, tests, long or bench" ;;
+                    *) usage_error "--for takes lab, vm, libvirt, nics, runtimes, package, ansible, tests, long or bench" ;;
                 esac
                 shift 2
                 ;;
@@ -188,8 +210,13 @@ main() {
         mask_units keepalived keepalived.service
         mask_units podman podman.{service,socket} podman-auto-update.{service,timer} podman-restart.service
     fi
+    if [[ -n ${groups[runtimes]:-} ]]; then
+        packages+=("${RUNTIMES[@]}")
+        mask_units containerd containerd.service
+    fi
     [[ -z ${groups[vm]:-} ]] || packages+=("${VM[@]}")
     [[ -z ${groups[libvirt]:-} ]] || packages+=("${LIBVIRT[@]}")
+    [[ -z ${groups[nics]:-} ]] || packages+=("${NICS[@]}")
     [[ -z ${groups[bench]:-} ]] || packages+=("${BENCH[@]}")
     [[ -z ${groups[package]:-} ]] || packages+=("${PACKAGE[@]}")
     [[ -z ${groups[ansible]:-} ]] || packages+=("${ANSIBLE[@]}")
@@ -200,6 +227,7 @@ main() {
     link_debian_rustc
     [[ -z ${groups[package]:-} ]] || install_cargo_deb
     [[ -z ${groups[ansible]:-} ]] || install_python_tools
+    [[ -z ${groups[runtimes]:-} ]] || install_netavark
     [[ -z ${groups[vm]:-} ]] || fetch_package_lists
     if [[ -n ${groups[tests]:-} ]]; then
         install_lints

@@ -48,7 +48,7 @@ select_stages() {
         suites[$name]=$flag
     done < <(list_suites)
     ((${#suites[@]})) || die "cargo lists no test suite"
-    all+=(doc "${BACKGROUND[@]}" scenarios demo console ${FABRIC_LONG:+openapi libvirt guests})
+    all+=(doc "${BACKGROUND[@]}" scenarios demo console ${FABRIC_LONG:+openapi libvirt runtimes nics guests})
     selected=()
     for name in "${all[@]}"; do
         if [[ -z $1 || $1 == "$name" || $1 == "${name%/*}" ]] || { [[ $1 == lint ]] && is_lint "$name"; }; then
@@ -65,7 +65,7 @@ run_build() {
     local -A flags=()
     for name in "${selected[@]}"; do
         [[ -z ${suites[$name]:-} ]] || flags[${suites[$name]}]=1
-        [[ ! $name =~ ^(scenarios|demo|console|ansible|openapi|libvirt|guests)$ ]] || daemon=yes
+        [[ ! $name =~ ^(scenarios|demo|console|ansible|openapi|libvirt|runtimes|nics|guests)$ ]] || daemon=yes
     done
     # Cargo builds a crate's programs along with any of its integration tests.
     [[ -z $daemon ]] || flags[--test=process]=1
@@ -95,6 +95,8 @@ run_console() { privileged tests/console.sh; }
 run_ansible() { privileged tests/ansible/namespaces.sh; }
 run_openapi() { privileged tests/openapi/run.sh; }
 run_libvirt() { privileged tests/libvirt/run.sh; }
+run_runtimes() { privileged tests/runtimes/run.sh; }
+run_nics() { privileged tests/nics/run.sh; }
 run_guests() { privileged tests/ansible/guests.sh; }
 run_kernels() { tests/kernels/run.sh "${kernel_flags[@]}"; }
 

@@ -1,6 +1,7 @@
 #!/bin/busybox sh
 # shellcheck shell=dash
-# The guests' init. Runs each line from the second serial port as a command, and replies with its output and exit status.
+# The guests' init. Runs each line from a virtio port as a command, and replies with its output and exit status.
+# An emulated UART loses input under load.
 /bin/busybox mount -t proc proc /proc
 mkdir -p /sys /run /tmp /var
 ln -s /run /var/run
@@ -10,8 +11,8 @@ mount -t bpf bpf /sys/fs/bpf
 mount -t tmpfs tmpfs /run
 depmod
 for module in /lib/modules/*/*.ko; do modprobe "$(basename "$module" .ko)"; done
-exec <>/dev/ttyS1 >&0
-stty raw -echo
+until port=$(ls /dev/vport*p1); do sleep 0.1; done
+exec <>"$port" >&0
 echo ready >/dev/console
 while read -r command; do
     timeout 600 sh -ec "$command" </dev/null >/tmp/output 2>&1

@@ -10,7 +10,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/../ansible/harness.sh"
 source "$repo/deploy/lab/vm.sh"
 
 readonly -a CARDS=(virtio-net-pci e1000e)
-readonly -a MODULES=(e1000e veth sch_ingress cls_bpf udp_tunnel ip6_udp_tunnel vxlan)
+readonly -a MODULES=(virtio_console e1000e veth sch_ingress cls_bpf udp_tunnel ip6_udp_tunnel vxlan)
 readonly -a OFFLOADS=(rx-checksumming tx-checksumming tx-tcp-segmentation tx-tcp6-segmentation generic-segmentation-offload
     generic-receive-offload)
 # BusyBox's shell prefers its own `ip` to one in PATH.
@@ -61,7 +61,8 @@ boot() {
     mkfifo "$vm/$n".{in,out}
     qemu-system-x86_64 -accel tcg -cpu qemu64,+rdrand -m 1024 -nodefaults -display none -no-reboot "${nics[@]}" \
         -kernel "$work/vmlinuz" -initrd "$work/initrd" -append "$VM_KERNEL_OPTIONS hostname=host$n" \
-        -serial "file:$vm/console$n" -serial "pipe:$vm/$n" 2>"$vm/qemu$n" &
+        -serial "file:$vm/console$n" -chardev "pipe,id=shell,path=$vm/$n" -device virtio-serial-pci \
+        -device virtserialport,chardev=shell 2>"$vm/qemu$n" &
     guests+=("$!")
 }
 
