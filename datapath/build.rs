@@ -31,7 +31,12 @@ const FUNCTIONS_IN_C: [&str; 13] = [
     "refused/large",
 ];
 /// What the packet tests load besides.
-const TESTS_IN_C: [&str; 3] = ["tests/packets/clock", "tests/packets/linear", "tests/packets/picky"];
+const TESTS_IN_C: [&str; 4] = [
+    "tests/packets/clock",
+    "tests/packets/linear",
+    "tests/packets/picky",
+    "tests/packets/scripted",
+];
 const SETUP: &str = "run deploy/setup.sh, which installs it";
 
 fn main() -> Result<()> {
@@ -48,6 +53,7 @@ fn main() -> Result<()> {
         "tests/packets/clock.c",
         "tests/packets/linear.c",
         "tests/packets/picky.c",
+        "tests/packets/scripted.c",
         "build.rs",
     ] {
         println!("cargo:rerun-if-changed={}", manifest.join(path).display());

@@ -40,7 +40,8 @@ spec:
   #unknownUnicast: drop
 
   # The rest needs cluster version 4; see deploy/guide/workloads.md.
-  # DHCPv4, DHCPv6 and router advertisements. Off without it. All keys but `enabled` are optional.
+  # DHCPv4, DHCPv6 and router advertisements. Off without it. All keys are optional. `defaultRoute: false`, for a
+  # guest's second network, needs cluster version 7.
   #dhcp: { enabled: true, dnsServers: [10.0.0.53], ntpServers: [10.0.0.123], nextServer: 10.0.0.69, bootFile: pxelinux.0 }
 
   # A resolver at each subnet's first address. Off without it. Up to 4 forwarders and 256 records.
@@ -81,6 +82,9 @@ spec:
   # With false it may use any MAC and IP address that no other endpoint has, as a bridge to physical machines does.
   #portSecurity: true
 
+  # Up to 32 further DNS names, which several endpoints may share. Needs cluster version 7.
+  #aliases: [www]
+
   # Written by fabric-cni, whose garbage collection deletes only endpoints that have it.
   #container: { node: g5qyputdffj5, id: 3f1c9a7be204, interface: eth0, network: example }
 ---
@@ -116,6 +120,9 @@ kind: SecurityPolicy
 domain: example
 name: web
 spec:
+  # Needs cluster version 7.
+  #description: Protects the web servers
+
   # 0 to 65535. Policies are evaluated by descending priority, then by name.
   #priority: 1000
 

@@ -15,7 +15,7 @@ use crate::api::types::moment::Moment;
 use crate::api::types::version::Precondition;
 use crate::api::types::{Apply, Attach, FunctionLoad, TokenRequest, UserRequest};
 use crate::reconcile::{quarantine, wire};
-use crate::{backup, config, discovery};
+use crate::{backup, config, discovery, services};
 
 /// A function of any bytes.
 pub type Target = fn(&[u8]);
@@ -28,6 +28,8 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("fabric-node-moment", moment),
     ("fabric-node-backup", backup),
     ("fabric-node-etcd", etcd),
+    ("fabric-node-dhcp", dhcp),
+    ("fabric-node-dns", dns),
 ];
 
 /// Bodies of requests to the API.
@@ -47,6 +49,16 @@ pub fn api(bytes: &[u8]) {
     same::<Resolve>(bytes);
     same::<AnchorRequest>(bytes);
     same::<CaRotate>(bytes);
+}
+
+/// A guest's DHCP requests.
+pub fn dhcp(bytes: &[u8]) {
+    services::fuzzing::dhcp(bytes);
+}
+
+/// A guest's DNS queries, and a forwarder's replies.
+pub fn dns(bytes: &[u8]) {
+    services::fuzzing::dns(bytes);
 }
 
 /// Calls of other nodes.
@@ -139,6 +151,8 @@ mod tests {
                 "fabric-node-backup" => vec![backup::an_example()],
                 "fabric-node-config" => files(),
                 "fabric-node-etcd" => vec![br#"{"addresses": ["192.0.2.1:6100", "[2001:db8::1]:6100"]}"#.to_vec()],
+                "fabric-node-dhcp" => services::tests::dhcp_requests(),
+                "fabric-node-dns" => services::tests::dns_messages(),
                 other => panic!("no inputs for {other}"),
             };
             replay::replay(name, *target, made);

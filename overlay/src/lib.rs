@@ -29,4 +29,4 @@ pub use self::view::fact;
 pub use self::view::vni;
 
 pub use compile::compile;
-pub use types::text;
+pub use types::{quantity, text};

@@ -103,6 +103,7 @@ fn show(forwarding: &Forwarding) -> Mapping {
         hosts,
         conditions,
         names: _,
+        zone: _,
         edge: _,
         chains: _,
     } = forwarding;

@@ -265,7 +265,12 @@ fn obey(installed: &mut Forwarding, change: Change) {
     let mut names = std::mem::take(&mut installed.names);
     names.retain(|name, _| !change.endpoints.contains(name));
     names.extend(change.forwarding.names.clone());
+    let mut zone = change.forwarding.zone.clone();
+    let aliases = std::mem::take(&mut installed.zone.aliases).into_iter();
+    zone.aliases
+        .extend(aliases.filter(|(name, _)| !change.endpoints.contains(name)));
     *installed = Forwarding {
+        zone,
         names,
         stations,
         conditions,

@@ -104,6 +104,7 @@ fn model() -> (Model, Ingress, NodeId) {
         hosts: BTreeMap::from([(there, vtep(2))]),
         conditions: BTreeMap::new(),
         names: Default::default(),
+        zone: Default::default(),
         edge: Default::default(),
         chains: Default::default(),
     };

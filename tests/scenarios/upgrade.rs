@@ -8,6 +8,7 @@ use fabric_tests::deadline::eventually;
 use fabric_tests::flow::everything;
 use fabric_tests::lab::Lab;
 use fabric_tests::numbered::Numbered;
+use fabric_tests::sandbox::contains;
 use fabric_tests::scenario::{on, step};
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
@@ -18,6 +19,13 @@ const DESCRIBED: &str = "
 ---
 {kind: Router, domain: red, name: core, spec: {networks: [lan], description: Büro}}";
 
+const VERSION_7: &str = "
+{kind: Network, domain: red, name: storage, spec: {subnets: [10.7.0.0/24], dhcp: {defaultRoute: false}}}
+---
+{kind: Endpoint, domain: red, name: named, spec: {network: lan, aliases: [www]}}
+---
+{kind: SecurityPolicy, domain: red, name: noted, spec: {appliesTo: {}, description: Büro}}";
+
 pub(crate) fn main() -> ExitCode {
     on(
         "upgrade",
@@ -25,12 +33,12 @@ pub(crate) fn main() -> ExitCode {
         vec![
             step("rolling_upgrade_loses_no_packet_and_no_object", rolling),
             step("new_fields_work_once_the_upgrade_is_finished", finished),
+            step("fields_of_version_7_wait_for_their_version", newest),
         ],
     )
 }
 
 fn rolling(lab: &Lab) -> Result<()> {
-    // An older release cannot speak version 3 anyway.
     lab.limit_version("fab3", 2)?;
     let before = lab.agreed(&HOSTS)?;
     let web = |number: u8| lab.workload(&format!("red-web-{number}"));
@@ -74,4 +82,23 @@ fn finished(lab: &Lab) -> Result<()> {
         ensure!(object["spec"]["description"] == "Büro", "{object}");
     }
     everything(lab.workload("red-web-1")?, lab.workload("red-web-2")?)
+}
+
+fn newest(lab: &Lab) -> Result<()> {
+    let finish = |version: u16| {
+        lab.limit_version("fab3", version)?;
+        eventually("the upgrade finishes", || {
+            lab.json("fab1", &["cluster", "upgrade", "--finish"])
+        })
+    };
+    ensure!(finish(6)?["agreed"] == 6);
+    let output = lab.apply("fab1", VERSION_7)?;
+    ensure!(output.status.code() == Some(65), "{output:?}");
+    contains(
+        &String::from_utf8(output.stderr)?,
+        &["defaultRoute", "aliases", "description"],
+    )?;
+    ensure!(finish(7)?["agreed"] == 7);
+    lab.must_apply("fab1", VERSION_7)?;
+    lab.converged(&HOSTS).map(drop)
 }

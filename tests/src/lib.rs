@@ -51,6 +51,7 @@ pub mod sandbox;
 pub mod scenario;
 pub mod stage;
 pub mod tenant;
+pub mod tftp;
 pub mod tshark;
 pub mod vm;
 pub mod wire;

@@ -24,6 +24,9 @@ const ICMP: u32 = 1;
 const TCP: u32 = 6;
 const ICMP6: u32 = 58;
 
+/// The port of TFTP requests (RFC 1350).
+pub const TFTP_PORT: u32 = 69;
+
 /// How far a connection is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u32)]
@@ -48,6 +51,8 @@ pub enum State {
     Echo = 9,
     /// TCP: one end sent RST. Sequence numbers are not tracked, so the other end may have ignored it (RFC 5961).
     Reset = 10,
+    /// UDP: a TFTP transfer, which a server began from a port of its choice. Rules see it as port [`TFTP_PORT`].
+    Tftp = 11,
 }
 
 impl State {
@@ -66,6 +71,7 @@ impl State {
             8 => Self::TwoWay,
             9 => Self::Echo,
             10 => Self::Reset,
+            11 => Self::Tftp,
             _ => return None,
         })
     }
@@ -87,7 +93,7 @@ impl State {
     pub const fn step(self, flags: u32, reply: bool) -> Self {
         match self {
             Self::Echo => Self::Echo,
-            Self::TwoWay => Self::TwoWay,
+            Self::TwoWay | Self::Tftp => self,
             Self::OneWay if reply => Self::TwoWay,
             Self::OneWay => Self::OneWay,
             Self::Opening | Self::Opened | Self::Closed if flags & RST != 0 => Self::Closed,
@@ -134,7 +140,7 @@ impl State {
             Self::Established | Self::Reset => 7440,
             Self::ClosingByInitiator | Self::ClosingByResponder => 240,
             Self::Closed => 10,
-            Self::OneWay => 120,
+            Self::OneWay | Self::Tftp => 120,
             Self::TwoWay => 300,
         }
     }
@@ -188,7 +194,7 @@ pub const fn elapsed(then: u32, now: u32) -> u32 {
 mod tests {
     use super::*;
 
-    const ALL: [State; 10] = [
+    const ALL: [State; 11] = [
         State::Opening,
         State::Opened,
         State::Established,
@@ -199,6 +205,7 @@ mod tests {
         State::TwoWay,
         State::Echo,
         State::Reset,
+        State::Tftp,
     ];
 
     #[track_caller]
@@ -215,7 +222,7 @@ mod tests {
         for state in ALL {
             assert_eq!(State::from_number(state as u32), Some(state));
         }
-        assert_eq!((State::from_number(0), State::from_number(11)), (None, None));
+        assert_eq!((State::from_number(0), State::from_number(12)), (None, None));
     }
 
     #[test]

@@ -124,12 +124,49 @@ impl Stubs {
         Ok(())
     }
 
+    /// Gives a workload's interface a clsact qdisc, also with tcx, so that nobody can add an `ingress` qdisc. Workloads'
+    /// packets are redirected before they would reach its filters, and without tcx it would take both stubs in one place.
+    ///
+    /// Returns false if an interface that is not attached yet has such a qdisc. One that appeared later is removed.
+    pub(crate) async fn claim_ingress(&mut self, netlink: &Netlink, link: &Link) -> Result<bool, Error> {
+        match netlink.ingress_qdisc(link).await?.as_deref() {
+            Some("clsact") => return Ok(true),
+            Some("ingress")
+                if !self
+                    .pins
+                    .hook(link.ifindex, Hook::FromEndpoint, self.mechanism)
+                    .exists() =>
+            {
+                return Ok(false);
+            }
+            Some("ingress") => {
+                warn!(
+                    interface = link.name,
+                    "removing an ingress qdisc, which cannot limit a workload; use a Chain with builtin/rate-limit"
+                );
+                netlink.remove_ingress_qdisc(link).await?;
+            }
+            _ => {}
+        }
+        clsact::ensure_qdisc(&self.pins, link).map(|()| true)
+    }
+
     /// Attaches again what somebody took off an interface, or whose pin somebody removed.
     pub(crate) async fn repair(&mut self, netlink: &Netlink, links: &BTreeMap<u32, Link>) {
         for (ifindex, hook) in self.attached.clone() {
             let Some(link) = links.get(&ifindex) else {
                 continue;
             };
+            if hook == Hook::FromEndpoint
+                && self.mechanism == Mechanism::Clsact
+                && let Err(error) = self.claim_ingress(netlink, link).await
+            {
+                warn!(
+                    interface = link.name,
+                    error = error.words(),
+                    "cannot restore the clsact qdisc"
+                );
+            }
             let repaired = match self.runs(netlink, link, hook).await {
                 Ok(true) => continue,
                 Ok(false) => self.attach(link, hook),

@@ -86,7 +86,7 @@ fn repin(stub: &mut SchedClassifier, pin: &Path) -> Result<(), Error> {
     fs::rename(beside, pin).map_err(Error::file("replace the pin", pin))
 }
 
-fn ensure_qdisc(pins: &Pins, link: &Link) -> Result<(), Error> {
+pub(super) fn ensure_qdisc(pins: &Pins, link: &Link) -> Result<(), Error> {
     let marker = pins.qdisc(link.ifindex);
     let was_ours = marker.exists();
     fs::create_dir_all(&marker).map_err(Error::file("make the folder", &marker))?;

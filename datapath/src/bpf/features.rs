@@ -3,6 +3,7 @@
 use std::fs;
 
 use aya::programs::{SchedClassifier, TcAttachType};
+use datapath_common::{KERNEL_DECAP_L3, KERNEL_DECAP_L4};
 use nix::sys::utsname::uname;
 
 use super::attach::Mechanism;
@@ -25,6 +26,8 @@ pub(crate) struct Kernel {
     pub(crate) tcx: bool,
     /// Shrinking a packet can tell which protocol is inside (Linux 6.3).
     pub(crate) decap_l3: bool,
+    /// Shrinking a packet can clear its tunnel offload state.
+    pub(crate) decap_l4: bool,
 }
 
 impl Kernel {
@@ -43,6 +46,7 @@ impl Kernel {
             release,
             tcx,
             decap_l3: version >= DECAP_L3,
+            decap_l4: has_decap_l4(),
         })
     }
 
@@ -53,11 +57,7 @@ impl Kernel {
 
     /// `KERNEL_*` of the settings.
     pub(crate) fn flags(&self) -> u32 {
-        if self.decap_l3 {
-            datapath_common::KERNEL_DECAP_L3
-        } else {
-            0
-        }
+        (u32::from(self.decap_l3) * KERNEL_DECAP_L3) | (u32::from(self.decap_l4) * KERNEL_DECAP_L4)
     }
 
     /// What is lacking and what is done instead.
@@ -79,6 +79,12 @@ impl Kernel {
             .map(|(_, text)| text.to_owned())
             .collect()
     }
+}
+
+/// Looks for the flag's name in the kernel's BTF, because distributions backport it.
+fn has_decap_l4() -> bool {
+    fs::read("/sys/kernel/btf/vmlinux")
+        .is_ok_and(|btf| String::from_utf8_lossy(&btf).contains("BPF_F_ADJ_ROOM_DECAP_L4_UDP"))
 }
 
 fn check_capabilities(status: &str) -> Result<(), Error> {
@@ -134,6 +140,7 @@ mod tests {
             release: "6.1".into(),
             tcx: false,
             decap_l3: false,
+            decap_l4: false,
         };
         assert_eq!(kernel.fallbacks().len(), 2);
         assert_eq!(

@@ -9,8 +9,10 @@ mod error;
 mod grace;
 mod instance;
 mod instructions;
+mod layout;
 mod placed;
 mod slots;
+mod source;
 pub(crate) mod steps;
 pub(crate) mod tester;
 mod verifier;
@@ -21,8 +23,9 @@ use datapath_common::{Domain, FUNCTION_OPEN, FUNCTION_PACKET, Function, slot};
 use membership::id::Label;
 use overlay::name::DomainName;
 
-pub use check::Unfit;
+pub use check::{Unfit, check_portable};
 pub use error::FunctionError;
+pub use layout::check_layout;
 
 use self::placed::Placed;
 use self::slots::Chains;

@@ -7,11 +7,11 @@ use std::{fmt, io};
 use aya::maps::{Array, IterableMap as _, MapData};
 use datapath_common::abi::{self, Context, Headers};
 use datapath_common::connection::{FLAGS, SYN};
-use datapath_common::step::STEP_STATEFUL;
+use datapath_common::step::{STEP_MIRRORS, STEP_STATEFUL, STEP_WRITES};
 use etherparse::{Ethernet2Header, NetSlice, SlicedPacket, TcpHeaderSlice, UdpHeader, ip_number};
 use overlay::function::{Config, FunctionManifest};
 
-use super::check::Unfit;
+use super::check::{self, Unfit};
 use super::instance::{self, Counters};
 use super::verifier::{self, Program};
 use crate::lower::steps::function_flags;
@@ -37,6 +37,8 @@ pub struct Tested {
     pub tuple: Option<Tuple>,
     /// The verdict's name, `skipped` or `failed`.
     pub verdict: &'static str,
+    /// Why it failed.
+    pub failure: Option<String>,
     /// The DSCP that it set.
     pub dscp: Option<u8>,
     /// The offsets and bytes of its edits.
@@ -48,6 +50,7 @@ pub struct Tested {
 impl Tester {
     /// Loads a function with all checks that a host makes.
     pub fn load(object: &[u8], manifest: &FunctionManifest, config: &Config) -> Result<Self, Unfit> {
+        check::check_portable(object)?;
         let context =
             Array::create(1, 0).map_err(|error| format!("cannot create an eBPF map, which needs root: {error}"))?;
         let (program, counters) = instance::load(object, manifest, config, context.map())?;
@@ -105,6 +108,7 @@ impl Tester {
             return Ok(Tested {
                 tuple,
                 verdict: "failed",
+                failure: Some(failure(&context, &headers, verdict, self.flags)),
                 ..Tested::default()
             });
         }
@@ -114,6 +118,7 @@ impl Tester {
         Ok(Tested {
             tuple,
             verdict: ["next", "drop", "done", "mirror", "reply"][verdict as usize],
+            failure: None,
             dscp: (context.set_dscp != 0).then_some(context.set_dscp as u8 & 0x3f),
             edits: context.edits[..context.edit_count.into()]
                 .iter()
@@ -137,6 +142,33 @@ impl Tester {
 impl fmt::Debug for Tester {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tester").finish_non_exhaustive()
+    }
+}
+
+/// Why [`Context::is_valid`] refuses a function's result.
+fn failure(context: &Context, headers: &Headers, verdict: u32, flags: u32) -> String {
+    let lacks =
+        |action: &str, capability: &str| format!("it {action}, but function.yaml lacks `capabilities: [{capability}]`");
+    let edits = context.edits.iter().take(context.edit_count.into());
+    let edits = Vec::from_iter(edits.map(|it| format!("{} bytes at {}", it.length, it.offset))).join(", ");
+    match verdict {
+        abi::MIRROR if flags & STEP_MIRRORS == 0 => lacks("returned MIRROR", "mirror"),
+        abi::REPLY if flags & STEP_WRITES == 0 => lacks("returned REPLY", "write"),
+        abi::REPLY if context.reply_length as usize > context.reply.len() => {
+            format!("its reply exceeds {} bytes", context.reply.len())
+        }
+        _ if verdict > abi::REPLY => format!("it returned {}, which is no verdict", verdict.cast_signed()),
+        _ if flags & STEP_WRITES == 0 => lacks("edited the packet", "write"),
+        _ if usize::from(context.edit_count) > context.edits.len() => {
+            format!("it made more than {} edits", context.edits.len())
+        }
+        _ if headers.payload == headers.transport || headers.flags & abi::FRAGMENT != 0 => {
+            "it edited a packet that is a fragment, or neither TCP nor UDP".into()
+        }
+        _ => format!(
+            "its edits ({edits}) must lie in the TCP options or the payload, which ends at {}",
+            headers.length
+        ),
     }
 }
 

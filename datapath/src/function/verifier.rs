@@ -77,15 +77,20 @@ struct Load {
     zero: u32,
 }
 
-/// Has the kernel verify a program; what the verifier said if it refuses.
-pub(super) fn load(kind: Kind, instructions: &[bpf_insn], licence: &CStr) -> Result<OwnedFd, String> {
+/// Has the kernel verify a program; what the verifier said if it refuses. `source` describes an instruction's source line.
+pub(super) fn load(
+    kind: Kind,
+    instructions: &[bpf_insn],
+    licence: &CStr,
+    source: impl Fn(u32) -> Option<String>,
+) -> Result<OwnedFd, String> {
     match load_with(kind, instructions, licence, &mut []) {
         Ok(descriptor) => return Ok(descriptor),
         Err(e) if e.raw_os_error() == Some(libc::EPERM) => return Err(e.to_string()),
         Err(_) => {}
     }
     let mut log = vec![0; LOG];
-    load_with(kind, instructions, licence, &mut log).map_err(|error| words(&error, &log))
+    load_with(kind, instructions, licence, &mut log).map_err(|error| words(&error, &log, source))
 }
 
 fn load_with(kind: Kind, instructions: &[bpf_insn], licence: &CStr, log: &mut [u8]) -> io::Result<OwnedFd> {
@@ -178,7 +183,7 @@ pub(super) fn run(program: &Program, frame: &[u8]) -> io::Result<u32> {
 }
 
 /// The end of the log.
-fn words(error: &io::Error, log: &[u8]) -> String {
+fn words(error: &io::Error, log: &[u8], source: impl Fn(u32) -> Option<String>) -> String {
     let end = log.iter().position(|byte| *byte == 0).unwrap_or(log.len());
     let text = String::from_utf8_lossy(log.get(..end).unwrap_or_default()).into_owned();
     let said = |line: &&str| {
@@ -186,7 +191,15 @@ fn words(error: &io::Error, log: &[u8]) -> String {
     };
     let lines: Vec<&str> = text.lines().filter(said).collect();
     let last = lines.get(lines.len().saturating_sub(LINES)..).unwrap_or_default();
-    format!("{error}; it said: {}", last.join(" / "))
+    let mut instructions = lines
+        .iter()
+        .rev()
+        .filter_map(|line| line.split_once(": (")?.0.parse().ok());
+    let place = instructions
+        .next()
+        .and_then(source)
+        .map_or_else(String::new, |line| format!(" at {line}"));
+    format!("{error}{place}; it said: {}", last.join(" / "))
 }
 
 /// The program in a slot.

@@ -161,6 +161,7 @@ impl Datapath {
             stubs: &mut self.stubs,
             maps: &mut self.state.maps,
             installed: &mut self.state.installed,
+            processes: &mut self.ports.processes,
             surroundings: Surroundings {
                 links: &self.links,
                 addresses: self.netlink.addresses().await?,

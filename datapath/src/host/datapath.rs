@@ -140,6 +140,7 @@ impl Datapath {
         }
         let nothing = Forwarding {
             domain: domain.clone(),
+            zone: Default::default(),
             default_policy: DefaultPolicy::Deny,
             encapsulation: Encapsulation::default(),
             networks: BTreeMap::new(),

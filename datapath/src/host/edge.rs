@@ -18,6 +18,7 @@ use crate::lower::host_routes::Host;
 use crate::monitor::gateway::GatewayMonitor;
 use crate::monitor::nat_gc::NatTables;
 use crate::sys::host_routes::first_free_port;
+use crate::sys::offload;
 use crate::table::registry::{Entry, Operation, Tables};
 
 #[derive(Debug, Default)]
@@ -150,6 +151,7 @@ impl Datapath {
             .collect();
         for link in wanted.iter().filter_map(|ifindex| self.links.get(ifindex)) {
             if !self.stubs.attached.contains(&(link.ifindex, Hook::FromOutside)) {
+                offload::disable_lro(&link.name);
                 self.stubs.attach(link, Hook::FromOutside)?;
             }
         }

@@ -8,6 +8,7 @@ pub(crate) mod functions;
 pub(crate) mod incremental;
 pub(crate) mod map_writer;
 mod migration;
+mod namespaces;
 mod observe;
 pub mod preflight;
 pub(crate) mod purge;

@@ -41,9 +41,12 @@ impl Datapath {
             .map(|it| (id, [it.egress, it.ingress]))
     }
 
-    fn set_flag(&mut self, flag: u32, on: bool) -> Result<(), Error> {
+    pub(super) fn set_flag(&mut self, flag: u32, on: bool) -> Result<(), Error> {
         let mut settings = self.state.maps.settings()?.ok_or(Error::Part("SETTINGS"))?;
-        settings.kernel = settings.kernel & !flag | if on { flag } else { 0 };
+        if (settings.kernel & flag != 0) == on {
+            return Ok(());
+        }
+        settings.kernel ^= flag;
         self.state.maps.set_settings(settings)
     }
 }

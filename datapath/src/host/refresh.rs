@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use datapath_common::Peer;
+use datapath_common::{KERNEL_DEVICE_BLOCKED, Peer};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tracing::warn;
 
@@ -151,6 +151,7 @@ impl Datapath {
         }
         if happened & LOOKS != 0 {
             self.look().await;
+            self.set_flag(KERNEL_DEVICE_BLOCKED, !self.monitors.tests.status().problems.is_empty())?;
             self.steps.collect(&self.state)?;
             if self.refresh.verify.looks.is_multiple_of(REROUTE) {
                 happened |= ROUTES;

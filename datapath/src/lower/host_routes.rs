@@ -64,20 +64,61 @@ impl Host<'_> {
         })
     }
 
-    /// Prefers an address of the route's interface, in the next hop's subnet, and not unique-local.
+    /// Prefers an address that is not deprecated, of the route's interface, in the next hop's subnet, and not unique-local.
     fn source(&self, route: &HostRoute) -> Option<IpAddr> {
         let hop = route.gateway.unwrap_or_else(|| route.prefix.addr());
         let usable = self.addresses.iter().filter(|it| {
-            it.ip.is_ipv4() == route.prefix.addr().is_ipv4() && !is_link_local(it.ip) && !it.ip.is_loopback()
+            it.ip.is_ipv4() == route.prefix.addr().is_ipv4()
+                && !is_link_local(it.ip)
+                && !it.ip.is_loopback()
+                && !it.tentative
         });
         let rank = |it: &&Owned| {
             let near = IpNet::new(it.ip, it.prefix).is_ok_and(|subnet| subnet.contains(&hop));
             (
+                it.deprecated,
                 it.ifindex != route.ifindex,
                 !near,
                 matches!(it.ip, IpAddr::V6(v6) if v6.is_unique_local()),
             )
         };
         usable.min_by_key(rank).map(|it| it.ip)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn source_is_neither_tentative_nor_deprecated() {
+        let owned = |ip: &str, tentative, deprecated| Owned {
+            ifindex: 2,
+            ip: ip.parse().unwrap(),
+            prefix: 64,
+            ours: false,
+            tentative,
+            deprecated,
+        };
+        let addresses = [
+            owned("2001:db8::1", true, false),
+            owned("2001:db8::2", false, true),
+            owned("2001:db8::3", false, false),
+        ];
+        let host = Host {
+            links: &BTreeMap::new(),
+            addresses: &addresses,
+            first_port: 0,
+        };
+        let route = HostRoute {
+            prefix: "::/0".parse().unwrap(),
+            ifindex: 2,
+            gateway: "fe80::1".parse().ok(),
+            source: None,
+            mtu: None,
+            metric: 0,
+            local: false,
+        };
+        assert_eq!(host.source(&route), Some(addresses[2].ip));
     }
 }

@@ -87,6 +87,7 @@ pub(crate) fn forwarding(domain: &str) -> Forwarding {
         hosts: [(there(), vtep)].into(),
         conditions: BTreeMap::new(),
         names: Default::default(),
+        zone: Default::default(),
         edge: Default::default(),
         chains: Default::default(),
     }

@@ -13,10 +13,11 @@ use crate::table::tables::{address, family, trie_length};
 /// Adds all stations. One without an interface has addresses and is nowhere.
 pub(super) fn lower(wanted: &Forwarding, ground: &Ground<'_>, bits: &Bits, tables: &mut Tables) {
     for ((vni, mac), station) in &wanted.stations {
+        let server = flag(wanted.may_serve_dhcp(*vni, station), map::STATION_SERVER);
         let (vni, mac) = (vni.get(), mac.octets());
         if let Some(mut value) = place(station, map::slot::station(vni, mac), ground) {
             if let Some(sharing) = &station.sharing {
-                value.flags |= map::STATION_SHARES | flag(sharing.secondary, map::STATION_SECONDARY);
+                value.flags |= map::STATION_SHARES | server | flag(sharing.secondary, map::STATION_SECONDARY);
                 shared_sources(sharing, (vni, mac), value.peer, tables);
             }
             let groups = bits.all(&station.groups);

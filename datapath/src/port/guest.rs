@@ -18,6 +18,9 @@ use crate::sys::netns::Namespace;
 use crate::sys::offload;
 use crate::sys::routes::{Route, Via, routes};
 
+/// Above the metrics that the kernel and DHCP clients use. The interface index is added, to make it unique.
+const BACKUP_METRIC: u32 = 30_000;
+
 /// How the inner end has to be.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Inside {
@@ -27,6 +30,7 @@ pub(crate) struct Inside {
     pub(crate) addresses: BTreeMap<IpAddr, u8>,
     /// Where everything else is reached; none without a router.
     pub(crate) gateways: BTreeSet<IpAddr>,
+    pub(crate) default_route: bool,
     /// The prefixes behind the gateways.
     pub(crate) routes: Arc<BTreeSet<IpNet>>,
 }
@@ -39,6 +43,7 @@ impl Inside {
             mtu,
             addresses: port.addresses.clone(),
             gateways: port.gateways.clone(),
+            default_route: !port.options.no_default_route,
             routes: port.options.routes.clone(),
         }
     }
@@ -145,12 +150,14 @@ async fn add_address(netlink: &Netlink, inner: u32, ip: IpAddr, prefix: u8) -> R
 }
 
 /// Adds a default route in each family that has a gateway. If another interface has the default route, adds the router's
-/// prefixes instead. The workload's own routes stay.
+/// prefixes, and a default route that takes over when that interface is removed. The workload's own routes stay.
 async fn set_routes(netlink: &Netlink, inner: u32, wanted: &Inside) -> Result<(), Error> {
     let there = routes(inner).await?;
     for default in [IpNet::V4(Default::default()), IpNet::V6(Default::default())] {
         let gateway = wanted.gateways.iter().find(|ip| default.contains(*ip)).copied();
-        let is_wanted = |(to, via): Via| Some(via) == gateway && (to == default || wanted.routes.contains(&to));
+        let is_wanted = |(to, via): Via| {
+            Some(via) == gateway && (to == default && wanted.default_route || wanted.routes.contains(&to))
+        };
         for stale in there
             .iter()
             .filter(|route| route.ours && default.contains(&route.via.0) && !is_wanted(route.via))
@@ -158,12 +165,17 @@ async fn set_routes(netlink: &Netlink, inner: u32, wanted: &Inside) -> Result<()
             netlink.remove_route(inner, stale.via).await?;
         }
         let Some(gateway) = gateway else { continue };
-        if !ensure_route(netlink, inner, (default, gateway), &there).await? {
+        let (via, backup) = ((default, gateway), BACKUP_METRIC + inner);
+        let is_backup = there.iter().any(|route| route.via == via && route.metric == backup);
+        if !wanted.default_route || is_backup || !ensure_route(netlink, inner, via, None, &there).await? {
+            if wanted.default_route {
+                ensure_route(netlink, inner, via, Some(backup), &there).await?;
+            }
             if gateway.is_ipv6() {
                 set_ipv6(&wanted.interface, "accept_ra_defrtr", "0")?;
             }
             for to in wanted.routes.iter().filter(|to| default.contains(*to)) {
-                ensure_route(netlink, inner, (*to, gateway), &there).await?;
+                ensure_route(netlink, inner, (*to, gateway), None, &there).await?;
             }
         }
     }
@@ -171,11 +183,17 @@ async fn set_routes(netlink: &Netlink, inner: u32, wanted: &Inside) -> Result<()
 }
 
 /// Returns false if the workload has another route to the prefix, or has disabled the family.
-async fn ensure_route(netlink: &Netlink, inner: u32, via: Via, there: &[Route]) -> Result<bool, Error> {
+async fn ensure_route(
+    netlink: &Netlink,
+    inner: u32,
+    via: Via,
+    metric: Option<u32>,
+    there: &[Route],
+) -> Result<bool, Error> {
     if there.iter().any(|route| route.via == via) {
         return Ok(true);
     }
-    match netlink.add_route(inner, via).await {
+    match netlink.add_route(inner, via, metric).await {
         Err(e)
             if matches!(
                 e.errno(),

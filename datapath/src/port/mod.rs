@@ -3,6 +3,7 @@
 pub(crate) mod binding;
 pub(crate) mod carrier;
 pub(crate) mod guest;
+pub(crate) mod process;
 pub(crate) mod setup;
 pub(crate) mod veth;
 pub(crate) mod watch;

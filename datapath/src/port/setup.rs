@@ -10,6 +10,7 @@ use overlay::name::{DomainName, EndpointName};
 
 use super::binding::{Bound, Surroundings, Waiting, name_is_taken};
 use super::guest::{self, Inside};
+use super::process::Processes;
 use super::veth;
 use super::watch::Watch;
 use crate::bpf::attach::{Hook, Stubs};
@@ -42,6 +43,7 @@ pub enum PortState {
 pub(crate) struct Ports {
     pub(crate) kept: BTreeMap<DomainName, KeptPorts>,
     pub(crate) watch: Watch,
+    pub(crate) processes: Processes,
     /// Domains whose ports must be checked in their next change, because an interface or a namespace changed.
     pub(crate) outdated: BTreeSet<DomainName>,
 }
@@ -84,6 +86,7 @@ pub(crate) struct Workbench<'a> {
     pub(crate) stubs: &'a mut Stubs,
     pub(crate) maps: &'a mut Maps,
     pub(crate) installed: &'a mut Installed,
+    pub(crate) processes: &'a mut Processes,
     pub(crate) surroundings: Surroundings<'a>,
 }
 
@@ -207,7 +210,10 @@ impl Workbench<'_> {
 
     async fn existing(&mut self, link: &Link, mtu: u32) -> Result<Ready, Waiting> {
         self.attach_quiet_up(link, mtu).await?;
-        let namespace = link.kind == Kind::Veth && link.peer.1.is_some();
+        if !matches!(link.kind, Kind::Veth | Kind::Tun) {
+            offload::disable_lro(&link.name);
+        }
+        let namespace = link.kind == Kind::Veth && link.peer.1.is_some() && !link.queues;
         let mac = if link.kind == Kind::Tun { [0; 6] } else { link.mac };
         let interface = Interface {
             ifindex: link.ifindex,
@@ -234,8 +240,15 @@ impl Workbench<'_> {
         };
         let link = match kept {
             Some(link) => link,
+            None if self.processes.is_foreign(&name, path) => {
+                return Err(Waiting(format!(
+                    "the process of {} has ended: attach the endpoint again",
+                    path.display()
+                )));
+            }
             None => self.create(owner, path, namespace, &inside).await?,
         };
+        self.processes.remember(&name, path);
         if link.alias != owner.alias() {
             self.netlink.set_alias(&link, &owner.alias()).await?;
         }
@@ -247,7 +260,8 @@ impl Workbench<'_> {
         let interface = Interface {
             ifindex: link.ifindex,
             mac: link.mac,
-            namespace: true,
+            // Redirecting straight into the namespace would bypass a qdisc on the host side.
+            namespace: !link.queues,
         };
         Ok(Ready { interface, name })
     }
@@ -306,6 +320,13 @@ impl Workbench<'_> {
 
     /// The order matters: what is attached denies until its port is programmed, and only then comes up.
     async fn attach_quiet_up(&mut self, link: &Link, mtu: u32) -> Result<(), Waiting> {
+        if !self.stubs.claim_ingress(self.netlink, link).await? {
+            return Err(Waiting(format!(
+                "{} has an ingress qdisc, as libvirt adds for <bandwidth><outbound>, and its limit cannot apply: remove it, \
+                 and use a Chain with builtin/rate-limit",
+                link.name
+            )));
+        }
         for hook in Hook::ENDPOINT {
             self.stubs.attach(link, hook)?;
         }

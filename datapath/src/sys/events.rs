@@ -8,6 +8,7 @@ use futures::channel::mpsc::UnboundedReceiver;
 use rtnetlink::MulticastGroup;
 use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::packet_route::tc::TcHandle;
 use rtnetlink::sys::SocketAddr;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -15,7 +16,7 @@ use tokio::task::JoinHandle;
 use super::netlink::connect_failed;
 use crate::error::Error;
 
-/// An interface or an address came, went or changed.
+/// An interface, an address or a root qdisc came, went or changed.
 pub(crate) const LINKS: u8 = 1;
 /// A route or routing rule came, went or changed.
 pub(crate) const ROUTES: u8 = 2;
@@ -24,7 +25,8 @@ pub(crate) const NEIGHBOURS: u8 = 4;
 /// Everything: at the start and after a loss.
 const ALL: u8 = LINKS | ROUTES | NEIGHBOURS;
 
-const GROUPS: [MulticastGroup; 8] = [
+const GROUPS: [MulticastGroup; 9] = [
+    MulticastGroup::Tc,
     MulticastGroup::Ipv4Rule,
     MulticastGroup::Ipv6Rule,
     MulticastGroup::Link,
@@ -113,6 +115,11 @@ fn bits(payload: &NetlinkPayload<RouteNetlinkMessage>) -> u8 {
     match payload {
         NetlinkPayload::InnerMessage(message) => match message {
             Message::NewLink(_) | Message::DelLink(_) | Message::NewAddress(_) | Message::DelAddress(_) => LINKS,
+            Message::NewQueueDiscipline(qdisc) | Message::DelQueueDiscipline(qdisc)
+                if qdisc.header.parent == TcHandle::ROOT =>
+            {
+                LINKS
+            }
             Message::NewRoute(_) | Message::DelRoute(_) | Message::NewRule(_) | Message::DelRule(_) => ROUTES,
             Message::NewNeighbour(_) | Message::DelNeighbour(_) => NEIGHBOURS,
             _ => 0,

@@ -11,5 +11,6 @@ pub(crate) mod netlink;
 pub(crate) mod netns;
 pub(crate) mod offload;
 pub(crate) mod packet_socket;
+pub(crate) mod qdisc;
 pub(crate) mod routes;
 pub(crate) mod tunnel;

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use aya::programs::TcAttachType;
 use futures::{StreamExt as _, TryStream, TryStreamExt as _};
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
-use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage, AddressProtocol};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressProtocol};
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo, LinkMessage, State};
 use rtnetlink::packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState};
 use rtnetlink::packet_route::nsid::{NsidAttribute, NsidMessage};
@@ -52,6 +52,8 @@ pub(crate) struct Link {
     /// The kernel sends by it: up, with a carrier that it has noticed.
     pub(crate) operational: bool,
     pub(crate) no_arp: bool,
+    /// It has a root qdisc, which may limit what it sends.
+    pub(crate) queues: bool,
     /// The bridge, bond or VRF it is a port of.
     pub(crate) master: Option<u32>,
     /// A veth's other end: its index and, if it is elsewhere, the number of its namespace as seen from here.
@@ -80,6 +82,10 @@ pub(crate) struct Owned {
     pub(crate) prefix: u8,
     /// We added it.
     pub(crate) ours: bool,
+    /// Duplicate address detection is running or has failed.
+    pub(crate) tentative: bool,
+    /// It should not be the source of new connections.
+    pub(crate) deprecated: bool,
 }
 
 /// Where packets to an address go.
@@ -339,6 +345,7 @@ pub(crate) fn parse_link(message: &LinkMessage) -> Link {
             LinkAttribute::Group(group) => link.group = *group,
             LinkAttribute::Address(mac) => link.mac = mac.as_slice().try_into().unwrap_or_default(),
             LinkAttribute::Mtu(mtu) => link.mtu = *mtu,
+            LinkAttribute::Qdisc(kind) => link.queues = !matches!(kind.as_str(), "noqueue" | "noop"),
             LinkAttribute::Carrier(carrier) => link.carrier = *carrier != 0,
             LinkAttribute::OperState(state) => oper_state = *state,
             LinkAttribute::Controller(master) => link.master = Some(*master).filter(|master| *master != 0),
@@ -396,6 +403,11 @@ fn parse_address(message: &AddressMessage) -> Option<Owned> {
         ifindex: message.header.index,
         ip,
         prefix: message.header.prefix_len,
+        tentative: message
+            .header
+            .flags
+            .intersects(AddressHeaderFlags::Tentative | AddressHeaderFlags::Dadfailed),
+        deprecated: message.header.flags.contains(AddressHeaderFlags::Deprecated),
         ours,
     })
 }

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixDatagram;
 use std::sync::OnceLock;
 
 use nix::libc::{self, ifreq};
-use tracing::debug;
+use tracing::{debug, warn};
 
 /// Packets of SCTP may leave as one, of which no program can make a tunnel's packets.
 const SCTP: &str = "tx-sctp-segmentation";
@@ -55,19 +55,27 @@ type Place = Option<(usize, u32)>;
 
 /// Has the kernel cut what SCTP sends by an interface into packets. Where it refuses, only bursts of SCTP are lost.
 pub(crate) fn cut_sctp(interface: &str) {
-    if let Err(refused) = switch_sctp_off(interface) {
+    static PLACE: OnceLock<Place> = OnceLock::new();
+    if let Err(refused) = disable(interface, SCTP, &PLACE) {
         debug!(interface, %refused, "SCTP may send GSO packets");
     }
 }
 
-fn switch_sctp_off(interface: &str) -> io::Result<()> {
-    // The same for all interfaces of a kernel.
+/// Disables LRO, as the kernel does wherever it forwards: some drivers deliver merged packets that cannot be segmented again.
+pub(crate) fn disable_lro(interface: &str) {
     static PLACE: OnceLock<Place> = OnceLock::new();
-    let place = match PLACE.get() {
+    if let Err(error) = disable(interface, "rx-lro", &PLACE) {
+        warn!(interface, %error, "cannot disable LRO; merged packets may be dropped as `mtu`");
+    }
+}
+
+/// `cache` holds the feature's place, which is the same for all interfaces of a kernel.
+fn disable(interface: &str, feature: &str, cache: &OnceLock<Place>) -> io::Result<()> {
+    let place = match cache.get() {
         Some(place) => *place,
         None => {
-            let found = find(interface, SCTP)?;
-            *PLACE.get_or_init(|| found)
+            let found = find(interface, feature)?;
+            *cache.get_or_init(|| found)
         }
     };
     let Some((number, words)) = place else {

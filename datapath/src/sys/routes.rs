@@ -18,6 +18,7 @@ pub(crate) struct Route {
     pub(crate) via: Via,
     /// We added it.
     pub(crate) ours: bool,
+    pub(crate) metric: u32,
 }
 
 /// The routes through an interface of this thread's namespace. Only the start of a long table is read, which holds the
@@ -36,8 +37,10 @@ pub(crate) async fn routes(ifindex: u32) -> Result<Vec<Route>, Error> {
 }
 
 impl Netlink {
-    pub(crate) async fn add_route(&self, ifindex: u32, (to, gateway): Via) -> Result<(), Error> {
-        let added = self.handle.route().add(message(ifindex, to, gateway)).execute().await;
+    pub(crate) async fn add_route(&self, ifindex: u32, (to, gateway): Via, metric: Option<u32>) -> Result<(), Error> {
+        let mut message = message(ifindex, to, gateway);
+        message.attributes.extend(metric.map(RouteAttribute::Priority));
+        let added = self.handle.route().add(message).execute().await;
         added.map_err(Error::netlink(format!(
             "add the route to {to} via {gateway} in the namespace"
         )))
@@ -81,11 +84,12 @@ fn parse(message: &RouteMessage, ifindex: u32) -> Option<Route> {
         RouteAddress::Inet6(v6) => Some(IpAddr::V6(*v6)),
         _ => None,
     };
-    let (header, mut to, mut gateway) = (&message.header, None, None);
+    let (header, mut to, mut gateway, mut metric) = (&message.header, None, None, 0);
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Destination(address) => to = ip(address),
             RouteAttribute::Gateway(address) => gateway = ip(address),
+            RouteAttribute::Priority(priority) => metric = *priority,
             _ => {}
         }
     }
@@ -99,5 +103,6 @@ fn parse(message: &RouteMessage, ifindex: u32) -> Option<Route> {
             gateway?,
         ),
         ours: header.protocol == RouteProtocol::Other(OUR_PROTOCOL),
+        metric,
     })
 }

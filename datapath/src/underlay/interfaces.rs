@@ -142,6 +142,8 @@ mod tests {
         ]
         .into();
         let owned = |ifindex, ip: [u8; 4]| Owned {
+            tentative: false,
+            deprecated: false,
             ifindex,
             ip: ip.into(),
             prefix: 24,

@@ -87,6 +87,7 @@ pub(crate) fn domain(name: &str, number: u32, workloads: &[&Workload], host: &Ho
         hosts: others.iter().map(|other| (other.node, other.vtep())).collect(),
         conditions: [].into(),
         names: Default::default(),
+        zone: Default::default(),
         edge: Default::default(),
         chains: Default::default(),
     };

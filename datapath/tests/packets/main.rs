@@ -57,5 +57,6 @@ mod senders;
 mod share_of_flows;
 mod shares;
 mod sources;
+mod steps;
 mod truncation;
 mod unknown;

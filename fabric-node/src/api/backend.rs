@@ -82,6 +82,7 @@ pub trait Backend: Send + Sync + 'static {
         Ok(NodeIdentity {
             id: node.id,
             name: node.name,
+            cluster_version: None,
         })
     }
     /// The other nodes, by name.

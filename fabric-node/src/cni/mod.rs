@@ -1,5 +1,8 @@
-//! The CNI plugin. It keeps no state: an endpoint's name follows from its node, container and interface.
+//! The CNI plugin. [`netavark`] is its counterpart for Podman.
 
+mod lost_aliases;
+pub mod netavark;
+mod network;
 mod protocol;
 
 use std::io::Write as _;
@@ -8,17 +11,14 @@ use std::process::ExitCode;
 
 use nix::sched::{CloneFlags, setns};
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 
+use self::network::{Attachment, ContainerNetwork, found};
 use self::protocol::{
-    Attachment, Config, FAILED, Failure, INCOMPATIBLE_VERSION, INVALID_CONFIGURATION, INVALID_ENVIRONMENT, LATEST,
-    Success, UNAVAILABLE, UNDECODABLE, UNKNOWN_CONTAINER, VERSIONS,
+    Config, FAILED, Failure, INCOMPATIBLE_VERSION, INVALID_CONFIGURATION, INVALID_ENVIRONMENT, LATEST, Success,
+    UNAVAILABLE, UNDECODABLE, UNKNOWN_CONTAINER, VERSIONS,
 };
-use crate::api::types::error::Code;
-use crate::api::types::{Action, Applied, Attached, NodeIdentity, Object};
+use crate::api::types::Object;
 use crate::ctl::Problem;
-use crate::ctl::args::Api;
-use crate::ctl::client::Client;
 
 /// Runs the command in `CNI_COMMAND` with the configuration on standard input.
 pub async fn main() -> ExitCode {
@@ -59,38 +59,34 @@ pub async fn main() -> ExitCode {
 }
 
 async fn run(command: &str, input: Value) -> Result<Option<Value>, Failure> {
-    let config: Config = serde_json::from_value(input).map_err(|error| Failure::new(INVALID_CONFIGURATION, error))?;
-    let socket = match config.api.as_deref().map_or_else(|| Ok(Api::default()), str::parse) {
-        Ok(Api::Unix(socket)) => socket,
-        _ => {
-            return Err(Failure::new(
-                INVALID_CONFIGURATION,
-                "api must be the local daemon's socket, as unix:PATH",
-            ));
-        }
+    let invalid = |message| Failure::new(INVALID_CONFIGURATION, message);
+    let Some(input) = lost_aliases::complete(input).await else {
+        return Ok(None);
     };
-    let plugin = Plugin {
-        config,
-        client: Client::Unix(socket),
+    let config: Config = network::decode(input.clone()).map_err(invalid)?;
+    let network = ContainerNetwork {
+        name: config.name.clone(),
+        domain: config.domain.clone(),
+        network: config.network.clone(),
+        labels: config.labels.clone(),
+        client: network::client(config.api.as_deref()).map_err(invalid)?,
     };
+    let plugin = Plugin { config, network };
     match command {
         "ADD" => {
-            return plugin
-                .add(&attachment()?, &variable("CNI_NETNS")?)
-                .await
-                .map(|result| Some(json!(result)));
+            let result = plugin.add(&attachment()?, &variable("CNI_NETNS")?).await?;
+            if let Err(error) = lost_aliases::recover(&input, &attachment()?) {
+                eprintln!("fabric-cni: the container's aliases may not resolve: {error}");
+            }
+            return Ok(Some(json!(result)));
         }
-        "DEL" => {
-            plugin
-                .delete(&plugin.name(&attachment()?, &plugin.node().await?))
-                .await?
-        }
+        "DEL" => plugin.network.remove(&attachment()?).await?,
         "CHECK" => plugin.check(&attachment()?, &variable("CNI_NETNS")?).await?,
         "GC" => plugin.collect_garbage().await?,
-        "STATUS" => plugin.status().await.map_err(|problem| Failure {
-            code: UNAVAILABLE,
-            ..problem.into()
-        })?,
+        "STATUS" => plugin
+            .status()
+            .await
+            .map_err(|message| Failure::new(UNAVAILABLE, message))?,
         _ => {
             return Err(Failure::new(
                 INVALID_ENVIRONMENT,
@@ -103,53 +99,22 @@ async fn run(command: &str, input: Value) -> Result<Option<Value>, Failure> {
 
 struct Plugin {
     config: Config,
-    client: Client,
+    network: ContainerNetwork,
 }
 
 impl Plugin {
     async fn add(&self, attachment: &Attachment, netns: &str) -> Result<Success, Failure> {
-        let (config, node) = (&self.config, self.node().await?);
-        let name = self.name(attachment, &node);
-        let container =
-            json!({"node": node, "id": attachment.id, "interface": attachment.ifname, "network": config.name});
-        let (mac, addresses) = config.requested(&variable("CNI_ARGS").unwrap_or_default());
-        let spec = json!({
-            "network": config.network, "labels": config.labels, "container": container, "mac": mac, "addresses": addresses
-        });
-        let endpoint = json!({"kind": "Endpoint", "domain": config.domain, "name": name, "spec": spec});
-        let applied: Applied = self.client.post("/v1/apply", &json!({"objects": [endpoint]})).await?;
-        let path = format!("/v1/endpoints/{}/{name}/attach", config.domain);
-        let attached: Result<Attached, _> = self
-            .client
-            .post(&path, &json!({"netns": netns, "ifname": attachment.ifname}))
-            .await;
-        if attached.is_err() && applied.objects.iter().all(|object| object.action == Action::Created) {
-            // If this fails too, the runtime's DEL or GC removes the endpoint.
-            let _ = self.delete(&name).await;
-        }
-        Ok(Success::new(config, &attached?, &attachment.ifname, netns))
-    }
-
-    /// Detaches first, because that waits until the interface is gone.
-    async fn delete(&self, name: &str) -> Result<(), Problem> {
-        let domain = &self.config.domain;
-        let _: Value = self
-            .client
-            .post(&format!("/v1/endpoints/{domain}/{name}/release"), &json!({}))
-            .await?;
-        found::<Value>(
-            self.client
-                .delete(&format!("/v1/domains/{domain}/endpoints/{name}"))
-                .await,
-        )
-        .map(drop)
+        let requested = self.config.requested(&variable("CNI_ARGS").unwrap_or_default())?;
+        let attached = self.network.add(attachment, netns, requested).await?;
+        Ok(Success::new(&self.config, &attached, &attachment.ifname, netns))
     }
 
     async fn check(&self, attachment: &Attachment, netns: &str) -> Result<(), Failure> {
-        let (domain, node) = (&self.config.domain, self.node().await?);
-        let name = self.name(attachment, &node);
+        let (domain, node) = (&self.config.domain, self.network.node().await?.id);
+        let name = self.network.endpoint_name(attachment, &node);
         let endpoint = found::<Object>(
-            self.client
+            self.network
+                .client
                 .get(&format!("/v1/domains/{domain}/endpoints/{name}?programmed=false"))
                 .await,
         )?;
@@ -172,9 +137,10 @@ impl Plugin {
 
     /// Deletes this node's endpoints of this CNI network that the runtime does not list.
     async fn collect_garbage(&self) -> Result<(), Problem> {
-        let (config, node) = (&self.config, self.node().await?);
+        let (config, node) = (&self.config, self.network.node().await?.id);
         let endpoints = found::<Vec<Object>>(
-            self.client
+            self.network
+                .client
                 .get(&format!("/v1/domains/{}/endpoints", config.domain))
                 .await,
         )?;
@@ -186,40 +152,25 @@ impl Plugin {
                 && container["network"] == config.name
                 && !valid.any(|it| container["id"] == it.id && container["interface"] == it.ifname)
             {
-                result = result.and(self.delete(&endpoint.name).await);
+                result = result.and(self.network.delete(&endpoint.name).await);
             }
         }
         result
     }
 
-    async fn status(&self) -> Result<(), Problem> {
+    async fn status(&self) -> Result<(), String> {
         let Config { domain, network, .. } = &self.config;
-        self.client
-            .get::<Value>(&format!("/v1/domains/{domain}/networks/{network}?programmed=false"))
+        let path = format!("/v1/domains/{domain}/networks/{network}?programmed=false");
+        let object: Object = self
+            .network
+            .client
+            .get(&path)
             .await
-            .map(drop)
-    }
-
-    async fn node(&self) -> Result<String, Problem> {
-        Ok(self.client.get::<NodeIdentity>("/v1/node").await?.id)
-    }
-
-    /// Starts with the short container ID that runtimes show.
-    fn name(&self, attachment: &Attachment, node: &str) -> String {
-        let hash = Sha256::digest([node, &self.config.name, &attachment.id, &attachment.ifname].join("\0"));
-        let short = attachment.id.chars().take(12).map(|c| {
-            if c.is_ascii_alphanumeric() {
-                c.to_ascii_lowercase()
-            } else {
-                '-'
-            }
-        });
-        let name = format!(
-            "{}-{}",
-            String::from_iter(short),
-            data_encoding::HEXLOWER.encode(&hash[..6])
-        );
-        name.trim_start_matches('-').to_owned()
+            .map_err(|it| network::message(&it))?;
+        match object.status.full_subnets.first() {
+            Some(subnet) => Err(format!("no address of {subnet} is free")),
+            None => Ok(()),
+        }
     }
 }
 
@@ -233,13 +184,6 @@ fn attachment() -> Result<Attachment, Failure> {
         id: variable("CNI_CONTAINERID")?,
         ifname: variable("CNI_IFNAME")?,
     })
-}
-
-fn found<T>(answer: Result<T, Problem>) -> Result<Option<T>, Problem> {
-    match answer {
-        Err(Problem::Api(error)) if error.code == Code::NotFound => Ok(None),
-        other => other.map(Some),
-    }
 }
 
 /// The addresses of a container's interface. The calling thread stays in the container's namespace.

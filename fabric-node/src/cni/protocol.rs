@@ -8,6 +8,7 @@ use membership::id::Label;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::network::{Attachment, Requested, message};
 use crate::api::types::Attached;
 use crate::api::types::error::Code;
 use crate::ctl::Problem;
@@ -36,7 +37,7 @@ pub(super) struct Config {
     pub(super) domain: Label,
     pub(super) network: Label,
     #[serde(default)]
-    pub(super) labels: BTreeMap<String, String>,
+    pub(super) labels: BTreeMap<String, Value>,
     pub(super) api: Option<String>,
     pub(super) prev_result: Option<Success>,
     #[serde(rename = "cni.dev/valid-attachments")]
@@ -48,36 +49,42 @@ pub(super) struct Config {
     runtime: RuntimeConfig,
 }
 
-/// The capabilities `ips` and `mac`.
+/// The capabilities `ips`, `mac`, `aliases` and `bandwidth`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct RuntimeConfig {
     ips: Vec<String>,
     mac: Option<String>,
+    /// A list, or from Podman a list for each network name.
+    aliases: Value,
+    bandwidth: Option<BTreeMap<String, Value>>,
 }
 
 impl Config {
-    /// The MAC and IP addresses that the runtime asks for, as capabilities or in `CNI_ARGS`.
-    pub(super) fn requested(&self, arguments: &str) -> (Option<String>, BTreeSet<String>) {
+    /// What the runtime asks for, as capabilities or in `CNI_ARGS`.
+    pub(super) fn requested(&self, arguments: &str) -> Result<Requested, Failure> {
+        let mut limits = self.runtime.bandwidth.iter().flatten();
+        if limits.any(|(key, value)| key.ends_with("Rate") && *value != 0) {
+            let message = "bandwidth: fabric-cni cannot limit one container; use a Chain with builtin/rate-limit";
+            return Err(Failure::new(INVALID_CONFIGURATION, message));
+        }
         let argument = |key| arguments.split(';').find_map(|pair| pair.strip_prefix(key));
         let listed = argument("IP=").unwrap_or_default().split_terminator(',');
         let addresses = listed.chain(self.runtime.ips.iter().map(String::as_str));
-        (
-            self.runtime.mac.as_deref().or(argument("MAC=")).map(String::from),
-            addresses
+        let names = ["K8S_POD_NAME=", "NERDCTL_CNI_DHCP_HOSTNAME="]
+            .into_iter()
+            .filter_map(argument);
+        let aliases = self.runtime.aliases.get(&self.name).unwrap_or(&self.runtime.aliases);
+        let aliases = aliases.as_array().into_iter().flatten().filter_map(Value::as_str);
+        Ok(Requested {
+            mac: self.runtime.mac.as_deref().or(argument("MAC=")).map(String::from),
+            addresses: addresses
                 .filter_map(|address| address.split('/').next())
                 .map(String::from)
                 .collect(),
-        )
+            names: names.chain(aliases).map(String::from).collect(),
+        })
     }
-}
-
-/// One interface of one container.
-#[derive(Debug, PartialEq, Eq, Deserialize)]
-pub(super) struct Attachment {
-    #[serde(rename = "containerID")]
-    pub(super) id: String,
-    pub(super) ifname: String,
 }
 
 /// The result of ADD.
@@ -119,9 +126,11 @@ impl Success {
         }
         for (default, v4) in [("0.0.0.0/0", true), ("::/0", false)] {
             let gateway = attached.gateways.iter().find(|gateway| IpAddr::is_ipv4(gateway) == v4);
-            result
-                .routes
-                .extend(gateway.map(|gateway| json!({"dst": default, "gw": gateway})));
+            result.routes.extend(
+                gateway
+                    .filter(|_| !attached.no_default_route)
+                    .map(|gateway| json!({"dst": default, "gw": gateway})),
+            );
         }
         if !attached.resolvers.is_empty() {
             result.dns.insert("nameservers".into(), json!(attached.resolvers));
@@ -156,13 +165,6 @@ impl From<Problem> for Failure {
             Problem::NoDaemon(_) | Problem::Silent(_) => TRY_AGAIN,
             _ => FAILED,
         };
-        // The user wrote no manifest and ran no fabricctl.
-        let message = match &problem {
-            Problem::Api(error) if !error.details.is_empty() => {
-                Vec::from_iter(error.details.iter().map(|it| it.message.as_str())).join("; ")
-            }
-            _ => problem.text().trim().trim_start_matches("fabricctl: ").to_owned(),
-        };
-        Self::new(code, &message)
+        Self::new(code, message(&problem))
     }
 }

@@ -92,6 +92,7 @@ pub struct Node {
     /// Key, certificate, store.
     pub data: PathBuf,
     /// Whether objects may be written on it.
+    #[serde(deserialize_with = "spelling::scalar")]
     pub intent: bool,
     /// How long a stop may take.
     #[serde(deserialize_with = "duration")]
@@ -127,10 +128,13 @@ pub struct Underlay {
     /// IPv6 tunnel address.
     pub ipv6: Option<Ipv6Addr>,
     /// UDP port of VXLAN.
+    #[serde(deserialize_with = "spelling::scalar")]
     pub port: u16,
     /// UDP port of Geneve.
+    #[serde(deserialize_with = "spelling::scalar")]
     pub geneve_port: u16,
     /// Drops VXLAN packets with reserved bits set.
+    #[serde(deserialize_with = "spelling::scalar")]
     pub strict_vxlan: bool,
 }
 
@@ -323,7 +327,7 @@ impl Config {
 }
 
 fn versions<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Versions, D::Error> {
-    let max = u16::deserialize(deserializer)?;
+    let max = spelling::scalar(deserializer)?;
     Versions::up_to(max).map_err(serde::de::Error::custom)
 }
 
@@ -426,7 +430,7 @@ mod tests {
         assert!(error.contains("line 2") && error.contains("port"), "{error}");
         let error = parse("[wire]\nmax = 9\n").unwrap_err();
         assert!(
-            error.contains("line 2") && error.contains("wire versions 1 to 6, not 9"),
+            error.contains("line 2") && error.contains("wire versions 1 to 7, not 9"),
             "{error}"
         );
         let error = parse("[node]\nname = \"Host_1\"\n").unwrap_err();

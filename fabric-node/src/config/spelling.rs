@@ -4,6 +4,7 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use membership::id::{IdError, Label};
+use overlay::quantity::{Unit, boolean};
 use serde::de::value::{SeqAccessDeserializer, StrDeserializer};
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -37,6 +38,22 @@ pub(super) fn level<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String
         .fold(String::deserialize(deserializer)?, |text, it| text.replace(it, "warn")))
 }
 
+/// A number or a boolean, also in quotes.
+pub(super) fn scalar<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
+    let value = match toml::Value::deserialize(deserializer)? {
+        toml::Value::String(text) => match (
+            Unit::Count.parse(&text).and_then(|it| i64::try_from(it).ok()),
+            boolean(&text),
+        ) {
+            (Some(number), _) => number.into(),
+            (_, Some(truth)) => truth.into(),
+            _ => text.into(),
+        },
+        value => value,
+    };
+    T::deserialize(value).map_err(|error| Error::custom(error.message()))
+}
+
 /// A list, or its items in one string with commas.
 pub(super) fn list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
     struct List<T>(PhantomData<T>);
@@ -67,8 +84,8 @@ mod tests {
 
     #[test]
     fn a_file_as_people_write_it_equals_its_clean_form() {
-        let written = "\u{feff}node.name = 'Host1.example.com'\nmesh = {listen = ':7790', advertise = '192.0.2.9'}\nlog = {level = 'warning', format = 'JSON'}";
-        let clean = "node.name = 'host1'\nmesh.advertise = ['192.0.2.9']\nlog = {level = 'warn', format = 'json'}";
+        let written = "\u{feff}node.name = 'Host1.example.com'\nmesh = {listen = ':7790', advertise = '192.0.2.9'}\nlog = {level = 'warning', format = 'JSON'}\nunderlay = {geneve_port = '6099', strict_vxlan = 'yes'}\nwire.max = '6'";
+        let clean = "node.name = 'host1'\nmesh.advertise = ['192.0.2.9']\nlog = {level = 'warn', format = 'json'}\nunderlay = {geneve_port = 6099, strict_vxlan = true}\nwire.max = 6";
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("a.toml");
         std::fs::write(&file, Vec::from_iter(written.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();

@@ -66,6 +66,7 @@ impl Backend for Node {
         Ok(NodeIdentity {
             id: self.sight.membership.id().to_string(),
             name: self.sight.name(),
+            cluster_version: Some(self.sight.membership.upgrade().agreed),
         })
     }
 
@@ -143,6 +144,10 @@ impl Backend for Node {
         only_if: Option<Precondition>,
         replicas: usize,
     ) -> Result<Applied, ApiError> {
+        if !request.dry_run && request.objects.iter().any(|it| it["spec"]["container"].is_object()) {
+            // A restarted container needs its predecessor's name and addresses.
+            crate::objects::containers::delete_ended(&self.objects).await;
+        }
         let (applied, unwritten) = apply::apply(&self.objects, author, request, only_if, replicas).await?;
         let mut cut = Flows::default();
         for (domain, writes) in unwritten {

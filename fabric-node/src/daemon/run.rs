@@ -32,11 +32,12 @@ use crate::exit::Exit;
 use crate::function::fetch;
 use crate::gateway;
 use crate::metrics::Work;
+use crate::objects::containers;
 use crate::objects::store::ObjectStore;
 use crate::observe::Agent;
 use crate::observe::flow_log::{self, FlowLog};
 use crate::packages::Packages;
-use crate::reconcile::arp_refresh::ArpRefresh;
+use crate::reconcile::announce::Announcer;
 use crate::reconcile::programmed::Waiter;
 use crate::reconcile::quarantine::Quarantine;
 use crate::reconcile::views::Sight;
@@ -166,7 +167,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
     let (reconciler, reconcile) = Reconciler::new(
         sight.clone(),
         membership.clone(),
-        (datapath, wish, ArpRefresh::new(sender.clone())),
+        (datapath, wish, Announcer::new(sender.clone())),
         addresses.clone(),
         port,
         (work.clone(), quarantine.clone()),
@@ -238,6 +239,10 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         std::thread::spawn(move || log.run(events, &stop));
     }
     let node = Arc::new(node);
+    tokio::spawn({
+        let (node, stop) = (node.clone(), stop_server.clone());
+        async move { containers::run(&node.objects, stop).await }
+    });
     let claims = tokio::spawn(address_release::run(node.endpoints.clone(), stop_reconciler.clone()));
     let services = tokio::spawn(services::run(
         node.endpoints.clone(),

@@ -67,6 +67,16 @@ pub(super) async fn bind(
         fits(local, &view, name, &binding).await?;
     }
     witnesses(local, &view, name).await?;
+    if let Binding::Namespace { path, .. } = &binding
+        && path.starts_with("/proc")
+    {
+        let (domain, name, path) = (domain.clone(), name.clone(), path.clone());
+        let expect = move |it: &mut datapath::Datapath| {
+            it.expect_namespace(&domain, &name, &path);
+            Ok(())
+        };
+        local.waiter.reconcile.with_datapath(expect).await?;
+    }
     let migrates = conntrack::transfer(local, &view, name, cause).await;
     let said = say(local, domain, name, binding, cause, migrates).await?;
     let asked = Instant::now();
@@ -105,6 +115,7 @@ pub(super) fn result(local: &LocalEndpoints, view: &View, name: &Label, port: St
         mtu: workload.as_ref().map(|it| it.network.mtu),
         gateways: workload.iter().flat_map(|it| &it.port.gateways).copied().collect(),
         resolvers: workload.iter().flat_map(|it| it.resolvers()).collect(),
+        no_default_route: workload.as_ref().is_some_and(|it| it.port.options.no_default_route),
         standby: workload.is_some_and(|it| it.port.options.standby),
     })
 }

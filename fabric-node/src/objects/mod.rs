@@ -3,6 +3,7 @@
 pub(crate) mod apply;
 pub(crate) mod backup;
 pub(crate) mod conflicts;
+pub(crate) mod containers;
 pub(crate) mod delete;
 pub(crate) mod functions;
 pub(crate) mod history;

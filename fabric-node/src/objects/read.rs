@@ -139,7 +139,11 @@ impl<'a> Reader<'a> {
                 if found != kind || only.is_some_and(|only| *only != name) {
                     return None;
                 }
-                self.object(view, (kind, &name), versions, segments.get(&name))
+                let mut object = self.object(view, (kind, &name), versions, segments.get(&name))?;
+                if kind == Kind::Network && only.is_some() {
+                    object.status.full_subnets = view.full_subnets(&name).iter().map(ToString::to_string).collect();
+                }
+                Some(object)
             };
             replica.intents(&scope).filter_map(object).collect()
         })

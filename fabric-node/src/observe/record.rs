@@ -9,7 +9,9 @@ use membership::hlc::Stamp;
 use membership::id::Label;
 use overlay::forwarding;
 use overlay::model::trace::{Decision, Path, Tracer, Tuple};
+use overlay::object::services::{DnsName, RecordData};
 use overlay::text::excerpt;
+use overlay::view::View;
 use serde::{Deserialize, Serialize};
 
 use crate::api::types::Direction;
@@ -184,12 +186,13 @@ pub(super) fn protocol_number(name: &str) -> Result<u8, ApiError> {
     })
 }
 
-/// The addresses that a user means by an address, or by the name of an endpoint, load balancer or floating IP.
+/// The addresses that a user means by an address, or by the name of an endpoint, load balancer or floating IP, or by a DNS name of
+/// the domain.
 pub(super) fn addresses(Tracer { view, .. }: &Tracer, text: &str) -> Result<Vec<IpAddr>, ApiError> {
     if let Ok(address) = text.parse::<IpAddr>() {
         return Ok(vec![address.to_canonical()]);
     }
-    let named = text.parse().ok().and_then(|name: Label| {
+    let object = |name: Label| {
         let balancer = || {
             Some(
                 view.edge
@@ -211,12 +214,55 @@ pub(super) fn addresses(Tracer { view, .. }: &Tracer, text: &str) -> Result<Vec<
             .map(|it| it.addresses().collect())
             .or_else(balancer)
             .or_else(floating)
-    });
+    };
+    let named = text
+        .parse()
+        .ok()
+        .and_then(object)
+        .or_else(|| resolve(view, text.parse().ok()?, object));
     named.ok_or_else(|| {
         ApiError::not_found(format!(
-            "{} is neither an address nor an endpoint or load balancer of domain {}",
+            "{} is neither an address nor an endpoint, load balancer or DNS name of domain {}",
             excerpt(text),
             view.domain
         ))
     })
+}
+
+/// Follows the domain's records and aliases. Outside names are not resolved.
+fn resolve(view: &View, mut name: DnsName, object: impl Fn(Label) -> Option<Vec<IpAddr>>) -> Option<Vec<IpAddr>> {
+    const CNAMES_MAX: usize = 8;
+    let qualified = |name: &DnsName| name.qualified(view.domain.as_str());
+    for _ in 0..CNAMES_MAX {
+        let wanted = qualified(&name);
+        let records = view
+            .networks
+            .values()
+            .flat_map(|it| &it.spec.dns)
+            .flat_map(|dns| dns.records.iter());
+        let data = Vec::from_iter(records.filter(|it| qualified(it.name()) == wanted).map(|it| it.data()));
+        if let Some(RecordData::Cname(target)) = data.first() {
+            name = target.clone();
+            continue;
+        }
+        let fixed = data.iter().filter_map(|it| {
+            if let RecordData::Address(address) = it {
+                Some(*address)
+            } else {
+                None
+            }
+        });
+        let label = wanted
+            .strip_suffix(&format!(".{}.internal", view.domain))
+            .and_then(|it| it.parse().ok());
+        let aliased = view
+            .endpoints
+            .values()
+            .filter(|it| it.spec.aliases.iter().any(|it| qualified(it) == wanted));
+        let found = fixed
+            .chain(label.and_then(&object).unwrap_or_default())
+            .chain(aliased.flat_map(|it| it.addresses()));
+        return Some(Vec::from_iter(found)).filter(|it| !it.is_empty());
+    }
+    None
 }

@@ -86,10 +86,13 @@ pub(crate) async fn trace(agent: &Arc<Agent>, domain: &Label, query: TraceQuery)
 }
 
 fn tuple(tracer: &Tracer, query: &TraceQuery) -> Result<Tuple, ApiError> {
-    let (name, port) = query
-        .protocol
-        .split_once(['/', ':'])
-        .map_or((&*query.protocol, None), |(a, b)| (a, Some(b)));
+    let is_number = |text: &str| text.parse::<u16>().is_ok();
+    let (name, port) = match query.protocol.split_once(['/', ':']) {
+        Some((port, name)) if is_number(port) && !is_number(name) => (name, Some(port)),
+        Some((name, port)) => (name, Some(port)),
+        None if query.protocol.parse::<u16>().is_ok_and(|port| port > 255) => ("tcp", Some(&*query.protocol)),
+        None => (&*query.protocol, None),
+    };
     let (protocol, port) = match (record::protocol_number(name), port.map(str::parse::<u16>)) {
         (Ok(protocol @ (6 | 17 | 132)), Some(Ok(port @ 1..))) => (protocol, port),
         (Ok(protocol), None) if !matches!(protocol, 6 | 17 | 132) => (protocol, 0),

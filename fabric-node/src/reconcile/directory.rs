@@ -7,6 +7,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use datapath::PortId;
 use datapath::UplinkStatus;
+use overlay::fact::Binding;
 use overlay::forwarding::edge::Edge;
 use overlay::forwarding::{Forwarding, Place, Port, Segment, Services, Station};
 use overlay::name::{DomainName, EndpointName, NetworkName};
@@ -43,6 +44,16 @@ pub(crate) struct Workload {
     pub(crate) network: Arc<Network>,
 }
 
+impl Workload {
+    /// Whether both are interfaces of one container.
+    pub(crate) fn shares_namespace(&self, other: &Self) -> bool {
+        matches!(
+            (&self.port.binding, &other.port.binding),
+            (Binding::Namespace { path, .. }, Binding::Namespace { path: other, .. }) if path == other
+        )
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Network {
     pub(crate) mtu: u16,
@@ -51,9 +62,11 @@ pub(crate) struct Network {
     pub(crate) services: Arc<Services>,
     /// `DOMAIN.internal`.
     pub(crate) zone: String,
-    /// Static records by qualified name.
-    pub(crate) records: HashMap<String, Vec<Record>>,
+    pub(crate) records: StaticRecords,
 }
+
+/// By qualified name.
+pub(crate) type StaticRecords = HashMap<String, Vec<Record>>;
 
 /// A MAC address, or an IP address at it.
 pub(crate) type Learnable = ([u8; 6], Option<IpAddr>);
@@ -63,6 +76,11 @@ pub(crate) struct Domain {
     pub(crate) networks: BTreeMap<NetworkName, Arc<Network>>,
     pub(crate) addresses: BTreeMap<EndpointName, Box<[IpAddr]>>,
     pub(crate) names: BTreeMap<IpAddr, EndpointName>,
+    /// Those of all networks.
+    pub(crate) records: StaticRecords,
+    /// The endpoints of each qualified alias, and the aliases of each endpoint.
+    aliased: HashMap<String, BTreeSet<EndpointName>>,
+    aliases: BTreeMap<EndpointName, Vec<String>>,
     /// The shared addresses that local endpoints hold.
     held: BTreeMap<EndpointName, BTreeSet<Learnable>>,
     pub(crate) edge: Arc<Edge>,
@@ -148,6 +166,7 @@ impl Domain {
             .map(|(name, segment)| (name.clone(), Arc::new(Network::new(forwarding, segment))));
         let mut domain = Self {
             networks: networks.collect(),
+            records: by_name(&forwarding.domain, &forwarding.zone.records),
             ..Self::default()
         };
         let services = forwarding.edge.balancers.iter();
@@ -170,6 +189,16 @@ impl Domain {
                 .extend(addresses.iter().map(|address| (*address, name.clone())));
             self.addresses.insert(name.clone(), addresses.clone());
         }
+        for (endpoint, aliases) in &forwarding.zone.aliases {
+            let aliases: Vec<String> = aliases
+                .iter()
+                .map(|it| it.qualified(forwarding.domain.as_str()))
+                .collect();
+            for alias in &aliases {
+                self.aliased.entry(alias.clone()).or_default().insert(endpoint.clone());
+            }
+            self.aliases.insert(endpoint.clone(), aliases);
+        }
         for (mac, station) in stations.filter(|(_, station)| station.place == Place::Here) {
             if let Some(sharing) = &station.sharing {
                 let learned = sharing.learned.keys().map(|address| (mac, Some(*address)));
@@ -183,9 +212,30 @@ impl Domain {
 
     fn remove(&mut self, endpoint: &EndpointName) {
         self.held.remove(endpoint);
+        for alias in self.aliases.remove(endpoint).into_iter().flatten() {
+            if self
+                .aliased
+                .get_mut(&alias)
+                .is_some_and(|all| all.remove(endpoint) && all.is_empty())
+            {
+                self.aliased.remove(&alias);
+            }
+        }
         for address in self.addresses.remove(endpoint).into_iter().flatten() {
             self.names.remove(&address);
         }
+    }
+
+    /// The addresses of all endpoints that have a qualified alias.
+    pub(crate) fn resolve_alias(&self, alias: &str) -> Option<Box<[IpAddr]>> {
+        let endpoints = self.aliased.get(alias)?.iter();
+        Some(
+            endpoints
+                .filter_map(|name| self.addresses.get(name))
+                .flatten()
+                .copied()
+                .collect(),
+        )
     }
 
     /// The addresses of an endpoint, or else of a load balancer.
@@ -205,22 +255,30 @@ impl Domain {
     }
 }
 
+/// Several networks may list the same record.
+fn by_name(domain: &DomainName, records: &[Record]) -> StaticRecords {
+    let mut named = StaticRecords::new();
+    for record in records {
+        let same_name = named.entry(record.name().qualified(domain.as_str())).or_default();
+        if same_name.iter().all(|it| it.data() != record.data()) {
+            same_name.push(record.clone());
+        }
+    }
+    named
+}
+
 impl Network {
     fn new(forwarding: &Forwarding, segment: &Segment) -> Self {
-        let mut records: HashMap<String, Vec<Record>> = HashMap::new();
-        for record in segment.services.dns.iter().flat_map(|dns| dns.records.iter()) {
-            records
-                .entry(record.name().qualified(forwarding.domain.as_str()))
-                .or_default()
-                .push(record.clone());
-        }
         let router = segment.router.as_ref().and_then(|name| forwarding.routers.get(name));
         Self {
             mtu: segment.mtu,
             mac: router.map_or([0; 6], |router| router.mac.octets()),
             services: segment.services.clone(),
             zone: format!("{}.internal", forwarding.domain),
-            records,
+            records: by_name(
+                &forwarding.domain,
+                segment.services.dns.as_ref().map_or(&[], |dns| &dns.records),
+            ),
         }
     }
 

@@ -16,8 +16,8 @@ use tokio::sync::{Semaphore, broadcast, mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
+use self::announce::Announcer;
 use self::applied::{Force, InForce};
-use self::arp_refresh::ArpRefresh;
 use self::directory::Directory;
 use self::handle::{ANSWER_MAX, Question};
 pub(crate) use self::handle::{FunctionFile, Handle};
@@ -32,8 +32,8 @@ use self::withdraw::{Outdated, Own};
 use crate::config::resolve::Addresses;
 use crate::metrics::Work;
 
+pub(crate) mod announce;
 pub(crate) mod applied;
-pub(crate) mod arp_refresh;
 mod calls;
 pub(crate) mod directory;
 pub(crate) mod gateways;
@@ -111,7 +111,7 @@ pub(crate) struct Reconciler {
     checks: Arc<Semaphore>,
     quarantine: Quarantine,
     directory: Directory,
-    arp: ArpRefresh,
+    announcer: Announcer,
     /// Hosts whose path is down.
     unreachable: BTreeSet<NodeId>,
 }
@@ -121,7 +121,7 @@ impl Reconciler {
     pub(crate) fn new(
         sight: Sight,
         membership: Membership,
-        (datapath, paths, arp): (Datapath, Wish, ArpRefresh),
+        (datapath, paths, announcer): (Datapath, Wish, Announcer),
         addresses: Addresses,
         port: u16,
         (work, quarantine): (Work, Quarantine),
@@ -154,7 +154,7 @@ impl Reconciler {
                 work,
                 checks: Arc::new(Semaphore::new(CHECKS)),
                 directory: handle.directory.clone(),
-                arp,
+                announcer,
                 quarantine,
                 unreachable: BTreeSet::new(),
             },
@@ -392,7 +392,7 @@ impl Reconciler {
                 self.paths.want(domain, &BTreeMap::new());
                 self.directory.update(domain, order, |_| None);
                 LocalIds::update(&self.directory, &self.datapath, domain, order);
-                self.arp.applied(domain, order, &self.directory);
+                self.announcer.applied(domain, order, &self.directory);
                 return self.datapath.remove(domain).await.map(|()| BTreeMap::new());
             }
             Order::Whole(wanted) => {
@@ -409,7 +409,7 @@ impl Reconciler {
                 PortState::Programmed { ifindex, .. } => self.datapath.port_id(*ifindex),
                 PortState::Waiting(_) => None,
             });
-        self.arp.applied(domain, order, &self.directory);
+        self.announcer.applied(domain, order, &self.directory);
         LocalIds::update(&self.directory, &self.datapath, domain, order);
         self.work.applied(begun.elapsed(), applied.operations);
         if applied.operations > 0 {

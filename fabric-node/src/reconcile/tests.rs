@@ -134,7 +134,7 @@ async fn reconciler() -> Reconciler {
         ipv6: None,
     };
     let sight = Sight::new(membership.clone());
-    let arp = ArpRefresh::new(datapath.services().unwrap().1.into());
+    let arp = Announcer::new(datapath.services().unwrap().1.into());
     Reconciler::new(
         sight,
         membership,

@@ -1,209 +1,165 @@
 //! DHCPv6 (RFC 8415). The port identifies the client, whatever its DUID.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use datapath::Reason;
+use dhcproto::v6::{
+    self, DhcpOption, DhcpOptions, IAAddr, IANA, IAPD, Message, MessageType as Type, NtpSuboption, OptionCode, Status,
+    StatusCode, UnknownOption,
+};
+use dhcproto::{Decodable as _, Encodable as _, Name};
 use overlay::forwarding::SERVICE_LINK_LOCAL;
 use overlay::object::services::Dhcp;
 
-use super::dhcp4::LEASE_SECONDS;
+use super::dhcp4::{LEASE_SECONDS, REBIND_SECONDS, RENEW_SECONDS};
 use super::frame::{Envelope, dns_name, octets};
 use crate::reconcile::directory::Workload;
 
-const SOLICIT: u8 = 1;
-const ADVERTISE: u8 = 2;
-const REQUEST: u8 = 3;
-const CONFIRM: u8 = 4;
-const RENEW: u8 = 5;
-const REBIND: u8 = 6;
-const REPLY: u8 = 7;
-const RELEASE: u8 = 8;
-const DECLINE: u8 = 9;
-const INFORMATION_REQUEST: u8 = 11;
-
-const CLIENT_ID: u16 = 1;
-const SERVER_ID: u16 = 2;
-const IA_NA: u16 = 3;
-const IA_ADDRESS: u16 = 5;
-const PREFERENCE: u16 = 7;
-const STATUS: u16 = 13;
-const RAPID_COMMIT: u16 = 14;
-const DNS_SERVERS: u16 = 23;
-const DOMAIN_LIST: u16 = 24;
-const IA_PD: u16 = 25;
+/// Options for which `dhcproto` has no type.
 const SNTP_SERVERS: u16 = 31;
 const CLIENT_FQDN: u16 = 39;
-const NTP_SERVER: u16 = 56;
 const BOOT_FILE_URL: u16 = 59;
-
-const SUCCESS: [u8; 2] = [0, 0];
-const NO_ADDRESSES: [u8; 2] = [0, 2];
-const NOT_ON_LINK: [u8; 2] = [0, 4];
-const NO_PREFIXES: [u8; 2] = [0, 6];
+/// The server maintains the client's DNS records (RFC 4704).
+const FQDN_FLAGS: u8 = 0x01;
 
 /// The reply frame.
 pub(super) fn answer(workload: &Workload, dhcp: &Dhcp, to: Envelope, message: &[u8]) -> Result<Vec<u8>, Reason> {
-    let (&[kind, ref transaction @ ..], options) = message.split_first_chunk::<4>().ok_or(Reason::ServiceMalformed)?;
-    let options = parse(options).ok_or(Reason::ServiceMalformed)?;
-    let find = |code| options.iter().find(|option| option.0 == code).map(|option| option.1);
+    let request = Message::from_bytes(message).map_err(|_| Reason::ServiceMalformed)?;
+    let (kind, options) = (request.msg_type(), request.opts());
     // A DUID-LL that is the same on every host, so that a renewal succeeds after a migration.
-    let duid = [&[0, 3, 0, 1, 2, 0][..], &workload.port.vni.get().to_be_bytes()].concat();
+    let server = DhcpOption::ServerId([&[0, 3, 0, 1, 2, 0][..], &workload.port.vni.get().to_be_bytes()].concat());
+    let client = options.get(OptionCode::ClientId);
     // Section 16.
-    match (kind, find(CLIENT_ID), find(SERVER_ID)) {
-        (_, _, Some(server)) if server != duid => return Err(Reason::ServiceRefused),
-        (SOLICIT | CONFIRM | REBIND, Some(_), None)
-        | (REQUEST | RENEW | RELEASE | DECLINE, Some(_), Some(_))
-        | (INFORMATION_REQUEST, ..) => {}
+    match (kind, client, options.get(OptionCode::ServerId)) {
+        (_, _, Some(named)) if *named != server => return Err(Reason::ServiceRefused),
+        (Type::Solicit | Type::Confirm | Type::Rebind, Some(_), None)
+        | (Type::Request | Type::Renew | Type::Release | Type::Decline, Some(_), Some(_))
+        | (Type::InformationRequest, ..) => {}
         _ => return Err(Reason::ServiceMalformed),
     }
-    let (reply, extra) = match (kind, find(RAPID_COMMIT)) {
-        (SOLICIT, None) => (ADVERTISE, option(PREFERENCE, &[u8::MAX])),
-        (SOLICIT, Some(_)) => (REPLY, option(RAPID_COMMIT, &[])),
-        _ => (REPLY, Vec::new()),
+    let (reply_kind, extra) = match (kind, options.get(OptionCode::RapidCommit)) {
+        (Type::Solicit, None) => (Type::Advertise, Some(DhcpOption::Preference(u8::MAX))),
+        (Type::Solicit, Some(_)) => (Type::Reply, Some(DhcpOption::RapidCommit)),
+        _ => (Type::Reply, None),
     };
-    let associations = options
-        .iter()
-        .filter(|option| matches!(option.0, IA_NA | IA_PD))
-        .map(Association::parse);
-    let associations: Vec<_> = associations.collect::<Option<_>>().ok_or(Reason::ServiceMalformed)?;
+    let has_foreign =
+        |option: &DhcpOption| matches!(option, DhcpOption::IANA(it) if foreign(workload, it).next().is_some());
     let body = match kind {
-        CONFIRM if associations.iter().any(|it| it.foreign(workload).next().is_some()) => option(STATUS, &NOT_ON_LINK),
-        CONFIRM | RELEASE | DECLINE => option(STATUS, &SUCCESS),
-        INFORMATION_REQUEST => configuration(workload, dhcp),
+        Type::Confirm if options.iter().any(has_foreign) => vec![status(Status::NotOnLink)],
+        Type::Confirm | Type::Release | Type::Decline => vec![status(Status::Success)],
+        Type::InformationRequest => configuration(workload, dhcp),
         _ => [
-            leases(workload, &associations, matches!(kind, RENEW | REBIND)),
+            leases(workload, options, matches!(kind, Type::Renew | Type::Rebind)),
             configuration(workload, dhcp),
         ]
         .concat(),
     };
-    let client = find(CLIENT_ID).map(|id| option(CLIENT_ID, id)).unwrap_or_default();
+    let mut reply = Message::new_with_id(reply_kind, request.xid());
+    reply.set_opts(
+        client
+            .cloned()
+            .into_iter()
+            .chain([server])
+            .chain(extra)
+            .chain(body)
+            .collect(),
+    );
     let envelope = Envelope {
         from_mac: workload.network.mac,
-        from: (SERVICE_LINK_LOCAL, 547).into(),
-        to: (to.to.ip(), 546).into(),
+        from: (SERVICE_LINK_LOCAL, v6::SERVER_PORT).into(),
+        to: (to.to.ip(), v6::CLIENT_PORT).into(),
         ..to
     };
-    Ok(envelope.udp(
-        &[
-            &[reply][..],
-            transaction,
-            &client,
-            &option(SERVER_ID, &duid),
-            &extra,
-            &body,
-        ]
-        .concat(),
-    ))
+    Ok(envelope.udp(&reply.to_vec().map_err(|_| Reason::ServiceMalformed)?))
 }
 
-/// An identity association of the client.
-struct Association<'a> {
-    code: u16,
-    id: &'a [u8],
-    addresses: Vec<[u8; 16]>,
+fn status(status: Status) -> DhcpOption {
+    DhcpOption::StatusCode(StatusCode {
+        status,
+        msg: String::new(),
+    })
 }
 
-impl<'a> Association<'a> {
-    fn parse(&(code, data): &(u16, &'a [u8])) -> Option<Self> {
-        let addresses = parse(data.get(12..)?)?
-            .into_iter()
-            .filter(|option| option.0 == IA_ADDRESS);
-        Some(Self {
-            code,
-            id: data.get(..4)?,
-            addresses: addresses
-                .map(|option| option.1.first_chunk().copied())
-                .collect::<Option<_>>()?,
-        })
-    }
+/// The addresses of an identity association that the endpoint does not have.
+fn foreign(workload: &Workload, association: &IANA) -> impl Iterator<Item = Ipv6Addr> {
+    association.opts.iter().filter_map(|option| match option {
+        DhcpOption::IAAddr(it) if !workload.port.addresses.contains_key(&it.addr.into()) => Some(it.addr),
+        _ => None,
+    })
+}
 
-    /// Its addresses that the endpoint does not have.
-    fn foreign(&self, workload: &Workload) -> impl Iterator<Item = &[u8; 16]> {
-        self.addresses
-            .iter()
-            .filter(|address| !workload.port.addresses.contains_key(&IpAddr::from(**address)))
-    }
+fn ipv6<'a>(addresses: impl IntoIterator<Item = &'a IpAddr>) -> Vec<Ipv6Addr> {
+    let own = addresses.into_iter().filter_map(|address| match address {
+        IpAddr::V6(v6) => Some(*v6),
+        IpAddr::V4(_) => None,
+    });
+    own.collect()
 }
 
 /// Gives the endpoint's addresses to the first IA_NA. A renewal also revokes the addresses that the endpoint has lost.
-fn leases(workload: &Workload, associations: &[Association<'_>], renews: bool) -> Vec<u8> {
-    let lease = |address: &[u8], seconds: u32| {
-        option(
-            IA_ADDRESS,
-            &[address, &seconds.to_be_bytes(), &seconds.to_be_bytes()].concat(),
-        )
+fn leases(workload: &Workload, requested: &DhcpOptions, renews: bool) -> Vec<DhcpOption> {
+    let lease = |addr, seconds| {
+        DhcpOption::IAAddr(IAAddr {
+            addr,
+            preferred_life: seconds,
+            valid_life: seconds,
+            opts: DhcpOptions::new(),
+        })
     };
-    let own = octets(workload.port.addresses.keys(), IpAddr::is_ipv6);
-    let mut own: Vec<u8> = own
-        .chunks(16)
-        .flat_map(|address| lease(address, LEASE_SECONDS))
-        .collect();
-    let timers = [LEASE_SECONDS / 2, LEASE_SECONDS / 5 * 4].map(u32::to_be_bytes);
-    let answers = associations.iter().flat_map(|association| {
-        let mut content = match association.code {
-            IA_PD => option(STATUS, &NO_PREFIXES),
-            _ if own.is_empty() => option(STATUS, &NO_ADDRESSES),
-            _ => std::mem::take(&mut own),
-        };
-        content.extend(
-            association
-                .foreign(workload)
+    let (mut own, t1, t2) = (ipv6(workload.port.addresses.keys()), RENEW_SECONDS, REBIND_SECONDS);
+    let answers = requested.iter().filter_map(|option| match option {
+        DhcpOption::IANA(association) => {
+            let none = own.is_empty().then(|| status(Status::NoAddrsAvail));
+            let revoked = foreign(workload, association)
                 .filter(|_| renews)
-                .flat_map(|address| lease(address, 0)),
-        );
-        option(
-            association.code,
-            &[association.id, timers.as_flattened(), &content].concat(),
-        )
+                .map(|address| lease(address, 0));
+            let opts = own
+                .drain(..)
+                .map(|address| lease(address, LEASE_SECONDS))
+                .chain(none)
+                .chain(revoked)
+                .collect();
+            Some(DhcpOption::IANA(IANA {
+                id: association.id,
+                t1,
+                t2,
+                opts,
+            }))
+        }
+        DhcpOption::IAPD(association) => {
+            let opts = [status(Status::NoPrefixAvail)].into_iter().collect();
+            Some(DhcpOption::IAPD(IAPD {
+                id: association.id,
+                t1,
+                t2,
+                opts,
+            }))
+        }
+        _ => None,
     });
     answers.collect()
 }
 
-fn configuration(workload: &Workload, dhcp: &Dhcp) -> Vec<u8> {
-    /// The server maintains the client's DNS records (RFC 4704).
-    const FQDN_FLAGS: u8 = 0x01;
-    /// RFC 5908 section 4.1.
-    const NTP_ADDRESS: u16 = 1;
-    let ntp = octets(dhcp.ntp_servers.iter(), IpAddr::is_ipv6);
+fn configuration(workload: &Workload, dhcp: &Dhcp) -> Vec<DhcpOption> {
+    let untyped = |code: u16, data| DhcpOption::Unknown(UnknownOption::new(code.into(), data));
+    let fqdn = dns_name(&format!("{}.{}", workload.name, workload.network.zone));
+    let mut options = vec![untyped(CLIENT_FQDN, [vec![FQDN_FLAGS], fqdn].concat())];
+    options.extend(
+        Some(ipv6(&workload.resolvers()))
+            .filter(|it| !it.is_empty())
+            .map(DhcpOption::DomainNameServers),
+    );
+    let search = workload.network.search().and_then(|zone| Name::from_ascii(zone).ok());
+    options.extend(search.map(|name| DhcpOption::DomainSearchList(vec![name])));
+    let sntp = octets(dhcp.ntp_servers.iter(), IpAddr::is_ipv6);
+    options.extend((!sntp.is_empty()).then(|| untyped(SNTP_SERVERS, sntp)));
+    let ntp = ipv6(dhcp.ntp_servers.iter()).into_iter();
+    options.extend(ntp.map(|server| DhcpOption::NtpServer(vec![NtpSuboption::ServerAddress(server)])));
     let url = dhcp
         .boot_file
-        .as_ref()
+        .iter()
         .map(|file| file.as_str())
-        .filter(|file| file.contains("://"));
-    let options = [
-        (DNS_SERVERS, octets(&workload.resolvers(), IpAddr::is_ipv6)),
-        (DOMAIN_LIST, workload.network.search().map(dns_name).unwrap_or_default()),
-        (
-            CLIENT_FQDN,
-            [
-                vec![FQDN_FLAGS],
-                dns_name(&format!("{}.{}", workload.name, workload.network.zone)),
-            ]
-            .concat(),
-        ),
-        (SNTP_SERVERS, ntp.clone()),
-        (BOOT_FILE_URL, url.unwrap_or_default().into()),
-    ];
-    let options = options
-        .into_iter()
-        .chain(ntp.chunks(16).map(|server| (NTP_SERVER, option(NTP_ADDRESS, server))));
+        .find(|file| file.contains("://"));
+    options.extend(url.map(|url| untyped(BOOT_FILE_URL, url.into())));
     options
-        .filter(|(_, data)| !data.is_empty())
-        .flat_map(|(code, data)| option(code, &data))
-        .collect()
-}
-
-pub(super) fn option(code: u16, data: &[u8]) -> Vec<u8> {
-    [&code.to_be_bytes(), &(data.len() as u16).to_be_bytes(), data].concat()
-}
-
-fn parse(mut bytes: &[u8]) -> Option<Vec<(u16, &[u8])>> {
-    let mut options = Vec::new();
-    while !bytes.is_empty() {
-        let (&[a, b, c, d], rest) = bytes.split_first_chunk()?;
-        let (data, rest) = rest.split_at_checked(u16::from_be_bytes([c, d]).into())?;
-        options.push((u16::from_be_bytes([a, b]), data));
-        bytes = rest;
-    }
-    Some(options)
 }

@@ -7,8 +7,6 @@ use etherparse::{Ethernet2Header, NetSlice, PacketBuilder, SlicedPacket, Transpo
 
 pub(super) const BROADCAST: [u8; 6] = [0xff; 6];
 const TTL: u8 = 64;
-/// RFC 4861 section 6.1.
-const ND_HOP_LIMIT: u8 = 255;
 
 /// A workload's packet to a service.
 pub(super) struct Request<'a> {
@@ -88,16 +86,6 @@ impl Envelope {
         let ether_type = if self.to.is_ipv4() { [0x08, 0x00] } else { [0x86, 0xdd] };
         [&self.to_mac[..], &self.from_mac, &ether_type, packet].concat()
     }
-}
-
-/// A neighbour discovery message. `head` is the four bytes after its checksum, and `body` must fit an MTU.
-pub(super) fn nd(from: ([u8; 6], Ipv6Addr), to: ([u8; 6], Ipv6Addr), kind: u8, head: [u8; 4], body: &[u8]) -> Vec<u8> {
-    let mut frame = Vec::new();
-    let ip = PacketBuilder::ethernet2(from.0, to.0).ipv6(from.1.octets(), to.1.octets(), ND_HOP_LIMIT);
-    ip.icmpv6_raw(kind, 0, head)
-        .write(&mut frame, body)
-        .expect("the body is below 64 kB");
-    frame
 }
 
 fn ipv6(address: IpAddr) -> Ipv6Addr {

@@ -15,11 +15,10 @@ use overlay::view::workload::{Announcement, Learned};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use super::frame::nd;
 use super::ra::{SOURCE_LINK_ADDRESS, option};
 use crate::api::types::error::ApiError;
 use crate::endpoint::local::LocalEndpoints;
-use crate::reconcile::arp_refresh::arp_request;
+use crate::reconcile::announce::{arp_request, nd};
 use crate::reconcile::directory::{Learnable, Workload};
 
 /// The shortest time between two facts of one endpoint.

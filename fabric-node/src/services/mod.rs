@@ -5,13 +5,15 @@ mod dhcp4;
 mod dhcp6;
 mod dns;
 mod frame;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzzing;
 mod health;
 mod learning;
 mod queue;
 mod ra;
 mod tcp;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Router advertisements (RFC 4861, RFC 4191, RFC 8106).
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use overlay::forwarding::SERVICE_LINK_LOCAL;
 use tokio::time::Instant;
 
 use super::dhcp4::LEASE_SECONDS;
-use super::frame::{dns_name, nd, octets};
+use super::frame::{dns_name, octets};
+use crate::reconcile::announce::{ALL_NODES, ALL_NODES_MAC, nd};
 use crate::reconcile::directory::Workload;
 
 const INTERVAL: Duration = Duration::from_secs(200);
@@ -19,7 +20,6 @@ const INTERVAL: Duration = Duration::from_secs(200);
 const ROUTER_SECONDS: u16 = 9000;
 /// Keeps the advertisement within the smallest MTU.
 const ROUTES_MAX: usize = 17;
-const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
 const ADVERTISEMENT: u8 = 134;
 const HOP_LIMIT: u8 = 64;
@@ -43,7 +43,7 @@ impl Advertiser {
     pub(super) fn advertise(&mut self, workloads: &[Arc<Workload>], now: Instant, mut send: impl FnMut(PortId, &[u8])) {
         let mut before = std::mem::take(&mut self.0);
         for workload in workloads.iter().filter(|workload| !workload.port.options.standby) {
-            let Some(frame) = frame(workload, [0x33, 0x33, 0, 0, 0, 1]) else {
+            let Some(frame) = frame(workload, ALL_NODES_MAC) else {
                 continue;
             };
             let recent = before
@@ -108,7 +108,11 @@ pub(super) fn frame(workload: &Workload, to_mac: [u8; 6]) -> Option<Vec<u8>> {
     for (kind, data) in dns.iter().filter(|(_, data)| !data.is_empty()) {
         body.extend(option(*kind, &[&[0; 2], &lifetime, data]));
     }
-    let [high, low] = router.to_be_bytes();
+    let [high, low] = if workload.port.options.no_default_route {
+        [0; 2]
+    } else {
+        router.to_be_bytes()
+    };
     Some(nd(
         (network.mac, SERVICE_LINK_LOCAL),
         (to_mac, ALL_NODES),

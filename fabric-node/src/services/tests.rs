@@ -1,92 +1,40 @@
 //! The protocol details that real clients rarely reach. The `workloads` scenarios cover the rest.
 
 use std::net::Ipv6Addr;
-use std::sync::Arc;
 
-use datapath::{PortId, Reason};
+use datapath::Reason;
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::RecordType;
-use overlay::fact::Binding;
-use overlay::forwarding::{Port, PortOptions, Services};
-use overlay::object::services::Record;
-use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
-use serde_json::{from_value, json};
 use smoltcp::wire::DhcpPacket;
 
-use super::dhcp6::option;
 use super::dns::zone;
-use super::frame::{BROADCAST, Envelope, Payload, Request};
+use super::fuzzing::{MAC, configure as dhcp, workload};
 use super::queue::{DEPTH, FairQueue};
-use crate::reconcile::directory::{Domain, Network, Workload};
+use crate::reconcile::directory::Domain;
 
-const MAC: [u8; 6] = [2, 0, 0, 0, 0, 1];
-
-/// A routed workload with more routes than fit a reply.
-fn workload() -> Workload {
-    let records: Vec<Record> = from_value(json!([
-        {"name": "loop", "type": "CNAME", "value": "loop"},
-        {"name": "dangling", "type": "CNAME", "value": "nobody"},
-        {"name": "_http._tcp", "type": "SRV", "value": "0 0 80 vm"},
-    ]))
-    .unwrap();
-    let services = Services {
-        subnets: from_value(json!(["10.0.0.0/24", "fd00::/64"])).unwrap(),
-        dhcp: from_value(json!({"enabled": true})).unwrap(),
-        dns: from_value(json!({"enabled": true})).unwrap(),
-        multicast_rate: None,
-    };
-    let routes = (0..200).flat_map(|n| [format!("10.1.{n}.0/24"), format!("fd01:{n}::/64")]);
-    let port = Port {
-        network: "lan".parse().unwrap(),
-        vni: 7.try_into().unwrap(),
-        mac: MAC.try_into().unwrap(),
-        addresses: from_value(json!({"10.0.0.5": 24, "fd00::5": 64})).unwrap(),
-        gateways: from_value(json!(["10.0.0.1", "fd00::1"])).unwrap(),
-        binding: Binding::Interface { name: "tap0".into() },
-        options: PortOptions {
-            routes: Arc::new(routes.map(|it| it.parse().unwrap()).collect()),
-            ..PortOptions::default()
-        },
-    };
-    let records = records
-        .into_iter()
-        .map(|it| (it.name().qualified("red"), vec![it]))
-        .collect();
-    let network = Network {
-        mtu: 1280,
-        mac: [2; 6],
-        services: services.into(),
-        zone: "red.internal".into(),
-        records,
-    };
-    Workload {
-        id: PortId::default(),
-        domain: "red".parse().unwrap(),
-        name: "vm".parse().unwrap(),
-        port,
-        network: network.into(),
-    }
+/// Seeds for the DHCP fuzz target.
+pub(crate) fn dhcp_requests() -> Vec<Vec<u8>> {
+    let options = [
+        &[53, 1, 1, 61, 2, 1, 2, 57, 2, 5, 0][..],
+        &[53, 1, 3, 50, 4, 10, 0, 0, 5],
+        &[53, 1, 8],
+    ];
+    let version6 = [1, 3, 4, 6, 11].map(|kind| message6(kind, "fd00::5"));
+    options.map(message4).into_iter().chain(version6).collect()
 }
 
-fn dhcp(workload: &Workload, client: &str, message: &[u8]) -> Result<Vec<u8>, Reason> {
-    let client = client.parse().unwrap();
-    let reply = Envelope {
-        from_mac: BROADCAST,
-        to_mac: MAC,
-        from: client,
-        to: client,
-    };
-    let frame = super::configure(
-        workload,
-        &Request {
-            reply,
-            payload: Payload::Udp(message),
-        },
-    )?;
-    Ok(frame
-        .map(|frame| frame[if client.is_ipv4() { 42 } else { 62 }..].to_vec())
-        .unwrap_or_default())
+/// Seeds for the DNS fuzz target: queries, and a response with compressed names.
+pub(crate) fn dns_messages() -> Vec<Vec<u8>> {
+    let service = query("_http._tcp.red.internal", RecordType::SRV);
+    let response = zone::answer(&Domain::default(), &workload().network, &service)
+        .unwrap()
+        .datagram();
+    vec![
+        query("5.0.0.10.in-addr.arpa", RecordType::PTR),
+        query("loop", RecordType::A),
+        service,
+        response,
+    ]
 }
 
 fn message4(options: &[u8]) -> Vec<u8> {
@@ -107,6 +55,10 @@ fn option4(message: &[u8], code: u8) -> Option<Vec<u8>> {
         .options()
         .find(|it| it.kind == code)
         .map(|it| it.data.to_vec())
+}
+
+fn option(code: u16, data: &[u8]) -> Vec<u8> {
+    [&code.to_be_bytes(), &(data.len() as u16).to_be_bytes(), data].concat()
 }
 
 fn lease6(address: &str, seconds: u32) -> Vec<u8> {
@@ -186,43 +138,15 @@ fn dns_corner_cases_get_their_response_codes() {
         ("vm.infrared.internal", RecordType::A, ResponseCode::Refused, 0),
     ];
     for (name, kind, code, answers) in cases {
-        let answer = zone::answer(&Domain::default(), &workload().network, &query(name, kind)).unwrap();
+        let (network, mut domain) = (workload().network, Domain::default());
+        domain.records.clone_from(&network.records);
+        let answer = zone::answer(&domain, &network, &query(name, kind)).unwrap();
         let response = Message::from_vec(&answer.datagram()).unwrap();
         assert_eq!(
             (response.metadata.response_code, response.answers.len()),
             (code, answers),
             "{name}"
         );
-    }
-}
-
-#[test]
-fn damaged_requests_get_a_valid_reply_or_none() {
-    let (workload, mut rng) = (workload(), StdRng::seed_from_u64(0));
-    let mut damage = |mut bytes: Vec<u8>| {
-        for _ in 0..3 {
-            let at = rng.random_range(0..bytes.len());
-            bytes[at] = rng.random();
-        }
-        bytes.truncate(rng.random_range(0..4 * bytes.len()));
-        bytes
-    };
-    for _ in 0..2000 {
-        let v4 = dhcp(
-            &workload,
-            "0.0.0.0:68",
-            &damage(message4(&[53, 1, 1, 61, 2, 1, 2, 57, 2, 5, 0])),
-        )
-        .unwrap_or_default();
-        assert!(v4.is_empty() || option4(&v4, 53).is_some());
-        let v6 = dhcp(&workload, "[fe80::2]:546", &damage(message6(1, "fd00::5")));
-        assert!(matches!(v6.as_deref(), Err(_) | Ok([2 | 7, ..])));
-        let dns = zone::answer(
-            &Domain::default(),
-            &workload.network,
-            &damage(query("5.0.0.10.in-addr.arpa", RecordType::PTR)),
-        );
-        assert!(dns.is_none_or(|answer| Message::from_vec(&answer.datagram()).is_ok()));
     }
 }
 

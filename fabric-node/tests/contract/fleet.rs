@@ -369,6 +369,7 @@ impl Backend for Fleet {
             mtu: None,
             gateways: Vec::new(),
             resolvers: Vec::new(),
+            no_default_route: false,
             standby: false,
         })
     }

@@ -38,7 +38,7 @@ pub struct NoCommon {
 
 impl Versions {
     /// What this software speaks: every version, because released clusters start at the first.
-    pub const OWN: Self = Self { min: FIRST, max: 6 };
+    pub const OWN: Self = Self { min: FIRST, max: 7 };
 
     /// From one version to another; `None` where there is none in between.
     #[must_use]
@@ -172,9 +172,9 @@ mod tests {
     #[test]
     fn a_limit_is_a_version_of_this_software() {
         assert_eq!(Versions::up_to(1).map(Versions::pair), Ok((1, 1)));
-        assert_eq!(Versions::up_to(6), Ok(Versions::OWN));
+        assert_eq!(Versions::up_to(7), Ok(Versions::OWN));
         let error = Versions::up_to(9).unwrap_err().to_string();
-        assert_eq!(error, "this software supports wire versions 1 to 6, not 9");
+        assert_eq!(error, "this software supports wire versions 1 to 7, not 9");
         assert!(Versions::up_to(0).is_err());
     }
 

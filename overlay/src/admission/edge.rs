@@ -274,10 +274,11 @@ impl<'a> Rules<'a> {
                 .map_err(|fault| ("spec.addresses", fault))?;
             for port in spec.ports.iter() {
                 if let Some(other) = self.ports.insert((address, port.protocol, port.port), name) {
-                    return Err((
-                        "spec.ports",
-                        Fault::PortTaken((address, port.port.get()).into(), other.clone()),
-                    ));
+                    let fault = match other == name {
+                        true => Fault::Field("an address or a port is listed twice"),
+                        false => Fault::PortTaken((address, port.port.get()).into(), other.clone()),
+                    };
+                    return Err(("spec.ports", fault));
                 }
             }
         }

@@ -45,6 +45,10 @@ pub(super) fn fill(
             };
             holders.add(&object.name, &filled);
             after.endpoints.insert_mut(object.name.clone(), filled);
+        } else if let Spec::Chain(given) = &object.spec {
+            let mut chain = given.clone();
+            chain.normalize(&after.functions);
+            after.insert(object.name.clone(), Spec::Chain(chain), Stamp::default());
         }
     }
     (after, holders)

@@ -85,6 +85,7 @@ impl Admitted<'_> {
         let learned = self.held.learned.iter().filter(|(_, (holder, _))| *holder == mac);
         let mut sharing = Sharing {
             secondary: mac != self.mac,
+            unrestricted: !self.seen.spec.port_security,
             sources: self.held.sources.clone(),
             learned: learned.map(|(address, (_, bits))| (*address, *bits)).collect(),
         };

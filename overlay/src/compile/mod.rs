@@ -91,6 +91,7 @@ pub(crate) fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<Netwo
         edge,
         chains: chains::resolve(view, &admitted, &mut report),
         names: services::names(&networks, &admitted),
+        zone: services::zone(view, &networks, &admitted),
         networks,
         ports,
         stations,
@@ -128,7 +129,9 @@ fn ports(
     let local = admitted.iter().filter_map(|(name, endpoint)| {
         let mut port = endpoint.port(here)?;
         port.gateways = gateways(endpoint, segments);
-        if let Some(router) = &segments.in_force.get(endpoint.network)?.router {
+        let segment = segments.in_force.get(endpoint.network)?;
+        port.options.no_default_route = segment.services.dhcp.as_ref().is_some_and(|it| !it.default_route);
+        if let Some(router) = &segment.router {
             let router = routers.get(router)?;
             port.options.routes = Arc::clone(
                 routes

@@ -6,9 +6,10 @@ use std::net::IpAddr;
 use super::endpoints::Admitted;
 use crate::forwarding::Route;
 use crate::forwarding::edge::Edge;
-use crate::forwarding::{Router, SERVICE_LINK_LOCAL, Segment};
+use crate::forwarding::{Router, SERVICE_LINK_LOCAL, Segment, Zone};
 use crate::types::address::router_mac;
 use crate::types::name::{DomainName, EndpointName, NetworkName, RouterName};
+use crate::view::View;
 
 /// Makes each network with a service answer ARP and ND for the service addresses. A network without a Router gets a
 /// router without routes for that.
@@ -80,4 +81,27 @@ pub(super) fn names(
         .iter()
         .map(|(name, endpoint)| (name.clone(), endpoint.own().collect()))
         .collect()
+}
+
+/// The domain's records and aliases, under the same condition.
+pub(super) fn zone(
+    view: &View,
+    networks: &BTreeMap<NetworkName, Segment>,
+    admitted: &BTreeMap<EndpointName, Admitted<'_>>,
+) -> Zone {
+    if networks.values().all(|segment| segment.services.dns.is_none()) {
+        return Zone::default();
+    }
+    let resolvers = view
+        .networks
+        .values()
+        .filter_map(|it| it.spec.dns.as_ref())
+        .filter(|dns| dns.enabled);
+    let aliased = admitted.iter().filter(|(_, it)| !it.seen.spec.aliases.is_empty());
+    Zone {
+        records: resolvers.flat_map(|dns| dns.records.iter().cloned()).collect(),
+        aliases: aliased
+            .map(|(name, it)| (name.clone(), it.seen.spec.aliases.to_vec()))
+            .collect(),
+    }
 }

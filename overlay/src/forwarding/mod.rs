@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use self::condition::Conditions;
 use self::edge::Edge;
-pub use self::workload::{PortOptions, SERVICE_LINK_LOCAL, Services, Sharing, TrackedConnection, host_bits};
+pub use self::workload::{PortOptions, SERVICE_LINK_LOCAL, Services, Sharing, TrackedConnection, Zone, host_bits};
 use crate::object::Kind;
 use crate::object::kinds::domain::{DefaultPolicy, Encapsulation};
 pub use crate::object::kinds::policy::Action;
@@ -54,6 +54,8 @@ pub struct Forwarding {
     pub conditions: Conditions,
     /// The endpoints' addresses, if a segment has a resolver. In a [`Change`], only those of [`Change::endpoints`].
     pub names: BTreeMap<EndpointName, Box<[IpAddr]>>,
+    /// The resolver's other names, under the same condition.
+    pub zone: Zone,
     /// Gateways, floating IPs and load balancers. It is complete in a [`Change`] too.
     pub edge: Edge,
     /// All chains, in a [`Change`] too.

@@ -8,9 +8,10 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::chain::PortChains;
+use super::{Forwarding, Station};
 use crate::object::kinds::network::PacketRate;
-use crate::object::kinds::services::{Dhcp, Dns};
-use crate::types::name::Mac;
+use crate::object::kinds::services::{Dhcp, Dns, DnsName, Record};
+use crate::types::name::{EndpointName, Mac, Vni};
 use crate::types::subnet::Subnet;
 
 /// The source of router advertisements and DHCPv6 replies on every host.
@@ -29,11 +30,22 @@ pub struct Services {
     pub multicast_rate: Option<PacketRate>,
 }
 
+/// A domain's DNS names besides those of its endpoints and load balancers.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Zone {
+    /// The static records of all networks.
+    pub records: Vec<Record>,
+    /// The endpoints that have aliases.
+    pub aliases: BTreeMap<EndpointName, Vec<DnsName>>,
+}
+
 /// What a port needs besides its addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PortOptions {
     /// The prefixes behind its router, except default routes.
     pub routes: Arc<BTreeSet<IpNet>>,
+    /// The workload gets those prefixes only.
+    pub no_default_route: bool,
     /// The endpoint is still elsewhere. The port forwards nothing, and its first frame triggers the move.
     pub standby: bool,
     /// The endpoint came from another host, so it may be the responder of connections that this host does not know.
@@ -70,10 +82,24 @@ pub struct TrackedConnection {
 pub struct Sharing {
     /// Its MAC address is an additional one of its endpoint.
     pub secondary: bool,
+    /// Its endpoint's port security is off.
+    pub unrestricted: bool,
     /// It may send from these whoever holds them, except from addresses that a longer prefix reserves for others.
     pub sources: BTreeSet<IpNet>,
     /// The learned addresses among its prefixes, with the host bits of the prefix that permits each.
     pub learned: BTreeMap<IpAddr, u8>,
+}
+
+impl Forwarding {
+    /// Whether a station may send DHCP replies and router advertisements: without port security, in a network without `dhcp`.
+    #[must_use]
+    pub fn may_serve_dhcp(&self, vni: Vni, station: &Station) -> bool {
+        station.sharing.as_ref().is_some_and(|it| it.unrestricted)
+            && self
+                .networks
+                .values()
+                .any(|it| it.vni == vni && it.services.dhcp.is_none())
+    }
 }
 
 impl Sharing {

@@ -7,10 +7,16 @@ use ipnet::IpNet;
 use serde_json::Value;
 
 use super::manifest::{FunctionManifest, Parameter, ParameterType as Type};
+use crate::types::dns_name::DnsName;
+use crate::types::quantity::{Unit, boolean};
+use crate::types::range::{self, AddressRange};
+use crate::types::text::excerpt;
 
 /// Bytes of a key of `fabric_lists`, without its prefix length.
 pub const LIST_KEY: usize = 256;
 const STRING: usize = 128;
+/// Bounds the expansion of ranges. It is more than a step's lists hold.
+const LIST_MAX: usize = 16_384;
 
 /// A step's `config`.
 pub type Settings = BTreeMap<String, Value>;
@@ -67,14 +73,10 @@ impl Config {
     }
 
     pub(super) fn push(&mut self, id: u8, parameter: &Parameter, value: &Value) -> Result<(), ConfigError> {
-        let encode = |value: &Value| {
-            parameter
-                .encode(value)
-                .ok_or_else(|| ConfigError::Value(parameter.name.clone(), parameter.expected(), value.to_string()))
-        };
+        let value = &parameter.canonical(value).map_err(|item| parameter.invalid(&item))?;
+        let encode = |value: &Value| parameter.encode(value).ok_or_else(|| parameter.invalid(value));
         let end = self.values.len() + parameter.size();
-        if matches!(parameter.kind, Type::Integers | Type::Prefixes | Type::Names) {
-            let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+        if let Value::Array(items) = value {
             for item in items {
                 let (bits, data) = encode(item)?;
                 self.lists.insert((8 + bits, [&[id], &data[..]].concat()));
@@ -89,8 +91,107 @@ impl Config {
     }
 }
 
+impl FunctionManifest {
+    /// Gives the valid settings their canonical spelling.
+    pub(crate) fn normalize(&self, settings: &mut Settings) {
+        for parameter in &self.config {
+            if let Some(value) = settings.get_mut(&parameter.name) {
+                parameter.normalize(value);
+            }
+        }
+    }
+
+    /// Gives the defaults their canonical spelling, which every release can read.
+    #[must_use]
+    pub fn with_canonical_defaults(mut self) -> Self {
+        for parameter in &mut self.config {
+            let mut default = parameter.default.take();
+            default.iter_mut().for_each(|value| parameter.normalize(value));
+            parameter.default = default;
+        }
+        self
+    }
+}
+
 impl Parameter {
-    fn size(&self) -> usize {
+    fn normalize(&self, value: &mut Value) {
+        if let Ok(canonical) = self.canonical(value) {
+            *value = canonical;
+        }
+    }
+
+    /// The canonical form of a value, or the part of it that has none.
+    fn canonical(&self, value: &Value) -> Result<Value, Value> {
+        let text = |value: &Value| match value {
+            Value::String(text) => Ok(text.clone()),
+            Value::Number(_) | Value::Bool(_) => Ok(value.to_string()),
+            _ => Err(value.clone()),
+        };
+        let items = match (self.kind, value) {
+            (Type::Integer | Type::Boolean | Type::Address | Type::String, _) => {
+                return self.scalar(&text(value)?).ok_or_else(|| value.clone());
+            }
+            (_, Value::Array(items)) => items.as_slice(),
+            _ => std::slice::from_ref(value),
+        };
+        let mut list = Vec::new();
+        for item in items {
+            let text = text(item)?;
+            // 1,000 may be one number.
+            if self.kind == Type::Integers && text.split(',').skip(1).any(|part| part.starts_with('0')) {
+                return Err(item.clone());
+            }
+            for part in text
+                .split([',', '\n'])
+                .map(str::trim)
+                .filter(|part| !part.is_empty() || text.is_empty())
+            {
+                list.extend(
+                    self.expand(part)
+                        .filter(|it| list.len() + it.len() <= LIST_MAX)
+                        .ok_or(part)?,
+                );
+            }
+        }
+        Ok(list.into())
+    }
+
+    /// The list items that a text stands for.
+    fn expand(&self, text: &str) -> Option<Vec<Value>> {
+        match (self.kind, AddressRange::parse(text), text.split_once('-')) {
+            (Type::Prefixes, Some(range), _) => {
+                Some(range.ok()?.prefixes().iter().map(|it| it.to_string().into()).collect())
+            }
+            (Type::Integers, _, Some((low, high))) => {
+                let unit = Unit::of(&self.name);
+                let range = Some(unit.parse(low)?..=unit.parse(high)?).filter(|it| !it.is_empty())?;
+                Some(range.take(LIST_MAX + 1).map(Value::from).collect())
+            }
+            _ => Some(vec![self.scalar(text)?]),
+        }
+    }
+
+    fn scalar(&self, text: &str) -> Option<Value> {
+        Some(match self.kind {
+            Type::Integer | Type::Integers => Unit::of(&self.name).parse(text)?.into(),
+            Type::Boolean => boolean(text)?.into(),
+            Type::Address => range::address(text)?.to_string().into(),
+            Type::String | Type::Prefixes => text.into(),
+            Type::Names if text == "*" => text.into(),
+            Type::Names => {
+                let (wildcard, name) = text.strip_prefix("*.").map_or(("", text), |parent| ("*.", parent));
+                format!("{wildcard}{}", name.parse::<DnsName>().ok()?.without_final_dot()).into()
+            }
+        })
+    }
+
+    fn invalid(&self, value: &Value) -> ConfigError {
+        ConfigError::Value(self.name.clone(), self.expected(), excerpt(&value.to_string()))
+    }
+
+    /// Bytes of its member in the configuration struct.
+    #[must_use]
+    pub fn size(&self) -> usize {
         match self.kind {
             Type::Address => 16,
             Type::String => STRING,
@@ -111,7 +212,7 @@ impl Parameter {
             Type::Boolean => u64::from(value.as_bool()?).to_ne_bytes().into(),
             Type::Address => mapped(value.as_str()?.parse().ok()?),
             Type::String => value.as_str().filter(|it| it.len() < STRING)?.into(),
-            Type::Names => name(value.as_str()?)?,
+            Type::Names => name(value.as_str()?),
             Type::Prefixes => {
                 let text = value.as_str()?;
                 let net = text
@@ -131,7 +232,11 @@ impl Parameter {
         match self.kind {
             Type::Integer | Type::Integers => {
                 let limit = self.max.map_or_else(|| "upward".into(), |max| format!("to {max}"));
-                return format!("an integer from {} {limit}", self.min.unwrap_or(0));
+                let range = format!("an integer from {} {limit}", self.min.unwrap_or(0));
+                return match Unit::of(&self.name) {
+                    Unit::Count => range,
+                    unit => format!("{range}, written as {}", unit.example()),
+                };
             }
             Type::Boolean => "true or false",
             Type::Address => "an IP address",
@@ -150,16 +255,10 @@ fn mapped(address: IpAddr) -> Vec<u8> {
     }
 }
 
-/// Reverses a name, so that a wildcard becomes a prefix.
-fn name(text: &str) -> Option<Vec<u8>> {
-    if text == "*" {
-        return Some(Vec::new());
+/// Reverses a canonical name, so that a wildcard becomes a prefix.
+fn name(text: &str) -> Vec<u8> {
+    match text.strip_prefix('*') {
+        Some(parent) => parent.bytes().rev().collect(),
+        None => text.bytes().rev().chain([0]).collect(),
     }
-    let text = text.strip_suffix('.').unwrap_or(text);
-    let (name, end) = text.strip_prefix("*.").map_or((text, 0), |parent| (parent, b'.'));
-    let is_label = |it: &str| {
-        (1..=63).contains(&it.len()) && it.bytes().all(|it| it.is_ascii_alphanumeric() || b"_-".contains(&it))
-    };
-    (name.len() <= 253 && name.split('.').all(is_label))
-        .then(|| name.to_ascii_lowercase().bytes().rev().chain([end]).collect())
 }

@@ -65,6 +65,25 @@ fn lists_become_trie_keys() {
 }
 
 #[test]
+fn settings_take_the_spellings_of_other_fields() {
+    for (kind, written, clean) in [
+        ("integer", json!("0x9"), json!(9)),
+        ("integers", json!("1, 3-5"), json!([1, 3, 4, 5])),
+        ("boolean", json!("Yes"), json!(true)),
+        ("address", json!("10.0.0.1/24"), json!("10.0.0.1")),
+        (
+            "prefixes",
+            json!("10.0.0.0-10.0.0.4"),
+            json!(["10.0.0.0/30", "10.0.0.4/32"]),
+        ),
+        ("names", json!("A.org., *.B.org"), json!(["a.org", "*.b.org"])),
+    ] {
+        let [written, clean] = [written, clean].map(|value| configure(kind, json!({"key": value})).unwrap());
+        assert_eq!((written.values, written.lists), (clean.values, clean.lists), "{kind}");
+    }
+}
+
+#[test]
 fn bad_settings_name_the_key_and_the_cause() {
     for (kind, settings, message) in [
         ("integer", json!({}), "key is required"),

@@ -1,5 +1,6 @@
 //! Turns the tree of one document into an object.
 
+use ipnet::IpNet;
 use membership::id::Label;
 use serde::Deserialize;
 use serde::de::{Error as _, IgnoredAny};
@@ -37,7 +38,7 @@ pub(super) fn object(node: &Node) -> Result<(Object, Option<String>), Failure> {
         name,
         version,
         ..
-    } = Head::deserialize(Typed(node, ""))?;
+    } = Head::deserialize(Typed::new(node, ""))?;
     let kind: Kind = kind
         .parse()
         .map_err(|error| at("kind", Cause::UnknownKind(error).into()))?;
@@ -48,12 +49,28 @@ pub(super) fn object(node: &Node) -> Result<(Object, Option<String>), Failure> {
         (Kind::Domain, _) => name.clone(),
         (_, domain) => domain.ok_or(Cause::Missing("domain"))?,
     };
-    let spec = match node.get("spec").filter(|it| !it.is_null()) {
-        Some(node) => spec(kind, Typed(node, "")).map_err(|failure| at("spec", failure))?,
+    let mut spec = match node.get("spec").filter(|it| !it.is_null()) {
+        Some(node) => spec(kind, Typed::new(node, domain.as_str())).map_err(|failure| at("spec", failure))?,
         None if kind == Kind::Domain => Spec::Domain(DomainSpec::default()),
         None => return Err(Cause::Missing("spec").into()),
     };
+    if let Spec::Chain(chain) = &mut spec {
+        chain.normalize(&Default::default());
+    }
     Ok((Object { domain, name, spec }, version))
+}
+
+/// The entries of `spec.addresses` that were written with their subnet's prefix length.
+pub(super) fn prefix_lengths(node: &Node) -> Vec<IpNet> {
+    let items = node
+        .get("spec")
+        .and_then(|it| it.get("addresses"))
+        .map_or(&[][..], Node::items);
+    let texts = items.iter().filter_map(Node::text).flat_map(|text| text.split(','));
+    texts
+        .filter_map(|text| text.trim().parse().ok())
+        .filter(|it: &IpNet| it.prefix_len() < it.max_prefix_len())
+        .collect()
 }
 
 fn spec(kind: Kind, node: Typed<'_>) -> Result<Spec, Failure> {

@@ -12,10 +12,15 @@ mod tree;
 mod typed;
 mod yaml;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use ipnet::IpNet;
+use serde::de::DeserializeOwned;
 
 use self::error::Failure;
 use self::tree::Node;
+use self::typed::Typed;
 use crate::object::Object;
 
 pub use error::{Cause, ManifestError, Place};
@@ -38,27 +43,13 @@ pub struct Document {
     pub object: Object,
     /// Which version of it the writer saw; whoever writes the object decides what that means.
     pub version: Option<String>,
+    /// The addresses that were written with a prefix length, which the object does not keep.
+    pub prefix_lengths: Vec<IpNet>,
 }
 
 /// Reads all documents of a text, or says what is wrong with each. `file` is what errors call it.
 pub fn parse(file: &str, text: &str) -> Result<Vec<Document>, Vec<ManifestError>> {
-    // Concatenated files have a byte order mark each.
-    let text = text.trim_start_matches('\u{feff}');
-    let joined = text.contains("\n\u{feff}").then(|| text.replace("\n\u{feff}", "\n"));
-    let text = joined.as_deref().unwrap_or(text);
-    let mut reader = Reader {
-        file: file.into(),
-        number: 1,
-        expanded: 0,
-        documents: Vec::new(),
-        errors: Vec::new(),
-    };
-    let read = match text.len() {
-        length if length > TEXT_MAX => Err(Cause::TooLarge(length).into()),
-        _ if json::is_json(text) => json::read(text, &mut reader),
-        _ => yaml::read(text, &mut reader),
-    };
-    read.unwrap_or_else(|failure| reader.fail(failure));
+    let mut reader = Reader::read(file, text, BTreeMap::new());
     if reader.errors.is_empty() {
         return Ok(reader.documents);
     }
@@ -80,6 +71,39 @@ pub fn parse(file: &str, text: &str) -> Result<Vec<Document>, Vec<ManifestError>
         );
     }
     Err(reader.errors)
+}
+
+/// Reads a text with one document of any type, in the same spellings as manifests.
+pub fn parse_as<T: DeserializeOwned>(file: &str, text: &str) -> Result<T, Box<ManifestError>> {
+    let mut reader = Reader::read(file, text, [(1, None)].into());
+    if let Some(error) = reader.errors.pop() {
+        return Err(error.into());
+    }
+    let node = reader
+        .trees
+        .remove(&1)
+        .flatten()
+        .unwrap_or_else(|| Node::scalar("", true, 1));
+    let parsed = T::deserialize(Typed::new(&node, "")).map_err(|Failure { path, line, cause }| ManifestError {
+        place: Place {
+            line,
+            ..Place::file(&reader.file)
+        },
+        path,
+        cause,
+    });
+    Ok(parsed?)
+}
+
+/// Finds the lines of fields, each given by its document's number and a path such as `spec.steps[0]`. Where a field is
+/// missing, the result is the line of its closest parent.
+#[must_use]
+pub fn locate(text: &str, fields: &[(usize, &str)]) -> Vec<Option<usize>> {
+    let trees = Reader::read("", text, fields.iter().map(|(number, _)| (*number, None)).collect()).trees;
+    fields
+        .iter()
+        .map(|(number, path)| Some(trees.get(number)?.as_ref()?.line_of(path)))
+        .collect()
 }
 
 /// Writes objects as YAML, one document each.
@@ -109,9 +133,33 @@ struct Reader {
     number: usize,
     /// Bytes of all documents so far.
     expanded: usize,
+    /// If not empty, no objects are read; only the trees of the documents with these numbers are kept.
+    trees: BTreeMap<usize, Option<Node>>,
 }
 
 impl Reader {
+    fn read(file: &str, text: &str, trees: BTreeMap<usize, Option<Node>>) -> Self {
+        // Concatenated files have a byte order mark each.
+        let text = text.trim_start_matches('\u{feff}');
+        let joined = text.contains("\n\u{feff}").then(|| text.replace("\n\u{feff}", "\n"));
+        let text = joined.as_deref().unwrap_or(text);
+        let mut reader = Self {
+            file: file.into(),
+            number: 1,
+            expanded: 0,
+            documents: Vec::new(),
+            errors: Vec::new(),
+            trees,
+        };
+        let read = match text.len() {
+            length if length > TEXT_MAX => Err(Cause::TooLarge(length).into()),
+            _ if json::is_json(text) => json::read(text, &mut reader),
+            _ => yaml::read(text, &mut reader),
+        };
+        read.unwrap_or_else(|failure| reader.fail(failure));
+        reader
+    }
+
     /// Takes the next document. An error ends the reading.
     fn take(&mut self, node: &Node) -> Result<(), Failure> {
         let fields = node
@@ -127,11 +175,15 @@ impl Reader {
         if self.number > DOCUMENTS_MAX {
             return Err(Cause::TooMany.into());
         }
-        match (!node.is_null()).then(|| document::object(node)) {
+        if let Some(tree) = self.trees.get_mut(&self.number) {
+            *tree = Some(node.clone());
+        }
+        match (!node.is_null() && self.trees.is_empty()).then(|| document::object(node)) {
             Some(Ok((object, version))) => self.documents.push(Document {
                 place: self.place(Some(node.line)),
                 object,
                 version,
+                prefix_lengths: document::prefix_lengths(node),
             }),
             Some(Err(failure)) => self.fail(Failure {
                 line: failure.line.or(Some(node.line)),

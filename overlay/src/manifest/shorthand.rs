@@ -1,40 +1,176 @@
 //! Other unambiguous spellings of values, by field name. Stored objects have only the canonical ones.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 
 use super::tree::{Node, Value};
+use crate::types::dns_name::DnsName;
+use crate::types::range::{self, AddressRange};
+
+/// The longest list of addresses that any field takes.
+const RANGE_MAX: usize = 1024;
+
+/// What a field holds, or each item of its list.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Content {
+    Address,
+    Prefix,
+    /// The name of another object of the domain.
+    Reference,
+    Other,
+}
+
+impl Content {
+    fn of(field: &str) -> Self {
+        match field {
+            "address" | "addresses" | "snatAddresses" | "virtualAddresses" | "nextHops" | "via" | "dnsServers"
+            | "ntpServers" | "nextServer" => Self::Address,
+            "cidrs" | "prefix" | "routedPrefixes" | "addressPool" | "allowedAddresses" => Self::Prefix,
+            "network" | "networks" | "router" | "gateway" | "endpoint" | "draining" | "function" | "mirrorTo"
+            | "in" | "out" => Self::Reference,
+            _ => Self::Other,
+        }
+    }
+}
 
 /// The canonical spelling of a field's scalar, or of an item of its list.
-pub(super) fn text<'a>(field: &str, text: &'a str) -> Cow<'a, str> {
-    let canonical = match field {
-        "description" if text.contains(['\n', '\t']) => Some(Vec::from_iter(text.split_whitespace()).join(" ")),
-        "protocol" => Some(text.to_ascii_lowercase()),
-        "ports" => text
+pub(super) fn text<'a>(field: &str, domain: &str, text: &'a str) -> Result<Cow<'a, str>, String> {
+    let canonical = match (field, Content::of(field)) {
+        ("description", _) if text.contains(['\n', '\t']) => Some(Vec::from_iter(text.split_whitespace()).join(" ")),
+        ("protocol", _) => Some(text.to_ascii_lowercase()),
+        ("ports", _) => text
             .split_once('-')
             .map(|(low, high)| format!("{}-{}", low.trim(), high.trim())),
-        "mac" | "allowedMacs" => mac(text),
-        "allowedHosts" | "nodes" if text.parse::<IpAddr>().is_err() => {
+        ("mac" | "allowedMacs", _) => mac(text),
+        ("allowedHosts" | "nodes", _) if text.parse::<IpAddr>().is_err() => {
             text.split('.').next().map(str::to_ascii_lowercase)
         }
-        "cidrs" | "prefix" | "routedPrefixes" | "addressPool" => {
+        ("allowedAddresses", _) => None,
+        (_, Content::Prefix) => {
             // By 0.0.0.0 or ::, the writer may mean every address.
             let host = text.parse::<IpAddr>().ok().filter(|it| !it.is_unspecified());
             host.map(|it| IpNet::from(it).to_string())
         }
-        "address" | "addresses" | "snatAddresses" | "nextHops" | "via" => {
-            // Without host bits, the writer may mean the whole prefix.
-            let net = text
-                .parse::<IpNet>()
-                .ok()
-                .filter(|it| it.addr() != it.network() || it.prefix_len() == it.max_prefix_len());
-            net.map(|it| it.addr().to_string())
-        }
+        (_, Content::Address) => match range::address(text) {
+            None if text.parse::<IpNet>().is_ok() => {
+                return Err(format!(
+                    "{text} is a prefix, but this field takes single addresses; in a list, FIRST-LAST gives a range"
+                ));
+            }
+            None => return Err(format!("expected an IP address, not {text:?}")),
+            address => address.map(|it| it.to_string()),
+        },
+        (_, Content::Reference) => match text.split_once('/') {
+            Some(("builtin", _)) | None => None,
+            Some((owner, name)) if owner == domain => Some(name.to_owned()),
+            Some(_) => {
+                return Err(format!(
+                    "{text:?} is in another domain; an object can refer only to those of its own"
+                ));
+            }
+        },
         _ => None,
     };
-    canonical.map_or(text.into(), Cow::Owned)
+    Ok(canonical.map_or(text.into(), Cow::Owned))
+}
+
+/// The canonical form of a struct with these fields, if it differs.
+pub(super) fn mapping(fields: &[&str], node: &Node) -> Result<Option<Node>, String> {
+    let scalar = |text: &str| Node::scalar(text, true, node.line);
+    let entries = match (fields, node.entries(), node.text().filter(|_| !node.is_null())) {
+        (["enabled", ..], None, Some(_)) => vec![(scalar("enabled"), node.clone())],
+        (["enabled", ..], Some(entries), _) if node.get("enabled").is_none() => {
+            [entries, &[(scalar("enabled"), scalar("true"))]].concat()
+        }
+        (["protocol", "port", "targetPort"], None, Some(text)) => {
+            // PORT[:TARGET][/PROTOCOL], as container runtimes write it.
+            let (ports, protocol) = split_protocol(text).unwrap_or((text, "tcp"));
+            let values = std::iter::once(protocol).chain(ports.splitn(2, ':'));
+            fields
+                .iter()
+                .zip(values)
+                .map(|(key, value)| (scalar(key), scalar(value)))
+                .collect()
+        }
+        (["matchLabels", ..], ..) => match flat_labels(node) {
+            Some(labels) => vec![(scalar("matchLabels"), with_entries(node, labels))],
+            None => return Ok(None),
+        },
+        (["name", "type", "value", "ttl"], Some(entries), _) => record(node, entries)?,
+        (_, Some(entries), _) if fields.contains(&"backends") => entries.iter().map(service_ports).collect(),
+        _ => return Ok(None),
+    };
+    Ok(Some(with_entries(node, entries)))
+}
+
+fn with_entries(node: &Node, entries: Vec<(Node, Node)>) -> Node {
+    let mut node = node.clone();
+    node.value = Value::Map(entries.into());
+    node
+}
+
+/// The labels of a selector that is written as `{app: web}` or `app=web`.
+fn flat_labels(node: &Node) -> Option<Vec<(Node, Node)>> {
+    let Some(entries) = node.entries() else {
+        let scalar = |text: &str| Node::scalar(text.trim(), false, node.line);
+        let pairs = node.text()?.split(',').map(|pair| pair.split_once('='));
+        return pairs
+            .map(|pair| pair.map(|(key, value)| (scalar(key), scalar(value))))
+            .collect();
+    };
+    let is_label = |(key, value): &(Node, Node)| {
+        key.text()
+            .is_some_and(|key| !key.to_ascii_lowercase().starts_with("match"))
+            && value.text().is_some()
+            && !value.is_null()
+    };
+    (!entries.is_empty() && entries.iter().all(is_label)).then(|| entries.to_vec())
+}
+
+/// A DNS record with its type in upper case and canonical names.
+fn record(node: &Node, entries: &[(Node, Node)]) -> Result<Vec<(Node, Node)>, String> {
+    let kind = node.get("type").filter(|it| !it.is_null()).and_then(Node::text);
+    let kind = kind.map(|it| it.to_ascii_uppercase()).unwrap_or_default();
+    let name = |text: &str| {
+        text.parse::<DnsName>()
+            .map_or_else(|_| text.to_owned(), |it| it.to_string())
+    };
+    let canonical = |key: &str, text: &str| match (key, kind.as_str()) {
+        ("type", _) => Ok(Some(kind.clone())),
+        ("name", "PTR") if let Some(address) = range::address(text) => Ok(Some(DnsName::reverse(address).to_string())),
+        ("name", _) if text.starts_with('*') => Err(format!("{text:?}: records cannot have wildcards")),
+        ("name", _) => Ok(Some(name(text))),
+        ("value", "TXT") if text.len() > 1 && text.starts_with('"') && text.ends_with('"') => {
+            Err("write a TXT value without zone-file quotes, which would become part of the text".to_owned())
+        }
+        ("value", "CNAME" | "PTR" | "MX" | "SRV") => {
+            let mut words: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
+            match words.last_mut() {
+                Some(target) if range::address(target.trim_end_matches('.')).is_some() => {
+                    return Err(format!(
+                        "a {kind} record points to a name, but {target} is an address; an address needs an A or AAAA record"
+                    ));
+                }
+                Some(target) => *target = name(target),
+                None => {}
+            }
+            Ok(Some(words.join(" ")))
+        }
+        ("value", "" | "A" | "AAAA") => Ok(range::address(text).map(|it| it.to_string())),
+        _ => Ok(None),
+    };
+    let entry = |(key, value): &(Node, Node)| {
+        let texts = key.text().zip(value.text().filter(|_| !value.is_null()));
+        let text = texts.map_or(Ok(None), |(key, text)| canonical(key, text))?;
+        Ok((
+            key.clone(),
+            text.map_or_else(|| value.clone(), |text| Node::scalar(&text, false, value.line)),
+        ))
+    };
+    entries.iter().map(entry).collect()
 }
 
 fn mac(text: &str) -> Option<String> {
@@ -44,16 +180,89 @@ fn mac(text: &str) -> Option<String> {
 }
 
 /// The items that one item of a field's list stands for.
-pub(super) fn items(field: &str, item: &Node) -> Vec<Node> {
-    if let Some(text) = item.text().filter(|text| !field.is_empty() && text.contains(',')) {
-        return text
-            .split(',')
-            .map(|part| Node::scalar(part.trim(), false, item.line))
-            .collect();
+pub(super) fn items(field: &str, item: &Node) -> Result<Vec<Node>, String> {
+    let Some(text) = item.text().filter(|_| !matches!(field, "" | "config" | "default")) else {
+        let rules = matches!(field, "ingress" | "egress").then(|| echo_rules(item).or_else(|| protocol_rules(item)));
+        let rules = rules.flatten();
+        return Ok(rules.unwrap_or_else(|| vec![item.clone()]));
+    };
+    let (content, mut items) = (Content::of(field), Vec::new());
+    let scalar = |text: &str| Node::scalar(text, false, item.line);
+    for part in text.split(',').map(str::trim) {
+        let is_ip = matches!(content, Content::Address | Content::Prefix);
+        match AddressRange::parse(part).filter(|_| is_ip).transpose()? {
+            Some(range) if content == Content::Prefix => {
+                items.extend(range.prefixes().iter().map(|it| scalar(&it.to_string())))
+            }
+            Some(range) => items.extend(range.addresses().take(RANGE_MAX + 1).map(|it| scalar(&it.to_string()))),
+            None if text.contains(',') => items.push(scalar(part)),
+            None => items.push(item.clone()),
+        }
+        if is_ip && items.len() > RANGE_MAX {
+            return Err(format!("{text:?} has more than {RANGE_MAX} entries"));
+        }
     }
-    echo_rules(item)
-        .filter(|_| matches!(field, "ingress" | "egress"))
-        .unwrap_or_else(|| vec![item.clone()])
+    Ok(items)
+}
+
+/// A rule has one protocol, so ports like `53/udp` make a rule for each.
+fn protocol_rules(rule: &Node) -> Option<Vec<Node>> {
+    let (ports, given) = (rule.get("ports")?, rule.get("protocol").and_then(Node::text));
+    let mut by_protocol = BTreeMap::<String, Vec<String>>::new();
+    for item in ports.items().iter() {
+        for text in item.text()?.split(',').map(str::trim) {
+            let (port, protocol) = split_protocol(text)?;
+            given.is_none_or(|it| it.eq_ignore_ascii_case(protocol)).then_some(())?;
+            by_protocol
+                .entry(protocol.to_ascii_lowercase())
+                .or_default()
+                .push(port.into());
+        }
+    }
+    let scalar = |text: &str| Node::scalar(text, false, ports.line);
+    let others = rule
+        .entries()?
+        .iter()
+        .filter(|(key, _)| !key.is("ports") && !key.is("protocol"));
+    let rules = by_protocol.iter().map(|(protocol, ports)| {
+        let own = [
+            (scalar("protocol"), scalar(protocol)),
+            (scalar("ports"), scalar(&ports.join(","))),
+        ];
+        with_entries(rule, others.clone().cloned().chain(own).collect())
+    });
+    Some(Vec::from_iter(rules)).filter(|it| !it.is_empty())
+}
+
+/// The ports and the protocol of `53/udp` or `udp/53`.
+fn split_protocol(text: &str) -> Option<(&str, &str)> {
+    let (left, right) = text.split_once('/')?;
+    Some(if left.starts_with(char::is_alphabetic) {
+        (right, left)
+    } else {
+        (left, right)
+    })
+}
+
+/// Turns a load balancer's `ports: 8000-8002/udp` into single ports.
+fn service_ports((key, value): &(Node, Node)) -> (Node, Node) {
+    let expand = |item: &Node| {
+        let text = item.text()?;
+        let (ports, protocol) = split_protocol(text).unwrap_or((text, "tcp"));
+        let (first, last) = ports.split_once('-')?;
+        let range = Some(first.trim().parse::<u16>().ok()?..=last.trim().parse().ok()?).filter(|it| !it.is_empty())?;
+        let single = |port| Node::scalar(&format!("{port}/{protocol}"), false, item.line);
+        Some(Vec::from_iter(range.take(RANGE_MAX).map(single)))
+    };
+    let mut ports = value.clone();
+    if key.is("ports") && !value.is_null() {
+        let items = value.items();
+        let expanded = items
+            .iter()
+            .flat_map(|it| expand(it).unwrap_or_else(|| vec![it.clone()]));
+        ports.value = Value::List(expanded.take(RANGE_MAX).collect());
+    }
+    (key.clone(), ports)
 }
 
 /// A rule has one type number, so a type's name makes a rule for each IP version.
@@ -73,9 +282,7 @@ fn echo_rules(rule: &Node) -> Option<Vec<Node>> {
             };
             (key, value)
         });
-        let mut rule = rule.clone();
-        rule.value = Value::Map(entries.collect());
-        Some(rule)
+        Some(with_entries(rule, entries.collect()))
     });
     rules.collect()
 }

@@ -179,7 +179,7 @@ fn errors_name_file_document_line_and_field() {
         ),
         (
             format!("{endpoint}  addresses: [ten]\n"),
-            "line 6: spec.addresses[0]: invalid IP address syntax",
+            "line 6: spec.addresses[0]: expected an IP address",
         ),
         (
             format!("{endpoint}  labels: {{a b: c}}\n"),

@@ -112,6 +112,23 @@ impl Node {
         }
     }
 
+    /// The line of the deepest key or item on a path.
+    pub(super) fn line_of(&self, path: &str) -> usize {
+        let (mut node, mut line) = (self, self.line);
+        for step in path.split(['.', '[', ']']).filter(|step| !step.is_empty()) {
+            let entry = node.entries().unwrap_or_default().iter().find(|(key, _)| key.is(step));
+            let item = || step.parse().ok().and_then(|index: usize| node.items().get(index));
+            match entry
+                .map(|(key, value)| (value, key.line))
+                .or_else(|| item().map(|it| (it, it.line)))
+            {
+                Some(found) => (node, line) = found,
+                None => break,
+            }
+        }
+        line
+    }
+
     pub(super) fn get(&self, key: &str) -> Option<&Self> {
         self.entries()?
             .iter()

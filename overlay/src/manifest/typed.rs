@@ -7,21 +7,43 @@ use serde::{Deserializer, forward_to_deserialize_any};
 use super::error::Failure;
 use super::shorthand;
 use super::tree::{Node, Value};
+use crate::types::quantity::{Unit, boolean};
 
-/// A node, and the name of the struct field that it is in.
+/// Most items of a list, after ranges are expanded.
+const ITEMS_MAX: usize = 65_536;
+
 #[derive(Clone, Copy)]
-pub(super) struct Typed<'a>(pub(super) &'a Node, pub(super) &'a str);
+pub(super) struct Typed<'a> {
+    node: &'a Node,
+    /// The struct field that the node is in.
+    field: &'a str,
+    /// The document's domain.
+    domain: &'a str,
+}
 
 impl<'a> Typed<'a> {
+    pub(super) fn new(node: &'a Node, domain: &'a str) -> Self {
+        Self {
+            node,
+            field: "",
+            domain,
+        }
+    }
+
+    /// Whether it is in a function's configuration, whose types only the function's manifest knows.
+    fn is_setting(self) -> bool {
+        matches!(self.field, "config" | "default")
+    }
+
     fn text(self) -> &'a str {
-        self.0.text().map_or("", |it| it)
+        self.node.text().map_or("", |it| it)
     }
 
     fn expected(self, what: &str) -> Failure {
-        let found = match &self.0.value {
+        let found = match &self.node.value {
             Value::List(_) => "a list".into(),
             Value::Map(_) => "a mapping".into(),
-            _ if self.0.is_null() => "an empty value".into(),
+            _ if self.node.is_null() => "an empty value".into(),
             _ => format!("{:?}", self.text()),
         };
         Failure::custom(format!("expected {what}, not {found}"))
@@ -29,14 +51,18 @@ impl<'a> Typed<'a> {
 
     fn integer(self) -> Option<u64> {
         let mut prefixes = [("0x", 16), ("0o", 8), ("0b", 2), ("", 10)].into_iter();
-        prefixes.find_map(|(prefix, radix)| u64::from_str_radix(self.text().strip_prefix(prefix)?, radix).ok())
+        let number =
+            prefixes.find_map(|(prefix, radix)| u64::from_str_radix(self.text().strip_prefix(prefix)?, radix).ok());
+        // A setting such as 007 may be a string.
+        number.filter(|it| !self.is_setting() || it.to_string() == self.text())
     }
 }
 
 macro_rules! integers {
     ($($method:ident $visit:ident $type:ty;)+) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
-            let number = self.integer().ok_or_else(|| self.expected("a whole number"))?;
+            let number: Option<u64> = self.text().parse().ok().or_else(|| Unit::of(self.field).parse(self.text()));
+            let number = number.ok_or_else(|| self.expected(Unit::of(self.field).example()))?;
             visitor.$visit(number.try_into().map_err(|_| self.expected(&format!("at most {}", <$type>::MAX)))?)
         }
     )+};
@@ -46,8 +72,12 @@ impl<'de> Deserializer<'de> for Typed<'_> {
     type Error = Failure;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
-        match (&self.0.value, self.integer(), self.text().to_ascii_lowercase().parse()) {
-            _ if self.0.is_null() => visitor.visit_unit(),
+        match (
+            &self.node.value,
+            self.integer(),
+            self.text().to_ascii_lowercase().parse(),
+        ) {
+            _ if self.node.is_null() => visitor.visit_unit(),
             (Value::List(_), ..) => self.deserialize_seq(visitor),
             (Value::Map(_), ..) => self.deserialize_map(visitor),
             (Value::Plain(_), Some(number), _) => visitor.visit_u64(number),
@@ -57,11 +87,7 @@ impl<'de> Deserializer<'de> for Typed<'_> {
     }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
-        match &*self.text().to_ascii_lowercase() {
-            "true" | "yes" | "on" => visitor.visit_bool(true),
-            "false" | "no" | "off" => visitor.visit_bool(false),
-            _ => Err(self.expected("true or false")),
-        }
+        visitor.visit_bool(boolean(self.text()).ok_or_else(|| self.expected("true or false"))?)
     }
 
     integers! {
@@ -72,9 +98,9 @@ impl<'de> Deserializer<'de> for Typed<'_> {
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
-        match self.0.text() {
-            _ if self.1 == "description" && self.0.is_null() => visitor.visit_str(""),
-            Some(text) => visitor.visit_str(&shorthand::text(self.1, text)),
+        match self.node.text() {
+            _ if self.field == "description" && self.node.is_null() => visitor.visit_str(""),
+            Some(text) => visitor.visit_str(&shorthand::text(self.field, self.domain, text).map_err(Failure::custom)?),
             None => Err(self.expected("a single value")),
         }
     }
@@ -88,7 +114,7 @@ impl<'de> Deserializer<'de> for Typed<'_> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
-        if self.0.is_null() {
+        if self.node.is_null() {
             visitor.visit_none()
         } else {
             visitor.visit_some(self)
@@ -100,9 +126,16 @@ impl<'de> Deserializer<'de> for Typed<'_> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
-        let items = self.0.items().iter().enumerate();
-        let items = items.flat_map(|(index, it)| shorthand::items(self.1, it).into_iter().map(move |it| (index, it)));
-        visitor.visit_seq(Items(Vec::from_iter(items).iter(), self.1))
+        let mut items = Vec::new();
+        for (index, item) in self.node.items().iter().enumerate() {
+            let expanded = shorthand::items(self.field, item)
+                .map_err(|why| Failure::custom(why).within(&format!("[{index}]"), item.line))?;
+            items.extend(expanded.into_iter().map(|it| (index, it)));
+            if items.len() > ITEMS_MAX {
+                return Err(Failure::custom(format!("more than {ITEMS_MAX} items")));
+            }
+        }
+        visitor.visit_seq(Items(items.iter(), self))
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
@@ -115,10 +148,17 @@ impl<'de> Deserializer<'de> for Typed<'_> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Failure> {
-        match self.0.entries().or(self.0.is_null().then_some(&[])) {
+        let canonical = shorthand::mapping(fields, self.node).map_err(Failure::custom)?;
+        match canonical
+            .as_ref()
+            .unwrap_or(self.node)
+            .entries()
+            .or(self.node.is_null().then_some(&[]))
+        {
             Some(entries) => visitor.visit_map(Entries {
                 entries,
                 is_struct: !fields.is_empty(),
+                parent: self,
             }),
             None if fields.is_empty() => Err(self.expected("a mapping")),
             None => Err(self.expected(&format!("a mapping with keys among {}", fields.join(", ")))),
@@ -144,7 +184,7 @@ impl<'de> Deserializer<'de> for Typed<'_> {
     forward_to_deserialize_any!(i8 i16 i32 i64 f32 f64 char bytes byte_buf unit unit_struct tuple tuple_struct);
 }
 
-struct Items<'a>(std::slice::Iter<'a, (usize, Node)>, &'a str);
+struct Items<'a>(std::slice::Iter<'a, (usize, Node)>, Typed<'a>);
 
 impl<'de> SeqAccess<'de> for Items<'_> {
     type Error = Failure;
@@ -153,7 +193,7 @@ impl<'de> SeqAccess<'de> for Items<'_> {
         let Some((index, item)) = self.0.next() else {
             return Ok(None);
         };
-        seed.deserialize(Typed(item, self.1))
+        seed.deserialize(Typed { node: item, ..self.1 })
             .map(Some)
             .map_err(|it| it.within(&format!("[{index}]"), item.line))
     }
@@ -162,18 +202,19 @@ impl<'de> SeqAccess<'de> for Items<'_> {
 struct Entries<'a> {
     entries: &'a [(Node, Node)],
     is_struct: bool,
+    parent: Typed<'a>,
 }
 
 impl<'de> MapAccess<'de> for Entries<'_> {
     type Error = Failure;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Failure> {
-        let Some(key) = self.entries.first().map(|(key, _)| Typed(key, "")) else {
+        let Some(key) = self.entries.first().map(|(key, _)| Typed::new(key, "")) else {
             return Ok(None);
         };
         seed.deserialize(key)
             .map(Some)
-            .map_err(|it| it.within(key.text(), key.0.line))
+            .map_err(|it| it.within(key.text(), key.node.line))
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Failure> {
@@ -182,10 +223,19 @@ impl<'de> MapAccess<'de> for Entries<'_> {
             .split_off_first()
             .ok_or_else(|| Failure::custom("a value without a key"))?;
         let (name, line) = (
-            Typed(key, "").text(),
+            Typed::new(key, "").text(),
             if value.is_null() { key.line } else { value.line },
         );
-        seed.deserialize(Typed(value, if self.is_struct { name } else { "" }))
-            .map_err(|it| it.within(name, line))
+        let field = match self.is_struct {
+            true => name,
+            false if self.parent.is_setting() => self.parent.field,
+            false => "",
+        };
+        seed.deserialize(Typed {
+            node: value,
+            field,
+            ..self.parent
+        })
+        .map_err(|it| it.within(name, line))
     }
 }

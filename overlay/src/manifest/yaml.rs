@@ -150,6 +150,10 @@ fn syntax(text: &str, error: &ScanError) -> Failure {
         .take_while(|c| c.is_whitespace());
     let cause = match message {
         _ if message.contains("recursion") || message.contains("nesting") => Cause::TooDeep,
+        _ if message.contains("unknown anchor") || message.contains("alias") => Cause::Syntax(
+            "a value that starts with * is a YAML alias, and no such anchor exists; put a wildcard name in quotes"
+                .into(),
+        ),
         _ if indentation.any(|c| c == '\t') => {
             Cause::Syntax("this line is indented with a tab; YAML needs spaces".into())
         }

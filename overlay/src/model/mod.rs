@@ -30,8 +30,8 @@
 //! | P6 | ethertype 0x0806 | go to A |
 //! | P7 | ethertype neither 0x0800 nor 0x86dd | go to L |
 //! | P8 | the IP headers, by table H | `truncated`, `malformed` |
-//! | P9 | source address is not the port's, by table S; `::` is let through if the destination MAC is a group address and the packet is ICMPv6 of type 131, 132, 133, 135 or 143 | `source_address` |
-//! | P10 | ICMPv6 type 134 (RA); IPv4 UDP to port 68; IPv6 UDP to port 546 (what DHCP servers send) | `rogue_server` |
+//! | P9 | source address is not the port's, by table S; `::` is let through if the destination MAC is a group address and the packet is ICMPv6 of type 131, 132, 133, 135 or 143, and so is 0.0.0.0 for UDP to port 67 | `source_address` |
+//! | P10 | ICMPv6 type 134 (RA); IPv4 UDP to port 68; IPv6 UDP to port 546 (what DHCP servers send), unless the sender has no port security and its network no DHCP | `rogue_server` |
 //! | P11 | ICMPv6 type 135 or 136 | go to N |
 //! | P12 | tables M, F, G | `martian`, `tiny_fragment`, `fragment_state`, `tcp_flags` |
 //! | P13 | destination MAC is a group address | go to B |
@@ -63,6 +63,7 @@
 //! | B1 | an ICMP error | `unrelated` |
 //! | B1a | table D | `destination_address` |
 //! | B2 | egress rules of the sender, as for a packet that opens a connection to the destination address | `policy` |
+//! | B2a | a UDP datagram or echo request to a group MAC address, also in T13 | recorded for C10 as a connection to `::` |
 //! | B3 | the IP packet is longer than the segment's MTU (a first fragment is remembered before that) | `mtu`, no ICMP error |
 //! | B4 | each other port of the segment on this host: its ingress rules, as the destination's | a copy; else `policy` counts for that endpoint |
 //! | B5 | each other host with a station in the segment and a tunnel to it: P20, P21 for the frame as it came | a copy through the tunnel; else `no_route` or `mtu` counts for the sender |
@@ -86,7 +87,7 @@
 //! # A: ARP from a workload (RFC 826, RFC 5227); unicast requests are answered here too
 //!
 //! In tables A and N, every segment floods for an address in a station's prefixes, so that its holder answers. Punts for DHCP,
-//! DNS and learning are not modelled, and a standby port counts as no port.
+//! DNS and learning are not modelled, nor the exception to A4 for a DHCP client with an outdated address, and a standby port counts as no port.
 //!
 //! | nr | check | outcome |
 //! |---|---|---|
@@ -221,7 +222,8 @@
 //! *Hash*: 64 bits, `h = 0x243f6a8885a308d3`, then for each word `h = (h ^ word) * 0x9e3779b97f4a7c15; h = h ^ (h >> 32)`.
 //! Words: source port << 24 | destination port << 8 | upper protocol (fragments: 0; ports 0 but for TCP, UDP and SCTP); then the last four bytes of source << 32 | those of destination; IPv6 in addition: bytes 0–3 << 32 |
 //! 4–7 of source; 8–11 of source << 32 | 8–11 of destination; 0–3 << 32 | 4–7 of destination, four bytes always read as a
-//! little-endian number. The hop's number is the hash's upper half (`h >> 32`) % hops.
+//! little-endian number. The hop's number is the hash's upper half (`h >> 32`) % hops. An ICMP error that passes E1 and E2 is hashed
+//! as the reverse of the packet that it quotes.
 //!
 //! # E: an ICMP error (ICMP 3, 11, 12; ICMPv6 1–4; not a later fragment)
 //!
@@ -245,7 +247,7 @@
 //! | nr | check | outcome |
 //! |---|---|---|
 //! | C1 | ICMP echo request: a packet of the initiator; the connection lives if its entry does | |
-//! | C2 | ICMP echo reply: of the responder; no live connection with the reversed tuple | `unrelated` |
+//! | C2 | ICMP echo reply: of the responder; no live connection with the reversed tuple, and C10 does not hold | `unrelated` |
 //! | C3 | else: live with the tuple as it is: of the initiator; else live with the reversed tuple: of the responder; else it opens one, and is the initiator's | |
 //! | C4 | TCP SYN without ACK, of the responder in *Closed*: the entry is removed, and the packet opens one; of the initiator in *Closing* or *Closed*: the packet opens one in its place, if C7 does not deny it | |
 //! | C5 | TCP RST that would open one | `unrelated` |
@@ -253,6 +255,7 @@
 //! | C7 | any of them denies: a live connection (of C4, the one that was) stays in its state and is seen at `now`; else one in flight the other way would turn it round | `policy` |
 //! | C8 | — | the connection takes its step (table K) and is seen at `now` |
 //! | C9 | exception to C8: TCP other than SYN, without a connection, from an endpoint that moved here | no connection is made |
+//! | C10 | an echo reply or a denied UDP packet without a connection, whose reversed tuple matches a record of B2a, or else a live UDP connection to port 69 except for that port | C6 for the responder of a new connection. The latter makes *Tftp*, which the rules see as port 69 |
 //!
 //! What is decided behind this (`mtu`, `no_route`, `ecn`) does not take the step back. An entry lives while `now` − seen <
 //! its state's timeout; the datapath may see a packet up to 2 s late.
@@ -276,6 +279,7 @@
 //! | *Closed* | 10 s | | |
 //! | *OneWay* (UDP, SCTP, others) | 120 s | | *TwoWay* |
 //! | *TwoWay* | 300 s | | |
+//! | *Tftp* | 120 s | | |
 //! | *Echo* (protocols 1 and 58) | 60 s | | |
 //!
 //! "ACK" and "SYN" are without FIN and RST. A packet that opens a connection makes *Opening*, *OneWay* or *Echo*, whatever else it is. What is not named stays.

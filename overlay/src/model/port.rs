@@ -1,6 +1,6 @@
 //! Table P: frames from a workload.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use etherparse::Ethernet2HeaderSlice;
@@ -9,6 +9,7 @@ use membership::id::NodeId;
 use super::local::icmp_error::{IcmpError, Stop};
 use super::local::{arp, nd};
 use super::parse::ip::Ip;
+use super::parse::transport::Transport;
 use super::stage::admission::{Memory, Passenger};
 use super::stage::flood;
 use super::stage::fragment::Entrance;
@@ -134,7 +135,9 @@ impl<'a> Sender<'a> {
             return self.plain(memory, segment, frame);
         };
         self.check_source(&ip, destination)?;
-        if ip.transport().is_some_and(|of| of.is_server(ip.source.is_ipv4())) {
+        if ip.transport().is_some_and(|of| of.is_server(ip.source.is_ipv4()))
+            && !self.speaker().may_serve_dhcp(self.domain)
+        {
             return Err(Reason::RogueServer.into());
         }
         if let Some(message) = ip.icmpv6().filter(|message| matches!(message[0], 135 | 136)) {
@@ -270,9 +273,11 @@ impl<'a> Sender<'a> {
 
 /// Whether it is a message to a group from who has no address yet (P9).
 pub(super) fn is_nameless(ip: &Ip<'_>, destination: [u8; 6]) -> bool {
-    ip.source == IpAddr::V6(Ipv6Addr::UNSPECIFIED)
-        && is_group(destination)
-        && ip
+    let permitted = match ip.source {
+        IpAddr::V4(_) => ip.transport().is_some_and(Transport::is_dhcp4_request),
+        IpAddr::V6(_) => ip
             .icmpv6()
-            .is_some_and(|message| matches!(message[0], 131 | 132 | 133 | 135 | 143))
+            .is_some_and(|message| matches!(message[0], 131 | 132 | 133 | 135 | 143)),
+    };
+    permitted && ip.source.is_unspecified() && is_group(destination)
 }

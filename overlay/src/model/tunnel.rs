@@ -128,7 +128,11 @@ impl Arrival<'_> {
             return self.plain(memory, destination, frame, None);
         };
         self.check_source(&origin, &ip, destination)?;
-        if ip.transport().is_some_and(|of| of.is_server(ip.source.is_ipv4())) {
+        if ip.transport().is_some_and(|of| of.is_server(ip.source.is_ipv4()))
+            && !self
+                .speaker(&origin, ip.source)
+                .is_some_and(|it| it.may_serve_dhcp(self.domain))
+        {
             return Err(Reason::RogueServer);
         }
         if let Some(message) = ip.icmpv6().filter(|message| matches!(message[0], 135 | 136)) {
@@ -176,6 +180,7 @@ impl Arrival<'_> {
         if owner::is_anothers(self.domain, self.vni, None, ip.destination) {
             return Err(Reason::DestinationAddress);
         }
+        passenger.expect_replies(memory, frame);
         passenger.remember(memory);
         let speaker = self.speaker(origin, ip.source);
         let source = End {

@@ -25,6 +25,12 @@ impl<T, const MAX: usize> Deref for Bounded<T, MAX> {
     }
 }
 
+impl<T, const MAX: usize> Bounded<T, MAX> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.0.iter_mut()
+    }
+}
+
 impl<T, const MAX: usize> TryFrom<Vec<T>> for Bounded<T, MAX> {
     type Error = SpecError;
 

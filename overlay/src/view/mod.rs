@@ -372,7 +372,40 @@ impl View {
         subnet: Ipv4Net,
         had: &[IpAddr],
     ) -> impl Iterator<Item = Ipv4Addr> + 'a {
-        let network = self.endpoints.get(endpoint).map(|seen| &seen.spec.network);
+        self.free_addresses(
+            self.endpoints.get(endpoint).map(|seen| &seen.spec.network),
+            endpoint,
+            subnet,
+            had,
+        )
+    }
+
+    /// The IPv4 subnets of a network in which no address is left to allocate.
+    #[must_use]
+    pub fn full_subnets(&self, network: &NetworkName) -> Vec<Ipv4Net> {
+        let subnets = self
+            .networks
+            .get(network)
+            .into_iter()
+            .flat_map(|it| it.spec.subnets.iter());
+        let subnets = subnets.filter_map(|subnet| subnet.ipv4());
+        subnets
+            .filter(|subnet| {
+                self.free_addresses(Some(network), network, *subnet, &[])
+                    .next()
+                    .is_none()
+            })
+            .collect()
+    }
+
+    /// `endpoint` only decides the order.
+    fn free_addresses<'a>(
+        &'a self,
+        network: Option<&'a NetworkName>,
+        endpoint: &'a EndpointName,
+        subnet: Ipv4Net,
+        had: &[IpAddr],
+    ) -> impl Iterator<Item = Ipv4Addr> + use<'a> {
         let others = self
             .endpoints
             .values()

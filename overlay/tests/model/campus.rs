@@ -145,6 +145,7 @@ fn forwarding(here: &str) -> Forwarding {
         hosts: BTreeMap::new(),
         conditions: BTreeMap::new(),
         names: Default::default(),
+        zone: Default::default(),
         edge: Default::default(),
         chains: Default::default(),
     };

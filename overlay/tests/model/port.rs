@@ -60,8 +60,8 @@ fn frames_from_a_workload() {
             drop(Reason::SourceAddress),
         ),
         (
-            "P9 no address",
-            udp4(BROADCAST, WEB, [0; 4], 67, 8),
+            "P9 no address, and not DHCP",
+            udp4(BROADCAST, WEB, [0; 4], 2000, 8),
             drop(Reason::SourceAddress),
         ),
         (

@@ -19,9 +19,10 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
 }
 
 /// C expressions, and why a function with them is refused. Words 19 and 20 of `skb` are `data` and `data_end`.
-const PROGRAMS: [(&str, &str); 3] = [
+const PROGRAMS: [(&str, &str); 4] = [
     ("((long (*)(int, int))23)(1, 0)", "helper"),
     ("*(volatile char *)(long)((u32 *)skb)[19]", "verifier"),
+    ("*(volatile char *)(long)((u32 *)skb)[19]", "function.c:"),
     (
         "({ char *p = (char *)(long)((u32 *)skb)[19]; if (p + 1 <= (char *)(long)((u32 *)skb)[20]) *p = 0; 0; })",
         "write",
@@ -74,6 +75,9 @@ fn packages(site: &Site<'_>) -> Result<()> {
         fs::write(author.path(PACKAGE), bytes)?;
         refused(site.push(), reason)?;
     }
+    let (offset, tag) = ("  - {name: offset", "  - {name: tag, type: string, default: a}\n");
+    let swapped = MANIFEST.replace(tag, "").replace(offset, &format!("{tag}{offset}"));
+    refused(author.build("'2'", &swapped), "tag")?;
     author.build("'2'", MANIFEST)?;
     refused(site.push(), "sign")?;
     author.function("keygen other")?;

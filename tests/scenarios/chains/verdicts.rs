@@ -68,6 +68,10 @@ fn client_gets_replies(site: &Site<'_>) -> Result<()> {
 
 fn replies(site: &Site<'_>) -> Result<()> {
     client_gets_replies(site)?;
+    for connection in site.tcp()? {
+        connection.client.send("ping.")?;
+        refused(connection.server.receive(), "reset")?;
+    }
     for flow in site.udp()? {
         flow.client.send(&format!("ping{:.<1000}", ""))?;
         flow.client.receives("pong from stamp")?;

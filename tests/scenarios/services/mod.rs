@@ -10,6 +10,7 @@ mod floating;
 mod modes;
 mod observe;
 mod path;
+mod related;
 mod safety;
 mod site;
 mod survival;
@@ -23,7 +24,13 @@ use fabric_tests::scenario::on;
 use self::world::World;
 
 pub(crate) fn gateways() -> ExitCode {
-    let topics = [floating::steps(), balancers::steps(), modes::steps(), safety::steps()];
+    let topics = [
+        floating::steps(),
+        balancers::steps(),
+        modes::steps(),
+        related::steps(),
+        safety::steps(),
+    ];
     on(
         "gateways",
         || World::up("gateways"),

@@ -6,6 +6,7 @@ use std::os::unix::fs::symlink;
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
 use fabric_tests::lab::Lab;
+use fabric_tests::netns::run;
 use fabric_tests::peer::Peer;
 
 use super::shell::Shell;
@@ -184,4 +185,35 @@ pub(super) fn token(lab: &Lab) -> Result<()> {
     let joined = peer.node(&["join", &format!("\u{feff}{wrapped}\n")])?;
     ensure!(joined.status.success(), "{}", String::from_utf8_lossy(&joined.stderr));
     Ok(())
+}
+
+pub(super) fn spellings(lab: &Lab) -> Result<()> {
+    let shell = Shell::root(lab)?;
+    shell.apply(&manifest("habit", 3, "web"))?;
+    shell.lists("ep/e0 -d habit", &["habit/e0"])?;
+    shell.lists("ep/e0 ep/e2 -d habit", &["habit/e0", "habit/e2"])?;
+    shell.lists("ep e0 e1 -d habit", &["habit/e0", "habit/e1"])?;
+    let mut in_set = shell.fabricctl("get ep -d habit -o name -l")?;
+    ensure!(run(in_set.arg("app in (db, web),app notin (x)"))?.stdout == b"habit/e0\nhabit/e1\nhabit/e2\n");
+    shell.exits(0, "get ep -A -o name", &["habit/e0", "red/web-1"])?;
+    for destination in [
+        "habit/e1 5432",
+        "habit/e1 5432/tcp",
+        "habit/e1:5432",
+        "e1.habit.internal:5432",
+    ] {
+        shell.exits(1, &format!("trace habit/e0 {destination}"), &["tcp ", ":5432 (e1)"])?;
+    }
+    shell.write(
+        "wide.yaml",
+        document("Endpoint", "habit", "wide", "network: lan, addresses: 10.2.0.77/8"),
+    )?;
+    shell.exits(0, "apply -f wide.yaml", &["prefix length"])?;
+    shell.write(
+        "lost.yaml",
+        "kind: Endpoint\ndomain: habit\nname: lost\nspec:\n  labels: {}\n  network: absent\n",
+    )?;
+    shell.exits(65, "apply -f lost.yaml", &["lost.yaml", "6", "absent"])?;
+    shell.exits(1, "user revoke nobody", &["nobody"])?;
+    shell.ok("delete domain habit --cascade").map(drop)
 }

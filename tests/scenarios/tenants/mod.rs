@@ -24,6 +24,7 @@ pub(crate) fn main() -> ExitCode {
         step("a_directory_is_applied_compared_and_deleted", commands::directory),
         step("prune_deletes_only_unlisted_objects_of_the_domain", commands::prune),
         step("objects_fields_and_nodes_are_listed", commands::lists),
+        step("ordinary_spellings_of_commands_work", commands::spellings),
         step("watch_prints_changes", commands::watch),
         step("an_export_applies_unchanged", commands::export),
         step("an_unmatched_selector_warns", commands::selector),

@@ -29,13 +29,13 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
     ]
 }
 
-fn routed<'a>(lab: &'a Lab, domain: &'a str) -> Result<Tenant<'a>> {
+pub(super) fn routed<'a>(lab: &'a Lab, domain: &'a str) -> Result<Tenant<'a>> {
     let network = lan("dns: {enabled: true}");
     Tenant::create(lab, domain, "allow", &[network, back(), router(""), FAR.endpoint("")])
 }
 
 /// Starts a container, and returns it with the addresses of the result.
-fn add(plugin: &Plugin<'_>, name: &str) -> Result<(Netns, Vec<IpAddr>)> {
+pub(super) fn add(plugin: &Plugin<'_>, name: &str) -> Result<(Netns, Vec<IpAddr>)> {
     let container = plugin.container(name)?;
     let result = plugin.call("ADD", Some(&container.name))?;
     let address = |ip: &Value| ip["address"].as_str()?.split_once('/')?.0.parse().ok();
@@ -50,7 +50,7 @@ fn add(plugin: &Plugin<'_>, name: &str) -> Result<(Netns, Vec<IpAddr>)> {
 }
 
 /// Waits until fab1 lists endpoints for exactly these containers.
-fn has_containers(tenant: Tenant<'_>, expected: &[&Netns]) -> Result<()> {
+pub(super) fn has_containers(tenant: Tenant<'_>, expected: &[&Netns]) -> Result<()> {
     eventually("the containers' endpoints", || {
         let endpoints = tenant.endpoints("fab1")?;
         let ids: Vec<_> = endpoints
@@ -70,8 +70,9 @@ fn podman(lab: &Lab) -> Result<()> {
     )])?;
     let _far = Vm::start(tenant, FAR, "fab2")?;
     let plugin = Plugin::new(tenant, "fab1").with("labels", json!({"app": "web"}));
-    let script =
-        "cat /etc/resolv.conf; /busybox ip a; /busybox ping -4 -c 1 -w 20 far; /busybox ping -6 -c 1 -w 20 far";
+    let plugin = plugin.with("capabilities", json!({"aliases": true}));
+    let script = "cat /etc/resolv.conf; /busybox ip a; /busybox ping -4 -c 1 -w 20 far; /busybox ping -6 -c 1 -w 20 far
+        /busybox ping -4 -c 1 -w 20 shop_web; until /busybox ping -6 -c 1 -w 20 www; do /busybox sleep 0.1; done";
     contains(
         &podman_run(lab, &plugin, script)?,
         &[
@@ -108,7 +109,7 @@ fn podman_run(lab: &Lab, plugin: &Plugin<'_>, script: &str) -> Result<String> {
     fs::write(format!("{path}/containers.toml"), config)?;
     let arguments = format!(
         "--root {path}/root --runroot {path}/run --tmpdir {path}/tmp --storage-driver vfs run --rm --timeout 60
-        --ip 10.1.0.77 --mac-address 02:00:00:00:00:77
+        --name shop_web --network-alias www --ip 10.1.0.77 --mac-address 02:00:00:00:00:77
         --cgroups no-conmon --cap-add NET_RAW --network fabric --rootfs {path}/rootfs /busybox sh -ec"
     );
     let mut podman = command(&lab.netns("fab1"), "podman");
@@ -230,7 +231,7 @@ fn rollback(lab: &Lab) -> Result<()> {
 
 fn second_interface(lab: &Lab) -> Result<()> {
     let objects = [
-        object("Network", "lan", "subnets: [10.3.0.0/24, 'fd03::/64']"),
+        object("Network", "lan", "subnets: [10.3.0.0/24, 'fd03::/64'], dns: true"),
         object("Router", "core", "networks: [lan]"),
     ];
     let first = Plugin::new(Tenant::create(lab, "first", "allow", &objects)?, "fab1");
@@ -247,8 +248,21 @@ fn second_interface(lab: &Lab) -> Result<()> {
             &["dev eth0"],
         )?;
     }
+    // Its first resolver also knows the second domain.
+    let far_name = output(&container, "dig", "-r +short @10.3.0.1 far.second.internal")?;
+    ensure!(far_name == "10.2.0.13", "{far_name}");
+    contains(&output(&peer, "dig", "-r @10.3.0.1 far.second.internal")?, &["REFUSED"])?;
     second.call("DEL", Some(&container.name))?;
-    reaches(&container, &peer, &addresses)
+    reaches(&container, &peer, &addresses)?;
+
+    second.call("ADD", Some(&container.name))?;
+    first.call("DEL", Some(&container.name))?;
+    ["203.0.113.1", "2001:db8::1"].iter().try_for_each(|outside| {
+        contains(
+            &output(&container, "ip", &format!("route get {outside}"))?,
+            &["dev net1"],
+        )
+    })
 }
 
 /// A /28 has 13 addresses for endpoints, and none is released while a member is down.

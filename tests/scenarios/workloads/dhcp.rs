@@ -6,10 +6,10 @@ use fabric_tests::deadline::eventually;
 use fabric_tests::lab::Lab;
 use fabric_tests::sandbox::{Sandbox, contains, lacks};
 use fabric_tests::scenario::{Step, step};
-use fabric_tests::tenant::{Tenant, back, ingress, lan, router};
+use fabric_tests::tenant::{Nic, Tenant, back, ingress, lan, object, router};
 use fabric_tests::vm::{Vm, reaches};
 
-use super::{CLIENT, FAR, output};
+use super::{CLIENT, FAR, SERVER, dnsmasq, output};
 
 pub(super) fn steps() -> Vec<Step<Lab>> {
     vec![
@@ -18,6 +18,9 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
         step("dhcp_configures_udhcpc_and_renews_after_a_move", renewal),
         step("dhcp_without_a_router_offers_no_route", no_router),
         step("dhcp_serves_only_enabled_networks_and_the_endpoints_mac", unserved),
+        step("dhcp_moves_a_guest_to_its_changed_address", changed_address),
+        step("dhcp_without_a_default_route_still_routes_the_domain", no_default_route),
+        step("dhcp_server_of_the_tenant_works_without_port_security", own_server),
     ]
 }
 
@@ -222,4 +225,59 @@ fn unserved(lab: &Lab) -> Result<()> {
     start_udhcpc(&vm, "-n -t 1 -T 1")?
         .logs(&["no lease, failing"])
         .map(drop)
+}
+
+/// The unicast renewal comes from an address that the endpoint no longer has.
+fn changed_address(lab: &Lab) -> Result<()> {
+    let tenant = routed(lab, "renumber")?;
+    let vm = Vm::unconfigured(tenant, CLIENT, "fab1")?;
+    let script = "dhcpcd -4 -B eth0 & read line; dhcpcd -4 --renew eth0; wait";
+    let client = Sandbox::start(
+        &vm.netns.name,
+        &[("dhcpcd.conf", DHCPCD_CONF), ("dhcpcd.exit-hook", HOOK)],
+        script,
+    )?;
+    client.logs(&["done BOUND\n", "new_dhcp_renewal_time=600\n"])?;
+    let spec = "network: lan, mac: '02:00:00:00:01:0c', addresses: [10.1.0.42, 'fd01::2a']";
+    tenant.apply(&[object("Endpoint", CLIENT.name, spec)])?;
+    vm.netns.ip("neighbour flush dev eth0")?;
+    client.resume()?;
+    client.logs(&["NAK", "new_ip_address=10.1.0.42\n"]).map(drop)
+}
+
+fn no_default_route(lab: &Lab) -> Result<()> {
+    let tenant = routed(lab, "storage")?;
+    tenant.apply(&[lan("dhcp: {defaultRoute: false}"), ingress("{action: allow}")])?;
+    let vm = Vm::unconfigured(tenant, CLIENT, "fab1")?;
+    let files = [("dhcpcd.conf", DHCPCD_CONF), ("dhcpcd.exit-hook", HOOK)];
+    let client = Sandbox::start(&vm.netns.name, &files, "dhcpcd -B eth0")?;
+    client.logs(&["done BOUND\n", "done BOUND6\n"])?;
+    shows(&vm, "-4 route", &["10.2.0.0/24 via 10.1.0.1 "])?;
+    for family in ["-4", "-6"] {
+        lacks(&output(&vm.netns, "ip", &format!("{family} route"))?, &["default"])?;
+    }
+    reaches(&vm.netns, &Vm::start(tenant, FAR, "fab2")?.netns, &FAR.addresses()[..1])
+}
+
+fn own_server(lab: &Lab) -> Result<()> {
+    let rogue = Nic::lan("rogue", 14);
+    let objects = [
+        lan(""),
+        SERVER.endpoint("portSecurity: false"),
+        CLIENT.endpoint(""),
+        rogue.endpoint(""),
+    ];
+    let tenant = Tenant::create(lab, "byo", "allow", &objects)?;
+    let (server, rogue) = (Vm::start(tenant, SERVER, "fab2")?, Vm::start(tenant, rogue, "fab1")?);
+    let vm = Vm::unconfigured(tenant, CLIENT, "fab1")?;
+    let flags = "--port=0 --no-ping --leasefile-ro --dhcp-range=10.1.0.12,10.1.0.12";
+    let _rogue = dnsmasq(&rogue.netns.name, flags)?;
+    start_udhcpc(&vm, "-n -t 2 -T 1")?.logs(&["no lease, failing"])?;
+    let _server = dnsmasq(
+        &server.netns.name,
+        &format!("{flags} --enable-ra --dhcp-range=fd01::c,fd01::c"),
+    )?;
+    start_udhcpc(&vm, "")?.logs(&["done bound 10.1.0.12\n", "serverid=10.1.0.11\n"])?;
+    shows(&vm, "-6 address show -tentative", &["fe80::"])?;
+    start_dhclient(&vm, 6)?.logs(&["new_ip6_address=fd01::c\n"]).map(drop)
 }

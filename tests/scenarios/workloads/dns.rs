@@ -4,12 +4,12 @@ use anyhow::{Result, ensure};
 use fabric_tests::deadline::eventually;
 use fabric_tests::lab::Lab;
 use fabric_tests::netns::{command, run};
-use fabric_tests::sandbox::{Sandbox, contains, lacks};
+use fabric_tests::sandbox::{contains, lacks};
 use fabric_tests::scenario::{Step, step};
-use fabric_tests::tenant::{Nic, Object, Tenant, back, ingress, lan};
+use fabric_tests::tenant::{Nic, Object, Tenant, back, ingress, lan, object};
 use fabric_tests::vm::Vm;
 
-use super::{CLIENT, FAR, SERVER, output};
+use super::{CLIENT, FAR, SERVER, dnsmasq, output};
 
 pub(super) fn steps() -> Vec<Step<Lab>> {
     vec![
@@ -17,6 +17,10 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
         step("dns_truncates_large_answers_over_udp", truncation),
         step("dns_forwards_other_names", forwarding),
         step("dns_hides_other_domains", isolation),
+        step(
+            "dns_serves_records_and_aliases_on_every_network_of_the_domain",
+            domain_wide,
+        ),
         step("dns_follows_changes", changes),
         step("dns_leaves_queries_to_other_servers_alone", other_server),
     ]
@@ -66,12 +70,12 @@ const ANSWERS: &[(&str, &[&str])] = &[
     ("+edns=1 +noednsnegotiation server.shop.internal", &["BADVERS"]),
 ];
 
-fn network(dns: &str) -> Object {
+pub(super) fn network(dns: &str) -> Object {
     lan(&format!("dns: {{enabled: true, {dns}}}"))
 }
 
 /// A client in a domain that denies by default and has no router.
-fn start<'a>(lab: &'a Lab, domain: &'a str, dns: &str) -> Result<(Tenant<'a>, Vm<'a>)> {
+pub(super) fn start<'a>(lab: &'a Lab, domain: &'a str, dns: &str) -> Result<(Tenant<'a>, Vm<'a>)> {
     let objects = [
         network(dns),
         back(),
@@ -88,13 +92,6 @@ pub(super) fn dig(vm: &Vm<'_>, query: &str, texts: &[&str]) -> Result<()> {
     let response = output(&vm.netns, "dig", &format!("-r +tries=1 +timeout=20 {query}"))?;
     lacks(&response, &["malformed", "extra bytes", "mismatch", "bad packet"])?;
     contains(&response, texts)
-}
-
-fn dnsmasq(netns: &str, flags: &str) -> Result<Sandbox> {
-    let script = format!("dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --log-queries {flags}");
-    let server = Sandbox::start(netns, &[], &script)?;
-    server.logs(&["started"])?;
-    Ok(server)
 }
 
 fn answers(lab: &Lab) -> Result<()> {
@@ -117,7 +114,12 @@ fn truncation(lab: &Lab) -> Result<()> {
     let set = |name, count| (0..count).map(move |n| format!("{{name: {name}, type: TXT, value: t{n:0200}}},"));
     let records: String = set("medium", 4).chain(set("large", 20)).collect();
     let (_, vm) = start(lab, "big", &format!("records: [{records}]"))?;
-    dig(&vm, "@10.1.0.1 +ignore +noedns medium.big.internal TXT", &[" tc "])?;
+    // Clients without TCP, such as musl before 1.2.4, use the records that fit.
+    dig(
+        &vm,
+        "@10.1.0.1 +ignore +noedns medium.big.internal TXT",
+        &[" tc ", "ANSWER: 2,"],
+    )?;
     dig(&vm, "@10.1.0.1 +ignore +bufsize=512 medium.big.internal TXT", &[" tc "])?;
     dig(&vm, "@10.1.0.1 medium.big.internal TXT", &["ANSWER: 4,", "(UDP)"])?;
     for server in CLIENT.gateways() {
@@ -201,6 +203,35 @@ fn other_server(lab: &Lab) -> Result<()> {
     tenant.apply(&[ingress("{action: allow}")])?;
     for transport in ["@10.1.0.11", "@10.1.0.11 +tcp", "@fd01::b"] {
         dig(&vm, &format!("{transport} client.own.internal"), &["IN A 203.0.113.8 "])?;
+    }
+    Ok(())
+}
+
+fn domain_wide(lab: &Lab) -> Result<()> {
+    let (tenant, vm) = start(lab, "wide", "records: [{name: both, value: 10.1.0.70}]")?;
+    let records = "records: [{name: db, value: 10.2.0.70}, {name: both, value: 10.2.0.71}]";
+    tenant.apply(&[
+        object(
+            "Network",
+            "back",
+            &format!("subnets: [10.2.0.0/24, 'fd02::/64'], dns: {{{records}}}"),
+        ),
+        SERVER.endpoint("aliases: [web, API]"),
+        FAR.endpoint("aliases: [web, remote]"),
+        CLIENT.endpoint("aliases: [web]"),
+    ])?;
+    for (name, texts) in [
+        ("db.wide.internal", &["IN A 10.2.0.70 "][..]),
+        ("both.wide.internal", &["ANSWER: 1,", "IN A 10.1.0.70 "]),
+        ("api.wide.internal AAAA", &["IN AAAA fd01::b "]),
+        (
+            "web.wide.internal",
+            &["ANSWER: 2,", "IN A 10.1.0.11 ", "IN A 10.1.0.12 "],
+        ),
+        ("remote.wide.internal", &["IN A 10.2.0.13 "]),
+        ("server", &["IN A 10.1.0.11 "]),
+    ] {
+        eventually(name, || dig(&vm, &format!("@10.1.0.1 {name}"), texts))?;
     }
     Ok(())
 }

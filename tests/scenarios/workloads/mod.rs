@@ -4,15 +4,19 @@
 
 mod bridging;
 mod cni;
+mod containers;
 mod dhcp;
 mod dns;
+mod forwarders;
 mod fragments;
 mod limits;
 mod moves;
 mod multicast;
 mod next_hops;
+mod related;
 mod reset;
 mod session;
+mod taps;
 mod vrrp;
 
 use std::process::ExitCode;
@@ -21,6 +25,7 @@ use anyhow::{Result, ensure};
 use fabric_tests::deadline::eventually;
 use fabric_tests::lab::{Lab, Underlay};
 use fabric_tests::netns::{Netns, command, run};
+use fabric_tests::sandbox::Sandbox;
 use fabric_tests::scenario::on_lab;
 use fabric_tests::tenant::{Nic, Tenant};
 
@@ -29,12 +34,19 @@ const CLIENT: Nic = Nic::lan("client", 12);
 const FAR: Nic = Nic::back("far", 13);
 
 pub(crate) fn services() -> ExitCode {
-    let topics = [dhcp::steps(), dns::steps(), limits::steps()];
+    let topics = [
+        dhcp::steps(),
+        dns::steps(),
+        forwarders::steps(),
+        related::steps(),
+        taps::steps(),
+        limits::steps(),
+    ];
     on_lab("services", 2, Underlay::Ipv4, topics.into_iter().flatten().collect())
 }
 
 pub(crate) fn mobility() -> ExitCode {
-    let topics = [moves::steps(), cni::steps()];
+    let topics = [moves::steps(), cni::steps(), containers::steps()];
     on_lab("mobility", 3, Underlay::Ipv4, topics.into_iter().flatten().collect())
 }
 
@@ -80,4 +92,11 @@ fn without_fab3(lab: &Lab, action: impl FnOnce() -> Result<()>) -> Result<()> {
     lab.sh(&["start", "fab3"])?;
     lab.wait_peer(&["fab1", "fab2"], "fab3", "live")?;
     outcome
+}
+
+fn dnsmasq(netns: &str, flags: &str) -> Result<Sandbox> {
+    let script = format!("dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --log-queries {flags}");
+    let server = Sandbox::start(netns, &[], &script)?;
+    server.logs(&["started"])?;
+    Ok(server)
 }

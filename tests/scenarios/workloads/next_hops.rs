@@ -1,13 +1,14 @@
 //! Two appliances are next hops for one prefix, and both may send from it.
 
+use std::io::ErrorKind;
 use std::net::IpAddr;
 
 use anyhow::{Context as _, Result, ensure};
-use fabric_tests::deadline::DEADLINE;
+use fabric_tests::deadline::{DEADLINE, eventually};
 use fabric_tests::lab::Lab;
 use fabric_tests::scenario::{Step, step};
 use fabric_tests::tenant::{Nic, Tenant, back, lan, router};
-use fabric_tests::vm::{Vm, reaches};
+use fabric_tests::vm::{Vm, reaches, sysctl};
 
 use super::FAR;
 
@@ -38,8 +39,13 @@ fn shared(lab: &Lab) -> Result<()> {
         hop.netns.ip("address add fd09::9 dev lo nodad")?;
         reaches(&client.netns, &hop.netns, &hop.nic.addresses())?;
     }
-    both_answer(&client, &hops, "10.9.0.9".parse()?)?;
-    both_answer(&client, &hops, "fd09::9".parse()?)
+    sysctl(&client.netns.name, "ipv4/icmp_ratemask", "0")?;
+    sysctl(&client.netns.name, "ipv6/icmp/ratelimit", "0")?;
+    for address in ["10.9.0.9".parse()?, "fd09::9".parse()?] {
+        both_answer(&client, &hops, address)?;
+        errors_follow_their_flow(&client, &hops, address)?;
+    }
+    Ok(())
 }
 
 fn both_answer(client: &Vm<'_>, hops: &[Vm<'_>; 2], address: IpAddr) -> Result<()> {
@@ -60,6 +66,29 @@ fn both_answer(client: &Vm<'_>, hops: &[Vm<'_>; 2], address: IpAddr) -> Result<(
         flow.set_read_timeout(Some(DEADLINE))?;
         flow.recv(&mut [0])
             .with_context(|| format!("no reply from {address}"))?;
+    }
+    Ok(())
+}
+
+/// An ICMP error reaches the next hop that carries the quoted flow.
+fn errors_follow_their_flow(client: &Vm<'_>, hops: &[Vm<'_>; 2], address: IpAddr) -> Result<()> {
+    for port in (6000..).take(FLOWS / 4) {
+        let servers = [hops[0].udp(address, port)?, hops[1].udp(address, port)?];
+        let flow = client.udp(FAR.station(address).ip, 0)?;
+        flow.send_to(&[0], (address, port))?;
+        let server = eventually("the datagram", || {
+            servers.iter().find(|it| it.recv(&mut [0]).is_ok()).context("none")
+        })?;
+        server.connect(flow.local_addr()?)?;
+        drop(flow);
+        eventually(format!("an error about port {port}"), || {
+            let outcome = server
+                .send(&[0])
+                .and_then(|_| server.recv(&mut [0]))
+                .map_err(|it| it.kind());
+            ensure!(outcome == Err(ErrorKind::ConnectionRefused), "{outcome:?}");
+            Ok(())
+        })?;
     }
     Ok(())
 }

@@ -101,3 +101,7 @@ pub const KERNEL_STRICT: u32 = 4;
 pub const KERNEL_SHARED_VXLAN: u32 = 8;
 /// The same for Geneve.
 pub const KERNEL_SHARED_GENEVE: u32 = 16;
+/// `bpf_skb_adjust_room` knows BPF_F_ADJ_ROOM_DECAP_L4_UDP, which clears a packet's tunnel offload state.
+pub const KERNEL_DECAP_L4: u32 = 256;
+/// The tunnel devices fail their self-test, usually because of the host's firewall, so they get no optional traffic.
+pub const KERNEL_DEVICE_BLOCKED: u32 = 512;

@@ -152,6 +152,8 @@ pub const PORT_MIRROR: u32 = 128;
 pub const STATION_SHARES: u32 = 16;
 /// `Station::flags`: it is an additional MAC address, which another port may take over.
 pub const STATION_SECONDARY: u32 = 32;
+/// `Station::flags`: it may send DHCP replies and router advertisements.
+pub const STATION_SERVER: u32 = 256;
 /// The daemon answers DHCP and router solicitations.
 pub const SEGMENT_DHCP: u32 = 4;
 /// The daemon answers DNS at the router's addresses.

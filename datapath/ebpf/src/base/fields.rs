@@ -53,6 +53,8 @@ pub struct Tracked {
     pub reply: bool,
     /// The packet is a SYN from the responder of a closed connection.
     pub reopens: bool,
+    /// The packet begins a TFTP transfer.
+    pub tftp: bool,
 }
 
 /// `Tracked::state` of a packet without a connection.

@@ -2,11 +2,15 @@
 //! it mutably, so that no stale pointer can be used.
 
 use aya_ebpf::bindings::__sk_buff;
-use aya_ebpf::helpers::generated::{bpf_skb_change_tail, bpf_skb_load_bytes, bpf_skb_pull_data, bpf_skb_store_bytes};
+use aya_ebpf::helpers::generated::{
+    bpf_csum_diff, bpf_skb_change_tail, bpf_skb_load_bytes, bpf_skb_pull_data, bpf_skb_store_bytes,
+};
 use aya_ebpf::programs::TcContext;
 use datapath_common::Reason;
+use datapath_common::checksum::folded;
 
 use super::headers::Header;
+use super::words::clear;
 
 /// `GSO_BY_FRAGS`: a super-packet of SCTP, in which each packet is as long as its sender made it.
 pub const BY_FRAGMENTS: u32 = 0xffff;
@@ -141,6 +145,14 @@ impl Packet {
         }
     }
 
+    /// The one's complement sum of 1 to `N` bytes.
+    #[inline(always)]
+    pub fn sum<const N: usize>(&self, offset: u32, length: u32, buffer: &mut [u8; N]) -> Result<u16, Reason> {
+        clear(buffer);
+        self.load(offset, length, buffer)?;
+        Ok(sum(buffer))
+    }
+
     /// Writes `bytes` bytes to `offset`, as [`Self::load`] reads them.
     #[inline(always)]
     pub fn store<const N: usize>(&mut self, offset: u32, bytes: u32, from: &[u8; N]) -> Result<(), Reason> {
@@ -174,4 +186,12 @@ impl Packet {
         // SAFETY: as in `at`; the mutable borrow is the only reference.
         Ok(unsafe { &mut *(start as *mut H) })
     }
+}
+
+/// The one's complement sum of a buffer.
+#[inline(always)]
+pub fn sum<const N: usize>(buffer: &mut [u8; N]) -> u16 {
+    // SAFETY: the buffer has `N` bytes, and the helper accepts a null pointer with length 0.
+    let sum = unsafe { bpf_csum_diff(core::ptr::null_mut(), 0, buffer.as_mut_ptr().cast(), N as u32, 0) };
+    !folded(u64::from(sum as u32))
 }

@@ -21,6 +21,8 @@ use super::words;
 pub struct Walk {
     /// The decision. First, because it is copied in words of eight bytes.
     pub flow: Flow,
+    /// What an ICMP error quotes; also a buffer for checksums, at a multiple of eight bytes.
+    pub quote: [u8; QUOTE],
     /// For whom it is counted.
     pub owner: Owner,
     /// What leads to the decision.
@@ -35,10 +37,14 @@ pub struct Walk {
     pub to_sharer: bool,
     /// `key` holds this packet's tuple, and not that of an earlier one.
     pub parsed: bool,
+    /// It is an ICMP error, and `request` holds the reverse of the quoted tuple.
+    pub quotes: bool,
     /// The connection, as its initiator's packets carry it.
     pub tuple: ConnectionKey,
     /// The result of the conntrack lookup.
     pub tracked: Tracked,
+    /// The key of the request that the packet may answer.
+    pub request: ConnectionKey,
     /// The state of translation.
     pub nat: Nat,
     /// The state of chains.
@@ -73,8 +79,6 @@ pub struct Walk {
     pub flood: Flood,
     /// A rule list being asked.
     pub evaluation: Evaluation,
-    /// What an ICMP error quotes.
-    pub quote: [u8; QUOTE],
     /// Map keys and values of `output/sample.rs` and the flow log, kept here to save stack.
     pub sample_key: SampleKey,
     pub sample: Sample,
@@ -202,6 +206,7 @@ impl Walk {
         ) = (false, false, false, false);
         walk.to_sharer = false;
         walk.parsed = false;
+        walk.quotes = false;
         walk.leg.then = leg::DELIVER;
         walk.flow.flags = 0;
         walk.flow.told = tick();

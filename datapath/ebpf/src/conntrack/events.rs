@@ -59,7 +59,8 @@ extern "C" fn log_transition(next: u32) -> u32 {
     let is_closed = |state| state == State::Closed as u32 || state == State::Reset as u32;
     let before = walk.tracked.state;
     let closes = is_closed(next) && !is_closed(before);
-    if !closes && (next == before || next != State::first(walk.tuple.protocol) as u32) {
+    let opens = next != before && (walk.tracked.tftp || next == State::first(walk.tuple.protocol) as u32);
+    if !closes && !opens {
         return 0;
     }
     let Some(mut record) = FLOW_EVENTS.reserve::<FlowEvent>(0) else {

@@ -2,6 +2,7 @@
 
 pub(crate) mod connection;
 pub(crate) mod events;
+pub(crate) mod expectation;
 pub(crate) mod flow;
 pub(crate) mod fragment;
 pub(crate) mod limit;

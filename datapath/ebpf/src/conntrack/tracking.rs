@@ -1,12 +1,13 @@
 //! The conntrack stages of the pipeline: lookup, policy and commit. They pass their results in `Walk::tracked`, so other
 //! stages and tail calls may come between them.
 
-use datapath_common::connection::{ACK, RST, SYN, State};
+use datapath_common::connection::{ACK, RST, SYN, State, TFTP_PORT};
+use datapath_common::nat::TRANSLATION_REPLY;
 use datapath_common::{CROWD, FLOW_REPLY, Reason};
 
 use super::connection::{Share, find, forget, keep, name, refresh, reverse, turn};
 use super::policy::{self, Ends, Opinion};
-use super::{events, flow, quota};
+use super::{events, expectation, flow, quota};
 use crate::base::entry;
 use crate::base::fields::NO_STATE;
 use crate::base::headers::protocol;
@@ -38,6 +39,7 @@ pub fn lookup(walk: &mut Walk) {
     walk.tracked.endpoint = 0;
     walk.tracked.reply = false;
     walk.tracked.reopens = false;
+    walk.tracked.tftp = false;
     let kind = icmp::kind(&walk.ip);
     if kind == Kind::Message || kind != Kind::EchoReply && found(walk) || kind == Kind::EchoRequest {
         return;
@@ -77,11 +79,16 @@ pub fn authorize(walk: &mut Walk, tunnel: bool, here: bool) -> Result<(), Reason
         reverse(&mut walk.tuple);
         flow::forget_both(walk);
     }
-    let (open, reply) = (walk.tracked.state != NO_STATE, walk.tracked.reply);
-    if !open && (icmp::kind(&walk.ip) == Kind::EchoReply || walk.ip.tcp & RST != 0) {
+    let open = walk.tracked.state != NO_STATE;
+    if !open && is_reply(walk) && !expectation::matches(walk) {
         return Err(Reason::Unrelated);
     }
-    match policy::ask(walk, rule_port(walk, open), reply, ends(reply, tunnel, here)) {
+    let mut opinion = evaluate(walk, tunnel, here);
+    // Looking for a request only after a denial keeps ordinary connections cheap.
+    if opinion == Opinion::Denied && !open && !walk.tracked.reply && expectation::matches(walk) {
+        opinion = evaluate(walk, tunnel, here);
+    }
+    match opinion {
         Opinion::Allowed => Ok(()),
         Opinion::Denied if open => {
             // If a denied connection expired, a packet in the other direction could open a new one, and the denied
@@ -91,6 +98,23 @@ pub fn authorize(walk: &mut Walk, tunnel: bool, here: bool) -> Result<(), Reason
         }
         Opinion::Denied | Opinion::Unknown => Err(Reason::Policy),
     }
+}
+
+/// Whether the packet cannot be a connection's first: an echo reply, a RST, or a TFTP server's packet through NAT.
+#[inline(always)]
+fn is_reply(walk: &Walk) -> bool {
+    icmp::kind(&walk.ip) == Kind::EchoReply
+        || walk.ip.tcp & RST != 0
+        || walk.nat.stateful
+            && walk.nat.entry.flags & TRANSLATION_REPLY != 0
+            && walk.key.protocol == protocol::UDP.into()
+}
+
+#[inline(always)]
+fn evaluate(walk: &mut Walk, tunnel: bool, here: bool) -> Opinion {
+    let reply = walk.tracked.reply;
+    let port = rule_port(walk, reply || walk.tracked.state != NO_STATE);
+    policy::ask(walk, port, reply, ends(reply, tunnel, here))
 }
 
 /// Passes a fragment that overtook its first one if its ends may have any connection of its protocol.
@@ -131,6 +155,7 @@ pub fn commit(walk: &mut Walk, tunnel: bool, here: bool) {
     let next = match state {
         // A non-first fragment has no TCP flags.
         Some(state) => state.step(if walk.ip.is(IP_LATER) { 0 } else { walk.ip.tcp }, reply),
+        None if walk.tracked.tftp => State::Tftp,
         None => State::first(walk.tuple.protocol),
     };
     events::transition(next);
@@ -184,6 +209,7 @@ fn ends(reply: bool, tunnel: bool, here: bool) -> Ends {
 #[inline(always)]
 fn rule_port(walk: &Walk, open: bool) -> u32 {
     match (is_icmp(walk.tuple.protocol, walk.ip.v4()), open) {
+        (false, _) if walk.tracked.tftp || walk.tracked.state == State::Tftp as u32 => TFTP_PORT,
         (false, _) => walk.tuple.ports & 0xffff,
         (true, false) => walk.ip.icmp,
         (true, true) if walk.ip.v4() => ECHO4,

@@ -1,9 +1,9 @@
 //! The selected endpoint's side of an appliance: chooses the instance, and checks and resumes what comes back.
 
-use datapath_common::Reason;
 use datapath_common::connection::elapsed;
 use datapath_common::entropy::Entropy;
 use datapath_common::step::{INSTANCES_MAX, LEG_REVERSE, MARK_RESUME, MISSED_MAX, Step};
+use datapath_common::{Reason, Settings};
 
 use super::transit::{INITIATES, OUT, PROBE};
 use super::{legs, state};
@@ -17,6 +17,8 @@ use crate::base::verdict::Verdict;
 use crate::base::walk::{IP_LATER, Walk, seconds};
 use crate::base::words::{copy, equal};
 use crate::output::kernel;
+use crate::parse::icmp::{self, Kind};
+use crate::stage::related;
 
 /// For how many seconds after a connection's last packet the appliance may send packets of it.
 const STEERED_LIFE: u32 = 5;
@@ -107,7 +109,7 @@ fn find_steered(walk: &mut Walk) -> bool {
 
 /// Continues the chain of a packet that has passed its appliance.
 #[inline(always)]
-pub fn resume(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
+pub fn resume(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Result<Verdict, Reason> {
     let (slot, flags) = (u32::from(walk.detour.slot), walk.detour.flags);
     let step = legs::step(slot).ok_or(Reason::ChainTransit)?;
     if !check_sender(walk, step) {
@@ -119,6 +121,10 @@ pub fn resume(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     let reverse = flags & OUT != 0;
     // Linux 6.1 loses the bounds of an exclusive or, which could then not index `frames`.
     let outgoing = matches!(flags & (INITIATES | OUT), INITIATES | OUT);
+    let is_error = icmp::kind(&walk.ip) == Kind::Error;
+    if is_error {
+        as_quoted(packet, walk)?;
+    }
     state::name(walk, outgoing);
     walk.leg.key.step = step.id;
     if !find_steered(walk) || elapsed(walk.detour.before.seen, walk.now) > STEERED_LIFE {
@@ -132,8 +138,13 @@ pub fn resume(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     *frame = Ethernet::with(steered.frames[usize::from(outgoing)], frame.ether_type);
     if outgoing {
         // It passes anti-spoofing and policy again.
-        packet.set_mark(MARK_RESUME | slot);
+        packet.set_mark(if is_error { 0 } else { MARK_RESUME | slot });
         return kernel::receive(steered.ifindex);
+    }
+    if is_error {
+        // ICMP errors pass no step.
+        packet.set_mark(settings.mark);
+        return kernel::redirect(steered.ifindex);
     }
     (walk.flow.target, walk.owner.endpoint, walk.key.ingress) = (steered.ifindex, steered.endpoint, 0);
     legs::enter(
@@ -142,6 +153,15 @@ pub fn resume(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
         (legs::of(walk.owner.endpoint, false, reverse), slot),
         DELIVER,
     )
+}
+
+/// Gives an appliance's own ICMP error, such as a firewall's rejection, the tuple of the connection that it quotes.
+#[inline(never)]
+fn as_quoted(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
+    related::parse(packet, walk).map_err(|_| Reason::ChainTransit)?;
+    copy(&mut walk.key.source, &walk.request.source);
+    (walk.key.protocol, walk.key.ports) = (walk.request.protocol, walk.request.ports);
+    Ok(())
 }
 
 /// Whether the packet left an instance of the step by the port opposite its entry, on the host that sent it. Counts a probe.

@@ -1,17 +1,14 @@
 //! Applies the edits that a function requested, once they are validated.
 
 use core::mem::offset_of;
-use core::ptr;
 
 use aya_ebpf::bindings::BPF_F_MARK_MANGLED_0;
-use aya_ebpf::helpers::generated::bpf_csum_diff;
 use datapath_common::Reason;
 use datapath_common::abi::{Context, Edit, Headers};
-use datapath_common::checksum::{folded, replaced};
+use datapath_common::checksum::replaced;
 
 use crate::base::headers::{ETHERNET, Ipv4, Tcp, Udp, protocol};
 use crate::base::packet::Packet;
-use crate::base::words::clear;
 use crate::output::{kernel, translate};
 
 #[inline(never)]
@@ -53,9 +50,9 @@ fn set_dscp(packet: &mut Packet, headers: &Headers) -> Result<(), Reason> {
 fn overwrite(packet: &mut Packet, headers: &Headers, edit: &mut Edit) -> Result<(), Reason> {
     #[repr(align(8))]
     struct Buffer([u8; 32]);
-    let old = sum(packet, edit.offset, edit.length, &mut Buffer([0; 32]).0)?;
+    let old = packet.sum(edit.offset, edit.length, &mut Buffer([0; 32]).0)?;
     packet.store(edit.offset, edit.length, &edit.bytes)?;
-    let new = sum(packet, edit.offset, edit.length, &mut edit.bytes)?;
+    let new = packet.sum(edit.offset, edit.length, &mut edit.bytes)?;
     // At an odd offset the bytes of the sum are swapped (RFC 1071).
     add_to_checksum(
         packet,
@@ -63,16 +60,6 @@ fn overwrite(packet: &mut Packet, headers: &Headers, edit: &mut Edit) -> Result<
         (u64::from(!old) + u64::from(new)) << (edit.offset % 2 * 8),
         0,
     )
-}
-
-/// The one's complement sum of 1 to `N` bytes of the packet.
-#[inline(always)]
-pub fn sum<const N: usize>(packet: &Packet, offset: u32, length: u32, buffer: &mut [u8; N]) -> Result<u16, Reason> {
-    clear(buffer);
-    packet.load(offset, length, buffer)?;
-    // SAFETY: the buffer has `N` bytes, and the helper accepts a null pointer with length 0.
-    let sum = unsafe { bpf_csum_diff(ptr::null_mut(), 0, buffer.as_mut_ptr().cast(), N as u32, 0) };
-    Ok(!folded(u64::from(sum as u32)))
 }
 
 /// Updates the TCP or UDP checksum.

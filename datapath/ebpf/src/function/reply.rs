@@ -7,7 +7,7 @@ use datapath_common::Reason;
 use datapath_common::abi::{Context, Headers};
 use datapath_common::connection::{ACK, FIN, RST, SYN};
 
-use super::edit::{add_to_checksum, sum};
+use super::edit::add_to_checksum;
 use crate::base::address::aligned;
 use crate::base::headers::{ETHERNET, Ethernet, Ipv4, Ipv6, Tcp, Udp, protocol};
 use crate::base::leg::FLOOD;
@@ -17,16 +17,16 @@ use crate::base::walk::{IP_EXTENDED, IP_FRAGMENT, Walk};
 /// A checksum that adds nothing, whether or not the kernel offloads it. In UDP, 0 would mean that there is none.
 const EMPTY_SUM: u16 = 0xffff;
 
-/// Whether the reply is a RST for a connection that the destination knows too.
+/// Whether the reply ends a TCP connection that the destination knows too.
 #[inline(always)]
-pub fn resets_both(headers: &Headers, context: &Context) -> bool {
-    headers.protocol == protocol::TCP && u32::from(headers.tcp_flags) & ACK != 0 && context.reply_length == 0
+pub fn resets_destination(headers: &Headers) -> bool {
+    headers.protocol == protocol::TCP && u32::from(headers.tcp_flags) & ACK != 0
 }
 
-/// Addresses it `back` to the sender, or else to the destination. The former may follow the latter.
+/// Builds the reply `back` to the sender, or else a RST to the destination. The former may follow the latter.
 #[inline(never)]
 pub fn build(packet: &mut Packet, walk: &Walk, context: &mut Context, back: bool) -> Result<(), Reason> {
-    let (headers, payload) = (&walk.leg.headers, context.reply_length);
+    let (headers, payload) = (&walk.leg.headers, if back { context.reply_length } else { 0 });
     let header = match headers.protocol {
         _ if walk.leg.then == FLOOD || walk.ip.is(IP_FRAGMENT | IP_EXTENDED) => return Err(Reason::Function),
         protocol::TCP if u32::from(headers.tcp_flags) & RST == 0 => size_of::<Tcp>() as u32,
@@ -39,9 +39,9 @@ pub fn build(packet: &mut Packet, walk: &Walk, context: &mut Context, back: bool
     let mut total = 0;
     if payload != 0 {
         packet.store(offset + header, payload, &context.reply)?;
-        total = u64::from(sum(packet, offset + header, payload, &mut context.reply)?);
+        total = u64::from(packet.sum(offset + header, payload, &mut context.reply)?);
     }
-    total += u64::from(sum(packet, offset, header, &mut context.edits[0].bytes)?);
+    total += u64::from(packet.sum(offset, header, &mut context.edits[0].bytes)?);
     add_to_checksum(packet, headers, total, 0)?;
     add_to_checksum(packet, headers, pseudo_header(headers, length), BPF_F_PSEUDO_HDR)?;
     network(packet, headers, length as u16, &mut context.edits[0].bytes, back)
@@ -104,7 +104,7 @@ fn network(
     }
     ip.total_length = (length + size_of::<Ipv4>() as u16).to_be();
     (ip.ttl, ip.checksum) = (ip.ttl.checked_sub(1).ok_or(Reason::Function)?, 0);
-    let checksum = !sum(packet, ETHERNET as u32, size_of::<Ipv4>() as u32, buffer)?;
+    let checksum = !packet.sum(ETHERNET as u32, size_of::<Ipv4>() as u32, buffer)?;
     packet.at_mut::<Ipv4>(ETHERNET)?.checksum = checksum;
     Ok(())
 }

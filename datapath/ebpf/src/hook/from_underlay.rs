@@ -89,6 +89,9 @@ pub fn known(packet: &mut Packet, outer: &Outer, vni: u32, start: usize, setting
     if (flow.flags & FLOW_GENEVE != 0) != outer.geneve {
         return None;
     }
+    if start != 0 && device::must_decapsulate(packet, settings, flow, quick.v4 == outer.v4) {
+        return Some(TC_ACT_UNSPEC);
+    }
     flow::tell(walk, entry, &quick, packet.len() - start as u32)?;
     let flow = &walk.flow;
     let inner = Inner {

@@ -2,7 +2,7 @@
 //! where the segment floods or an endpoint is allowed the address;
 //! what a foreign tunnel end asks, workloads answer. The order of checks is tables A and TA of the reference model (`overlay::model`).
 
-use datapath_common::{Port, Reason, SEGMENT_FLOOD, Segment, Settings};
+use datapath_common::{Port, Reason, SEGMENT_DHCP, SEGMENT_FLOOD, Segment, Settings};
 
 use super::service;
 use crate::base::address;
@@ -31,7 +31,7 @@ pub fn answer(
 ) -> Result<Option<Verdict>, Reason> {
     packet.linear(ETHERNET + size_of::<Arp>())?;
     let arp = *packet.at::<Arp>(ETHERNET)?;
-    let Some(owner) = asked(packet, walk, &arp, port, to, segment.flags & SEGMENT_FLOOD != 0)? else {
+    let Some(owner) = asked(packet, walk, &arp, port, to, segment)? else {
         return Ok(None);
     };
 
@@ -70,7 +70,7 @@ fn form(arp: &Arp) -> Result<(), Reason> {
     Ok(())
 }
 
-/// The MAC address that a request asks for; none if others have to see what is said: where the segment `floods`, or an
+/// The MAC address that a request asks for; none if others have to see what is said: where the segment floods, or an
 /// answer `to` a station at another host, which may be a foreign one that asked.
 #[inline(always)]
 fn asked(
@@ -79,7 +79,7 @@ fn asked(
     arp: &Arp,
     port: &Port,
     to: MacWords,
-    floods: bool,
+    segment: &Segment,
 ) -> Result<Option<MacWords>, Reason> {
     let asker = mac_words(&port.mac);
     form(arp)?;
@@ -89,12 +89,24 @@ fn asked(
     let (sender, target) = (word(arp.sender_address), word(arp.target_address));
     let probe = sender == 0 && arp.operation == REQUEST;
     if !probe && !owner::has(port.vni, &address::mapped(sender), true, asker) {
-        return Err(Reason::NeighbourSpoof);
+        // A DHCP client with an outdated address must reach its server, whose address may be outdated too.
+        let router = mac_words(&segment.router_mac);
+        let renews = segment.flags & SEGMENT_DHCP != 0
+            && arp.operation == REQUEST
+            && sender != target
+            && owner::holder(port.vni, &address::mapped(target), true)
+                .is_none_or(|it| same(mac_words(&it.mac), router));
+        return if renews {
+            Ok(Some(router))
+        } else {
+            Err(Reason::NeighbourSpoof)
+        };
     }
     if !probe {
         service::announce(packet, walk, port, &address::mapped(sender), true);
     }
-    let floods = |address| floods || owner::allowed(port.vni, &address::mapped(address), true);
+    let floods =
+        |address| segment.flags & SEGMENT_FLOOD != 0 || owner::allowed(port.vni, &address::mapped(address), true);
     if arp.operation == REPLY && owner::elsewhere(port.vni, to) {
         return Ok(None);
     }

@@ -72,7 +72,9 @@ pub fn kind(walk: &Walk, port: &Port, segment: &Segment) -> Result<Option<u32>, 
     // A client with an outdated address must get its NAK, so the source is not checked.
     } else if dhcp
         && segment.flags & SEGMENT_DHCP != 0
-        && (group(Ethernet::with(walk.flow.frame, 0).destination) || is_service(walk))
+        && (group(Ethernet::with(walk.flow.frame, 0).destination)
+            || is_service(walk)
+            || !owner::has(port.vni, &walk.key.source, walk.ip.v4(), mac_words(&port.mac)))
     {
         KIND_DHCP
     } else if segment.flags & SEGMENT_NAT != 0

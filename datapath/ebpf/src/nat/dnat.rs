@@ -5,7 +5,7 @@ use datapath_common::nat::{Service, TRANSLATION_REPLY, TRANSLATION_SERVICE};
 
 use super::entries::{self, Found};
 use super::{balance, ports};
-use crate::base::headers::Ethernet;
+use crate::base::headers::{Ethernet, protocol};
 use crate::base::nat::reverse_into;
 use crate::base::owner::{self, mac_words, same};
 use crate::base::packet::Packet;
@@ -75,7 +75,11 @@ pub fn lookup(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
     if walk.ip.is(IP_EARLY) {
         return Ok(());
     }
-    match entries::find(walk) {
+    let mut found = entries::find(walk);
+    if found == Found::Missing && walk.key.protocol == protocol::UDP.into() {
+        found = entries::derive_tftp(walk);
+    }
+    match found {
         Found::Missing => {}
         Found::Stale => entries::remove(&walk.nat.key),
         Found::Closed if walk.is_syn() => entries::remove(&walk.nat.key),

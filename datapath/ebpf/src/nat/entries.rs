@@ -2,7 +2,7 @@
 
 use aya_ebpf::bindings::BPF_NOEXIST;
 use datapath_common::ConnectionKey;
-use datapath_common::connection::State;
+use datapath_common::connection::{State, TFTP_PORT};
 use datapath_common::nat::{TRANSLATION_REPLY, Translation};
 
 use crate::base::entry;
@@ -39,6 +39,33 @@ pub fn find(walk: &mut Walk) -> Found {
         connection::reverse(tuple);
     }
     state(tuple, walk.now)
+}
+
+/// Gives a TFTP server's first packet from its new port the translation of the request, if there is one.
+#[inline(always)]
+pub fn derive_tftp(walk: &mut Walk) -> Found {
+    let (ports, port) = (walk.nat.key.ports, walk.nat.key.ports >> 16);
+    walk.nat.key.ports = TFTP_PORT << 16 | ports & 0xffff;
+    let found = find(walk);
+    let nat = &mut walk.nat;
+    nat.key.ports = ports;
+    if found != Found::Open || nat.entry.flags & TRANSLATION_REPLY == 0 {
+        return Found::Missing;
+    }
+    nat.entry.opposite.ports = nat.entry.opposite.ports & !0xffff | port;
+    nat.entry.real_ports = port << 16 | nat.entry.real_ports & 0xffff;
+    (nat.opposite.opposite.ports, nat.opposite.real_ports) = (ports, nat.entry.real_ports.rotate_left(16));
+    nat.permanent = false;
+    // The client's socket may have another connection to that port.
+    if NAT_HALF_OPEN
+        .insert(&nat.entry.opposite, &nat.opposite, BPF_NOEXIST.into())
+        .is_ok()
+        && NAT_HALF_OPEN.insert(&nat.key, &nat.entry, 0).is_ok()
+    {
+        Found::Open
+    } else {
+        Found::Missing
+    }
 }
 
 /// The state of a connection.

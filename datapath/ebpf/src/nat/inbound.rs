@@ -73,13 +73,13 @@ pub fn steer(walk: &mut Walk) -> Result<(), Reason> {
     Ok(())
 }
 
-/// The source must be routed to the gateway. Only gateway nodes may send packets that have no translation here.
+/// The source must be routed to the gateway; for an ICMP error that is the quoted peer, because a router on the path may have any
+/// address. Only gateway nodes may send packets that have no translation here.
 #[inline(never)]
 fn check_source(walk: &Walk, segment: &Segment) -> Result<(), Reason> {
-    let (source, v4) = (&walk.key.source, walk.ip.v4());
+    let (source, v4) = (&walk.nat.subject.source, walk.ip.v4());
     let outside = route::lookup(segment.router, source, v4).is_some_and(|route| route.kind == ROUTE_GATEWAY);
-    // An upstream router may report errors from its link-local address.
-    if !outside || route::link_local(source, v4) && icmp::kind(&walk.ip) != Kind::Error {
+    if !outside || route::link_local(source, v4) {
         return Err(Reason::GatewaySource);
     }
     if is_direct(walk)

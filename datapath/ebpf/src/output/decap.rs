@@ -1,7 +1,7 @@
 //! Taking a frame out of its tunnel and delivering it.
 
 use datapath_common::checksum::replaced;
-use datapath_common::{Flow, KERNEL_DECAP_L3, Reason, Settings, ecn};
+use datapath_common::{Flow, KERNEL_DECAP_L3, KERNEL_DECAP_L4, Reason, Settings, ecn};
 
 use super::encap::FIXED_GSO;
 use super::{deliver, kernel, trace};
@@ -13,6 +13,8 @@ use crate::base::verdict::Verdict;
 /// `BPF_F_ADJ_ROOM_DECAP_L3_*`: what the packet is after the outer header is gone.
 const DECAP_L3_IPV4: u64 = 1 << 7;
 const DECAP_L3_IPV6: u64 = 1 << 8;
+/// `BPF_F_ADJ_ROOM_DECAP_L4_UDP`: also clears the tunnel offload state.
+const DECAP_L4_UDP: u64 = 1 << 10;
 
 /// Delivers the inner frame where its flow says. With `Ecn`, the packet is as it was.
 #[inline(always)]
@@ -40,7 +42,7 @@ pub fn shrink(packet: &mut Packet, inner: &Inner, kernel: u32) -> Result<bool, R
         (true, ..) | (_, false, _) => FIXED_GSO,
         (_, _, true) => FIXED_GSO | DECAP_L3_IPV4,
         (_, _, false) => FIXED_GSO | DECAP_L3_IPV6,
-    };
+    } | if kernel & KERNEL_DECAP_L4 != 0 { DECAP_L4_UDP } else { 0 };
     // A kernel that cannot be told leaves no less than an IPv6 header of what it takes for IPv6: short frames are padded
     // as on a wire, by the sender if it can, else here.
     if !agrees && !knows && (packet.len() as usize) < inner.start + SHORTEST {
@@ -50,13 +52,6 @@ pub fn shrink(packet: &mut Packet, inner: &Inner, kernel: u32) -> Result<bool, R
         Ok(()) => Ok(agrees || knows),
         Err(_) => Err(Reason::Kernel),
     }
-}
-
-/// Removes the tunnel and its GSO metadata. Returns false, with the packet unchanged, if the kernel lacks the flag for that.
-#[inline(always)]
-pub fn shrink_gso(packet: &mut Packet, inner: &Inner) -> bool {
-    const DECAP_L4_UDP: u64 = 1 << 10;
-    inner.outer_v4 == inner.v4 && kernel::adjust(packet, -(inner.start as i32), FIXED_GSO | DECAP_L4_UDP).is_ok()
 }
 
 /// Writes the ECN bits of the IP header at `offset`.

@@ -9,7 +9,10 @@ use aya_ebpf::bindings::{BPF_F_DONT_FRAGMENT, BPF_F_TUNINFO_IPV6, BPF_F_ZERO_CSU
 use aya_ebpf::helpers::generated::{
     bpf_check_mtu, bpf_skb_get_tunnel_key, bpf_skb_get_tunnel_opt, bpf_skb_set_tunnel_key,
 };
-use datapath_common::{Address, Peer, Reason, Settings};
+use datapath_common::{
+    Address, FLOW_ENCAPSULATE, FLOW_GENEVE, FLOW_NAMESPACE, Flow, KERNEL_DECAP_L3, KERNEL_DECAP_L4,
+    KERNEL_DEVICE_BLOCKED, Peer, Reason, Settings,
+};
 
 use super::encap::TTL;
 use super::kernel;
@@ -79,6 +82,36 @@ pub fn needed(packet: &Packet, settings: &Settings, geneve: bool, protocol: u32)
     packet.segment() != 0 && protocol == UDP && device != 0
 }
 
+/// Whether a device must decapsulate a GSO packet for a workload, because eBPF on this kernel would leave it inconsistent:
+///
+/// * with tunnel offload state, which a tap passes on and its guest refuses. A namespace's stack ignores it;
+/// * with the tunnel's IP version as its protocol, if that is not its own, so that it cannot be segmented.
+#[inline(always)]
+pub fn must_decapsulate(packet: &Packet, settings: &Settings, flow: &Flow, same_family: bool) -> bool {
+    let stale_offload = flow.flags & FLOW_NAMESPACE == 0 && settings.kernel & KERNEL_DECAP_L4 == 0;
+    let stale_protocol = !same_family && settings.kernel & KERNEL_DECAP_L3 == 0;
+    (stale_offload || stale_protocol)
+        && packet.segment() != 0
+        && flow.flags & FLOW_ENCAPSULATE == 0
+        && is_usable(of(flow, settings), settings)
+}
+
+/// The tunnel device of a flow, or 0.
+#[inline(always)]
+pub fn of(flow: &Flow, settings: &Settings) -> u32 {
+    if flow.flags & FLOW_GENEVE != 0 {
+        settings.geneve_device
+    } else {
+        settings.vxlan_device
+    }
+}
+
+/// Whether the device exists and has not failed its self-test.
+#[inline(always)]
+pub fn is_usable(device: u32, settings: &Settings) -> bool {
+    device != 0 && settings.kernel & KERNEL_DEVICE_BLOCKED == 0
+}
+
 fn empty() -> bpf_tunnel_key {
     // SAFETY: integers only, for which zero is valid.
     unsafe { core::mem::zeroed() }
@@ -123,7 +156,7 @@ fn plain(packet: &mut Packet, v4: bool) -> Result<(), Reason> {
     Ok(())
 }
 
-/// Sends a super-packet that is in a tunnel already through the device to a host. It must not be larger, packet by packet,
+/// Sends a packet that is in a tunnel already through the device to a host. It must not be larger, packet by packet,
 /// than the interface it came from allows: what segments there are is known to the kernel alone.
 #[inline(never)]
 pub fn send(packet: &mut Packet, peer: &Peer, frame: &Ethernet, vni: u32, device: u32) -> Result<(), Reason> {

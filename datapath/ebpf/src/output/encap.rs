@@ -23,7 +23,7 @@ use crate::base::verdict::{TC_ACT_REDIRECT, Verdict};
 pub const TTL: u8 = 64;
 pub const DONT_FRAGMENT: u16 = 0x4000_u16.to_be();
 /// What `bpf_skb_adjust_room` returns for a packet that is encapsulated already.
-const EALREADY: i64 = -114;
+pub const EALREADY: i64 = -114;
 
 /// `BPF_F_ADJ_ROOM_*`. Sizes of segments stay as they are: they are the inner flow's.
 pub const FIXED_GSO: u64 = 1;
@@ -123,7 +123,8 @@ pub fn send(
         let _ = packet.resize(SHORTEST);
     }
     let inner = packet.len() as usize;
-    let agrees = match grow(packet, TUNNEL + outer, v4, load.v4) {
+    let by_device = device::is_usable(device, settings);
+    let agrees = match grow(packet, TUNNEL + outer, v4, load.v4, by_device) {
         Ok(agrees) => agrees,
         Err(EALREADY) => {
             device::send(packet, peer, frame, tunnel.vni, device)?;
@@ -198,16 +199,16 @@ pub fn leave(peer: &Peer, agrees: bool) -> Result<Verdict, Reason> {
 }
 
 /// Opens room for the tunnel's headers and tells the kernel what they are; whether its idea of the ethertype is the
-/// outer one. `EALREADY`: a super-packet in a tunnel, as it was.
+/// outer one. `EALREADY`: the packet is unchanged and needs the tunnel device, which is usable if `by_device`.
 #[inline(always)]
-pub fn grow(packet: &mut Packet, bytes: usize, outer_v4: bool, inner_v4: bool) -> Result<bool, i64> {
+pub fn grow(packet: &mut Packet, bytes: usize, outer_v4: bool, inner_v4: bool, by_device: bool) -> Result<bool, i64> {
     let layer3 = if outer_v4 { ENCAP_L3_IPV4 } else { ENCAP_L3_IPV6 };
     let flags = FIXED_GSO | layer3 | ENCAP_L4_UDP | ENCAP_L2_ETH | ENCAP_L2;
     match kernel::adjust(packet, bytes as i32, flags) {
         Ok(()) => Ok(true),
         // The workload forwards what came out of a tunnel, or has one of its own. The kernel keeps one tunnel's offsets
-        // only, which it needs for super-packets alone.
-        Err(EALREADY) if packet.segment() == 0 => {
+        // only, and network cards use them for segmentation and checksum offload. The device does both in software.
+        Err(EALREADY) if packet.segment() == 0 && !by_device => {
             kernel::adjust(packet, bytes as i32, FIXED_GSO)?;
             Ok(outer_v4 == inner_v4)
         }

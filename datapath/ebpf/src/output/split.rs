@@ -1,15 +1,17 @@
 //! Fragments an IPv4 packet from outside that exceeds the inner MTU.
 
+use core::mem::offset_of;
+
 use aya_ebpf::bindings::BPF_F_INGRESS;
 use aya_ebpf::helpers::{bpf_clone_redirect, bpf_skb_adjust_room};
 use datapath_common::Reason;
-use datapath_common::checksum::replaced;
+use datapath_common::checksum::{folded, replaced};
 
 use super::encap::DONT_FRAGMENT;
 use super::kernel::{self, checked};
-use crate::base::headers::{ETHERNET, Ipv4};
-use crate::base::packet::Packet;
-use crate::base::walk::{IP_EXTENDED, IP_LATER, Walk};
+use crate::base::headers::{ETHERNET, Header, Ipv4, Tcp, Udp, protocol};
+use crate::base::packet::{self, Packet};
+use crate::base::walk::{IP_EXTENDED, IP_FRAGMENT, IP_LATER, QUOTE, Walk};
 use crate::parse::ip::MORE_FRAGMENTS4;
 
 const HEADER: u16 = size_of::<Ipv4>() as u16;
@@ -18,8 +20,20 @@ const ROOM_NET: u32 = 0;
 /// Every IPv4 link carries 68 bytes, and `bpf_skb_adjust_room` removes at most 4,095.
 const PART: (u32, u32) = (68, 4095);
 
+/// More bytes than the Ethernet and IP headers have, and fewer than the smallest payload that is fragmented.
+const MOVED: u32 = 40;
+/// The longest frame that is not a GSO packet.
+const JUMBO: usize = 9728;
+
 /// The reserved flag of IPv4 marks a fragment while it is queued.
 const QUEUED: u16 = 0x8000_u16.to_be();
+
+#[derive(Clone, Copy)]
+#[repr(C)]
+struct Checksum(u16);
+
+// SAFETY: one integer, for which any bytes are valid.
+unsafe impl Header for Checksum {}
 
 /// Whether the packet may be fragmented.
 #[inline(always)]
@@ -33,6 +47,61 @@ pub fn is_allowed(packet: &Packet, walk: &Walk) -> bool {
             .is_ok_and(|header| header.fragment & DONT_FRAGMENT == 0)
 }
 
+/// Completes a TCP or UDP checksum that a sender on the same hypervisor left to the hardware. After fragmentation nobody could.
+#[inline(never)]
+pub fn complete_checksum(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
+    const UPPER: u32 = ETHERNET as u32 + HEADER as u32;
+    let field = match walk.key.protocol as u8 {
+        _ if walk.ip.is(IP_FRAGMENT) => return Ok(()),
+        protocol::TCP => UPPER as usize + offset_of!(Tcp, checksum),
+        protocol::UDP => UPPER as usize + offset_of!(Udp, checksum),
+        _ => return Ok(()),
+    };
+    packet.linear(UPPER as usize + MOVED as usize)?;
+    let (header, length) = (packet.at::<Ipv4>(ETHERNET)?, walk.ip.end - UPPER);
+    let pseudo_header = u64::from(header.source)
+        + u64::from(header.destination)
+        + u64::from((length + u32::from(header.protocol)).to_be());
+    // An incomplete checksum is the pseudo-header's sum. If a complete one happens to equal that, it stays the same.
+    if packet.at::<Checksum>(field)?.0 != !folded(pseudo_header) {
+        return Ok(());
+    }
+    let total = sum_from(packet, UPPER, walk)?;
+    // The kernel cancels the offload when bytes are removed past its starting point, so remove some and put them back.
+    packet.load(UPPER, MOVED, &mut walk.quote)?;
+    adjust(packet, -(MOVED as i32))?;
+    adjust(packet, MOVED as i32)?;
+    packet.store(UPPER, MOVED, &walk.quote)?;
+    // In UDP, 0 would mean that there is no checksum.
+    packet.at_mut::<Checksum>(field)?.0 = match folded(total) {
+        0 => 0xffff,
+        checksum => checksum,
+    };
+    Ok(())
+}
+
+/// The sum of the IP packet's bytes from an offset on. Only the last part needs a cleared buffer, which is costly to verify.
+#[inline(never)]
+fn sum_from(packet: &Packet, start: u32, walk: &mut Walk) -> Result<u64, Reason> {
+    let (mut total, mut offset) = (0, start);
+    for _ in 0..JUMBO / QUOTE {
+        if offset + QUOTE as u32 >= walk.ip.end {
+            break;
+        }
+        packet.load(offset, QUOTE as u32, &mut walk.quote)?;
+        total += u64::from(packet::sum(&mut walk.quote));
+        offset += QUOTE as u32;
+    }
+    Ok(total + u64::from(packet.sum(offset, walk.ip.end - offset, &mut walk.quote)?))
+}
+
+/// Adds or removes bytes behind the IP header.
+#[inline(always)]
+fn adjust(packet: &mut Packet, bytes: i32) -> Result<(), Reason> {
+    // SAFETY: the context is the program's own.
+    checked(unsafe { bpf_skb_adjust_room(packet.skb(), bytes, ROOM_NET, 0) })
+}
+
 /// Has the interface receive the packet again as two fragments, of which the first fits the MTU.
 #[inline(never)]
 pub fn in_two(packet: &mut Packet, mtu: u32) -> Result<(), Reason> {
@@ -43,8 +112,7 @@ pub fn in_two(packet: &mut Packet, mtu: u32) -> Result<(), Reason> {
     set(packet, HEADER + first, fragment | MORE_FRAGMENTS4)?;
     // SAFETY: the context is the program's own.
     checked(unsafe { bpf_clone_redirect(packet.skb(), packet.ifindex(), BPF_F_INGRESS.into()) })?;
-    // SAFETY: as above.
-    checked(unsafe { bpf_skb_adjust_room(packet.skb(), -i32::from(first), ROOM_NET, 0) })?;
+    adjust(packet, -i32::from(first))?;
     set(packet, total - first, (u16::from_be(fragment) + first / 8).to_be())?;
     kernel::receive(packet.ifindex()).map(drop)
 }

@@ -134,6 +134,23 @@ pub fn entropy(walk: &Walk) -> Entropy {
     )
 }
 
+/// As [`entropy`], but an ICMP error counts as a packet of the connection that it quotes.
+#[inline(always)]
+pub fn connection_entropy(walk: &Walk) -> Entropy {
+    let (source, protocol, ports) = match walk.quotes {
+        true => (&walk.request.source, walk.request.protocol, walk.request.ports),
+        false if walk.ip.is(IP_FRAGMENT) => (&walk.key.source, 0, 0),
+        false => (&walk.key.source, walk.key.protocol, walk.key.ports),
+    };
+    let upper = u64::from(if has_ports(protocol) { ports } else { 0 }) << 8 | u64::from(protocol as u8);
+    Entropy::of(
+        walk.ip.v4(),
+        address::words(source),
+        address::words(&walk.key.destination),
+        upper,
+    )
+}
+
 /// Length of the longest IP packet that leaves an interface: of the packet itself, or of a super-packet's segments.
 #[inline(always)]
 pub fn longest(packet: &mut Packet, start: usize, upper: usize, end: usize, number: u32) -> Result<usize, Reason> {

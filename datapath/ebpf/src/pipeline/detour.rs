@@ -56,7 +56,7 @@ fn try_detour(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Resu
         _ => entry::station(detour.port).ok_or(Reason::ChainTransit)?.peer,
     };
     match next {
-        HERE if returns => appliance::resume(packet, walk),
+        HERE if returns => appliance::resume(packet, walk, settings),
         HERE => transit::to_port(packet, walk, settings),
         peer => transit::to_tunnel(packet, walk, peer, settings),
     }

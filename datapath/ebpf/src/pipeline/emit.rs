@@ -4,7 +4,9 @@ use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::gateway::{EXIT_HAIRPIN, EXIT_ROUTE};
 use datapath_common::step::{LEG_NEEDS_DEVICE, LEG_PENDING};
-use datapath_common::{FLOW_EDGE, FLOW_ENCAPSULATE, FLOW_GENEVE, FLOW_STEPS, KERNEL_DECAP_L3, Reason, Settings, ecn};
+use datapath_common::{
+    FLOW_EDGE, FLOW_ENCAPSULATE, FLOW_STEPS, KERNEL_DECAP_L3, KERNEL_DECAP_L4, Reason, Settings, ecn,
+};
 
 use crate::base::fields::{FRAME_OFFSET_MAX, Inner, Load};
 use crate::base::headers::{ETHERNET, Ethernet, ether, protocol};
@@ -17,7 +19,7 @@ use crate::conntrack::{events, flow};
 use crate::function::legs;
 use crate::output::drop::action;
 use crate::output::encap::{self, Tunnel};
-use crate::output::{decap, deliver, kernel, rewrite, trace, translate};
+use crate::output::{decap, deliver, device, kernel, rewrite, trace, translate};
 use crate::parse::transport;
 
 /// Called by the fast path, `commit` and `translate`.
@@ -46,12 +48,14 @@ fn try_emit(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Result
         if congestion != inner.ecn {
             decap::mark(packet, inner.start + ETHERNET, inner.v4, congestion)?;
         }
-        if inner.start == 0 || !needs_device(packet, walk, settings) {
-            protocol_agrees = decap::shrink(packet, &inner, settings.kernel)?;
-        } else if !is_leaving_tcp(walk) || !decap::shrink_gso(packet, &inner) {
+        if inner.start != 0
+            && needs_device(packet, walk, settings)
+            && !(is_leaving_tcp(walk) && settings.kernel & KERNEL_DECAP_L4 != 0)
+        {
             flow::uncount(walk, inner.fast, packet.len() - inner.start as u32);
             return Ok(Verdict::Pass);
         }
+        protocol_agrees = decap::shrink(packet, &inner, settings.kernel)?;
         let load = &mut walk.pending.load;
         (load.v4, load.ecn, load.fast) = (inner.v4, congestion, inner.fast);
     }
@@ -69,13 +73,8 @@ fn try_emit(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Result
 /// leaves the host again needs both.
 #[inline(always)]
 fn needs_device(packet: &Packet, walk: &Walk, settings: &Settings) -> bool {
-    let device = if walk.flow.flags & FLOW_GENEVE != 0 {
-        settings.geneve_device
-    } else {
-        settings.vxlan_device
-    };
     let (inner, gso) = (&walk.pending.inner, packet.segment() != 0);
-    device != 0
+    device::of(&walk.flow, settings) != 0
         && match walk.flow.flags & FLOW_ENCAPSULATE {
             0 if receiving_leg(walk) & LEG_NEEDS_DEVICE != 0 => true,
             0 => gso && walk.key.protocol == protocol::UDP.into(),

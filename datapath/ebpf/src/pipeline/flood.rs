@@ -11,8 +11,7 @@ use aya_ebpf::helpers::generated::bpf_loop;
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::{
-    FLOOD_PEER, FLOOD_PORT, FLOW_ENCAPSULATE, FLOW_GENEVE, FloodTarget, MemberKey, PEER_RESOLVED, Peer, Reason,
-    Settings, ecn,
+    FLOOD_PEER, FLOOD_PORT, FLOW_ENCAPSULATE, FloodTarget, MemberKey, PEER_RESOLVED, Peer, Reason, Settings, ecn,
 };
 
 use crate::base::fields::{Inner, Load, Owner};
@@ -25,7 +24,7 @@ use crate::base::{address, entry, leg};
 use crate::conntrack::policy::{self, Ends, Opinion};
 use crate::function::legs;
 use crate::output::drop::{self, action};
-use crate::output::encap::{self, FIXED_GSO, Tunnel};
+use crate::output::encap::{self, EALREADY, FIXED_GSO, Tunnel};
 use crate::output::{decap, device, kernel, send, trace};
 use crate::parse::{ip, transport};
 use crate::stage::group::rule_port;
@@ -130,20 +129,25 @@ fn one(packet: &mut Packet, walk: &Walk, settings: &Settings) -> Result<Verdict,
     }
     let inner = packet.len() as usize;
     let v4 = tunnel.outer == size_of::<Ipv4>();
-    let agrees = room(packet, walk, TUNNEL + tunnel.outer, v4)?;
+    let agrees = room(packet, walk, TUNNEL + tunnel.outer, v4, false)?.ok_or(Reason::Kernel)?;
     write(packet, walk, settings, &tunnel, inner)?;
     encap::leave(tunnel.peer, agrees)
 }
 
 /// Opens room for a tunnel's headers before the frame; whether the kernel's idea of the ethertype is the outer one.
+/// None if the frame is in a workload's own tunnel and needs the tunnel device.
 #[inline(always)]
-fn room(packet: &mut Packet, walk: &Walk, bytes: usize, v4: bool) -> Result<bool, Reason> {
+fn room(packet: &mut Packet, walk: &Walk, bytes: usize, v4: bool, by_device: bool) -> Result<Option<bool>, Reason> {
     if walk.flood.ip != 0 {
-        return encap::grow(packet, bytes, v4, walk.ip.v4()).map_err(|_| Reason::Kernel);
+        return match encap::grow(packet, bytes, v4, walk.ip.v4(), by_device) {
+            Ok(agrees) => Ok(Some(agrees)),
+            Err(EALREADY) if by_device => Ok(None),
+            Err(_) => Err(Reason::Kernel),
+        };
     }
     kernel::push(packet, bytes)?;
     packet.linear(bytes + ETHERNET)?;
-    Ok(false)
+    Ok(Some(false))
 }
 
 #[inline(always)]
@@ -236,11 +240,7 @@ fn receives(walk: &mut Walk, member: &FloodTarget) -> bool {
 /// The peer and the tunnel device, if only the kernel can address its next hop, as on a VPN interface without Ethernet headers.
 #[inline(always)]
 fn by_device(walk: &Walk, settings: &Settings, host: u32) -> Option<(&'static Peer, u32)> {
-    let device = if walk.flow.flags & FLOW_GENEVE != 0 {
-        settings.geneve_device
-    } else {
-        settings.vxlan_device
-    };
+    let device = device::of(&walk.flow, settings);
     PEERS
         .get(host)
         .filter(|it| device != 0 && it.ifindex != 0 && it.flags & PEER_RESOLVED == 0)
@@ -305,7 +305,10 @@ fn send_copy<const V4: bool>(copying: &mut Copying, walk: &Walk, host: u32) -> R
     let packet = &mut copying.packet;
     let (grown, bytes) = (copying.grown as usize, TUNNEL + tunnel.outer);
     if grown == 0 {
-        room(packet, walk, bytes, V4)?;
+        let device = device::of(&walk.flow, settings);
+        if room(packet, walk, bytes, V4, device::is_usable(device, settings))?.is_none() {
+            return lead(packet, tunnel.peer, walk.flow.vni).and_then(|()| kernel::copy(packet, device));
+        }
     } else if grown != bytes {
         widen(packet, walk)?;
     }

@@ -11,15 +11,16 @@ use super::chain;
 use super::finish::finish;
 use crate::base::fields::Inner;
 use crate::base::headers::Ethernet;
+use crate::base::maps::SETTINGS;
 use crate::base::nat;
 use crate::base::owner::{group as is_group, mac_bytes, meant, meant_for_all, same, station};
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::{IP_EARLY, On, Walk};
 use crate::base::{address, entry, tail_call, words};
-use crate::conntrack::{connection, fragment, tracking};
+use crate::conntrack::{connection, expectation, fragment, tracking};
 use crate::local::service;
-use crate::output::send;
+use crate::output::{device, send};
 use crate::parse::icmp::{self, Kind};
 use crate::stage::switch::{destination, routed, target};
 use crate::stage::{group, related, route, sanity};
@@ -51,17 +52,31 @@ fn try_forward(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> 
     if !multicast && icmp::kind(&walk.ip) != Kind::Error {
         tracking::lookup(walk);
     }
+    // The quoted tuple selects an error's next hop.
+    let quote = match icmp::kind(&walk.ip) {
+        Kind::Error if !walk.nat.translated => related::parse(packet, walk),
+        _ => Ok(()),
+    };
     let diverted = match walk.tunnelled() {
         true if walk.nat.inbound => None,
         true => from_tunnel(walk, segment)?,
         false => from_workload(packet, walk, port, segment)?,
     };
+    if walk.tunnelled()
+        && walk.arrival.start != 0
+        && SETTINGS
+            .get(0)
+            .is_some_and(|it| device::must_decapsulate(packet, it, &walk.flow, walk.ip.v4() == walk.arrival.v4))
+    {
+        return Ok(Verdict::Pass);
+    }
     if let Some(verdict) = diverted {
         return Ok(verdict);
     }
     if icmp::kind(&walk.ip) == Kind::Error {
         walk.cache = false;
-        related::check(packet, walk)?;
+        quote?;
+        related::check(walk)?;
     } else if walk.ip.is(IP_EARLY) {
         tracking::authorize_early(walk, walk.tunnelled(), walk.flow.flags & FLOW_ENCAPSULATE == 0)?;
     } else {
@@ -143,6 +158,7 @@ fn from_tunnel(walk: &mut Walk, segment: &Segment) -> Result<Option<Verdict>, Re
     }
     meant_for_all(walk, vni)?;
     connection::name(walk);
+    expectation::record(walk);
     fragment::remember(walk);
     group::inside(walk, true);
     group::here(walk, segment, true).map(Some)

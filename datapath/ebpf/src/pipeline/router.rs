@@ -113,10 +113,14 @@ fn error(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Result<Ve
     packet.linear(IP + header)?;
     let frame = packet.at_mut::<Ethernet>(0)?;
     core::mem::swap(&mut frame.destination, &mut frame.source);
+    let hairpinned = walk.tunnelled() && same(frame.destination, frame.source);
     if walk.ip.v4() {
         error4(packet, walk, quote)?;
     } else {
         error6(packet, walk, quote)?;
+    }
+    if hairpinned {
+        return kernel::receive(packet.ifindex());
     }
     deliver::back(packet, settings)
 }

@@ -70,7 +70,7 @@ fn try_steps(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
         }
         (REPLY, then) => {
             events::sample_drop(&Err(Reason::Function), walk.leg.headers.length);
-            if matches!(then, EMIT | DELIVER) && reply::resets_both(&walk.leg.headers, context) {
+            if matches!(then, EMIT | DELIVER) && reply::resets_destination(&walk.leg.headers) {
                 reply::build(packet, walk, context, false).map_err(|_| Reason::Function)?;
                 match then {
                     EMIT => queue_copy(packet, walk, MARK_RESUME | walk.leg.slot, BPF_F_INGRESS),

@@ -59,6 +59,7 @@ fn steer(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
         }
         match check_limits(packet, walk) {
             Err(Reason::Mtu) if walk.answer == ANSWER_NONE && split::is_allowed(packet, walk) => {
+                split::complete_checksum(packet, walk)?;
                 return split::in_two(packet, walk.flow.mtu).map(|()| Verdict::Redirect(TC_ACT_REDIRECT));
             }
             result => result?,

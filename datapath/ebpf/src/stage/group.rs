@@ -14,7 +14,7 @@ use crate::base::verdict::Verdict;
 use crate::base::walk::{IP_EARLY, Walk};
 use crate::base::{entry, words};
 use crate::conntrack::policy::{self, Ends, Opinion};
-use crate::conntrack::{connection, fragment, limit};
+use crate::conntrack::{connection, expectation, fragment, limit};
 use crate::output::encap;
 use crate::output::send::load;
 use crate::parse::icmp::{self, Kind};
@@ -70,6 +70,7 @@ pub fn packet(packet: &mut Packet, walk: &mut Walk, port: &Port, segment: &Segme
     if policy::ask(walk, rule_port(walk), false, asked) != Opinion::Allowed {
         return Err(Reason::Policy);
     }
+    expectation::record(walk);
     fragment::remember(walk);
     let load = load(packet, walk)?;
     if load.longest > walk.flow.mtu as usize {

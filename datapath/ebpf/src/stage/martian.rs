@@ -3,10 +3,12 @@
 use datapath_common::{Address, Reason};
 
 use crate::base::address;
-use crate::base::headers::Ethernet;
+use crate::base::headers::{Ethernet, protocol};
 use crate::base::owner::group as is_group;
-use crate::base::walk::Walk;
+use crate::base::walk::{IP_LATER, Walk};
 use crate::parse::icmp;
+
+const DHCP_SERVER: u32 = 67;
 
 /// Refuses them. `everybody`: the frame goes to all of its segment, where group addresses belong, and who has no address
 /// yet may speak.
@@ -62,6 +64,11 @@ fn unspecified(source: &Address, v4: bool) -> bool {
 /// Whether it is a message to a group from a host that has no address yet.
 #[inline(always)]
 pub fn nameless(walk: &Walk, frame: &Ethernet, kind: Option<u8>) -> bool {
-    let unspecified = !walk.ip.v4() && address::words(&walk.key.source) == [0; 4] && is_group(frame.destination);
-    unspecified && kind.is_some_and(icmp::without_address)
+    let permitted = match walk.ip.v4() {
+        true => {
+            walk.key.protocol == protocol::UDP.into() && !walk.ip.is(IP_LATER) && walk.key.ports & 0xffff == DHCP_SERVER
+        }
+        false => kind.is_some_and(icmp::without_address),
+    };
+    permitted && unspecified(&walk.key.source, walk.ip.v4()) && is_group(frame.destination)
 }

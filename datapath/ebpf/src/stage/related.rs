@@ -21,15 +21,13 @@ use crate::parse::transport::{has_ports, is_icmp};
 const UPPER: u32 = 8;
 
 /// Refuses an error that quotes no connection, that goes to somebody else than who sent what it quotes, or whose sender has
-/// no business with it; and what is too much.
+/// no business with it; and what is too much. Unless it is translated, [`parse`] must have read it.
 #[inline(always)]
-pub fn check(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
+pub fn check(walk: &mut Walk) -> Result<(), Reason> {
     if walk.nat.translated {
         reverse_into(&mut walk.tuple, &walk.nat.subject);
         copy(&mut walk.tuple.source, &walk.nat.leaves.destination);
         (walk.tuple.domain, walk.tuple.ports) = (walk.owner.domain, walk.nat.real_ports.rotate_left(16));
-    } else {
-        parse(packet, walk)?;
     }
     if !walk.nat.inbound && !concerned(walk) {
         return Err(Reason::Unrelated);
@@ -44,7 +42,7 @@ pub fn check(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
     }
 }
 
-/// Reads the quoted tuple into `Walk::tuple`.
+/// Reads the quoted tuple into `Walk::tuple`, and its reverse into `Walk::request`.
 #[inline(always)]
 pub fn parse(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
     let quote = (walk.ip.upper & FARTHEST) + size_of::<Icmp>() as u32;
@@ -73,6 +71,8 @@ pub fn parse(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
     }
     walk.tuple.ports = ports(packet, walk, upper as usize)?;
     walk.nat.quoted_upper = upper;
+    reverse_into(&mut walk.request, &walk.tuple);
+    walk.quotes = true;
     Ok(())
 }
 

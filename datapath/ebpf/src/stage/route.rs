@@ -169,10 +169,10 @@ fn owner(vni: u32, address: &Address, v4: bool) -> Option<&'static Neighbour> {
     }
 }
 
-/// One of the route's next hops, always the same for a flow.
+/// One of the route's next hops, always the same for a flow and its ICMP errors.
 #[inline(always)]
 fn via(walk: &mut Walk, route: &Route) -> Result<(), Reason> {
-    let Some(hop) = hop(route.set, transport::entropy(walk).hop(route.hops)) else {
+    let Some(hop) = hop(route.set, transport::connection_entropy(walk).hop(route.hops)) else {
         return Err(no_host(walk));
     };
     enter(walk, hop.vni)?;

@@ -105,6 +105,7 @@ pub(crate) fn forwarding(name: &str, domain: u8, sketch: &Domains) -> Forwarding
         hosts: BTreeMap::new(),
         conditions: BTreeMap::new(),
         names: Default::default(),
+        zone: Default::default(),
         edge: Default::default(),
         chains: Default::default(),
     };

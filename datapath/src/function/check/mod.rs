@@ -16,6 +16,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::error::{FunctionError, Refusal};
 use super::instructions::{self, Abi};
+use super::source;
 use super::verifier::{self, Kind, Program};
 use crate::sys::file;
 
@@ -31,6 +32,8 @@ const FILE_INSTRUCTIONS_MAX: usize = 65_536;
 const MAPS_MAX: usize = 8;
 /// Most bytes of all maps together.
 const MEMORY_MAX: u64 = 16 << 20;
+/// How often a per-CPU value counts at most, so that a function that loads on one host loads on all.
+const CPUS: u64 = 16;
 /// What an element of a hash or a trie takes beside its key and value.
 const ELEMENT: u64 = 64;
 /// `BPF_F_NO_PREALLOC`, `BPF_F_RDONLY_PROG`, `BPF_F_MMAPABLE`.
@@ -83,7 +86,8 @@ pub(super) fn load_object(
         .into());
     }
     instructions::check(&function.instructions, &own, abi)?;
-    let verify = |kind| verifier::load(kind, &function.instructions, &parsed.license);
+    let source = |instruction| source::line(bytes, function, instruction);
+    let verify = |kind| verifier::load(kind, &function.instructions, &parsed.license, source);
     let program = verify(Kind::Classifier).map_err(Refusal::Verifier)?;
     verify(Kind::ReadOnly).map_err(Refusal::Writes)?;
     let mut digest = [0; 16];
@@ -121,7 +125,9 @@ fn build(bytes: &[u8], context: Option<&MapData>) -> Result<(Object, BTreeMap<St
         return Err(Refusal::Licence.into());
     }
     check_functions(&object)?;
-    check_maps(&object, if context.is_some() { 2 * MAPS_MAX } else { MAPS_MAX })?;
+    // Packages of earlier releases were checked against their host's CPUs only.
+    let cpus = aya::util::nr_cpus().map_or(CPUS, |cpus| CPUS.min(cpus as u64));
+    check_maps(&object, if context.is_some() { 2 * MAPS_MAX } else { MAPS_MAX }, cpus)?;
     let mut maps = make_maps(&object)?;
     if let Some((own, shared)) = maps.get_mut("fabric_context").zip(context) {
         let shared = shared
@@ -191,7 +197,13 @@ fn check_functions(object: &Object) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_maps(object: &Object, most: usize) -> Result<(), Refusal> {
+/// Checks a package's maps against limits that do not depend on the host.
+pub fn check_portable(object: &[u8]) -> Result<(), Unfit> {
+    let parsed = panic::catch_unwind(|| parse(object)).unwrap_or_else(|_| Err("it is damaged".into()))?;
+    Ok(check_maps(&parsed, 2 * MAPS_MAX, CPUS)?)
+}
+
+fn check_maps(object: &Object, most: usize, cpus: u64) -> Result<(), Refusal> {
     if object.maps.len() > most {
         return Err(Refusal::Size {
             what: "its number of maps",
@@ -207,7 +219,7 @@ fn check_maps(object: &Object, most: usize) -> Result<(), Refusal> {
         if map.pinning() != PinningType::None {
             return Err(Refusal::Pinned(name.clone()));
         }
-        bytes = bytes.saturating_add(memory(map, *is_per_cpu));
+        bytes = bytes.saturating_add(memory(map, if *is_per_cpu { cpus } else { 1 }));
     }
     if bytes > MEMORY_MAX {
         return Err(Refusal::Size {
@@ -218,17 +230,10 @@ fn check_maps(object: &Object, most: usize) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn memory(map: &Map, is_per_cpu: bool) -> u64 {
-    // The kernel makes a value for each CPU that there can be, whether it runs and whoever may use it.
-    let cpus = if is_per_cpu { possible_cpus() } else { 1 };
+fn memory(map: &Map, cpus: u64) -> u64 {
     let value = u64::from(map.value_size()).max(map.data().len() as u64);
     let element = ELEMENT + u64::from(map.key_size()) + value.saturating_mul(cpus);
     element.saturating_mul(map.max_entries().into())
-}
-
-/// So many that nothing fits, where the kernel does not tell.
-fn possible_cpus() -> u64 {
-    aya::util::nr_cpus().map_or(u64::MAX, |cpus| cpus as u64)
 }
 
 fn make_maps(object: &Object) -> Result<BTreeMap<String, MapData>, String> {

@@ -71,7 +71,8 @@ impl Observer {
             for (key, entry) in map.read_all()? {
                 let long_reset =
                     entry.state == State::Reset as u32 && elapsed(entry.seen, now) > State::Closed.timeout();
-                if domain.is_none_or(|it| it == key.domain) && !is_over(entry, now) && !long_reset {
+                let is_expectation = key.destination == [0; 16];
+                if domain.is_none_or(|it| it == key.domain) && !is_over(entry, now) && !long_reset && !is_expectation {
                     let time =
                         clock.millis(u64::from(now) * 1_000_000_000) - u64::from(elapsed(entry.seen, now)) * 1000;
                     found.insert(

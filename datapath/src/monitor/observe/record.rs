@@ -70,6 +70,7 @@ impl Outcome {
             State::Reset => "reset",
             State::OneWay => "unreplied",
             State::Echo => "echo",
+            State::Tftp => "tftp",
         })
     }
 

@@ -265,6 +265,7 @@ impl Endpoint {
                 allowed_macs: Vec::from_iter(virtual_mac).try_into().unwrap(),
                 port_security: true,
                 container: None,
+                aliases: Default::default(),
             },
             stamp: Stamp::default(),
             claimed: vec![],

@@ -43,6 +43,7 @@ fn version(dice: &mut Dice) -> PolicyVersion {
         0 => PolicyVersion::Deleted,
         1 => PolicyVersion::Unreadable,
         _ => PolicyVersion::Says(SecurityPolicySpec {
+            description: Default::default(),
             priority: *dice.pick(&[1000, 1000, 1000, 7, 2000]),
             applies_to,
             rules: Rules::new(ingress, egress).unwrap(),
@@ -56,6 +57,7 @@ pub(crate) fn one_way() -> Policies {
     let allow = |peer: &Selector| vec![rule(Action::Allow, Some(Peer::Selector(peer.clone())), Traffic::Any)];
     let policy = |applies_to: &Selector, ingress, egress| {
         vec![PolicyVersion::Says(SecurityPolicySpec {
+            description: Default::default(),
             priority: 1000,
             applies_to: applies_to.clone(),
             rules: Rules::new(ingress, egress).unwrap(),
@@ -85,6 +87,7 @@ pub(crate) fn closed(label: usize) -> Policies {
 
 fn denied(label: usize, rules: impl Fn(Vec<Rule>) -> Rules) -> Policies {
     let version = PolicyVersion::Says(SecurityPolicySpec {
+        description: Default::default(),
         priority: 1000,
         applies_to: selector(label),
         rules: rules(vec![rule(Action::Deny, None, Traffic::Any)]),
@@ -103,6 +106,7 @@ pub(crate) fn versions(said: &[(u16, Action)]) -> Policies {
 fn everywhere(priority: u16, action: Action, traffic: Traffic) -> PolicyVersion {
     let rules = vec![rule(action, None, traffic)];
     PolicyVersion::Says(SecurityPolicySpec {
+        description: Default::default(),
         priority,
         applies_to: Selector::default(),
         rules: Rules::new(rules.clone(), rules).unwrap(),

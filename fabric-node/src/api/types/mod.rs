@@ -81,6 +81,9 @@ pub struct NodeIdentity {
     pub id: String,
     /// Its name.
     pub name: String,
+    /// The version that the cluster has agreed on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_version: Option<u16>,
 }
 
 /// The cluster.

@@ -53,6 +53,9 @@ pub struct ObjectStatus {
     /// A network's effective MTU, in bytes: the interfaces of its workloads have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mtu: Option<u16>,
+    /// A network's IPv4 subnets that have no free address; only in the answer about one object.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub full_subnets: Vec<String>,
     /// Which hosts have it programmed; only in the answer about one object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub programmed: Option<Programmed>,
@@ -323,6 +326,9 @@ pub struct Attached {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub resolvers: Vec<IpAddr>,
+    /// The gateways lead to their router's prefixes only.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_default_route: bool,
     /// The port waits for the endpoint to move here.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub standby: bool,

@@ -6,7 +6,7 @@ use clap::Args;
 use membership::id::Label;
 use overlay::object::Kind;
 use overlay::object::policy::Selector;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::api::types::kinds;
 use crate::api::types::moment::Moment;
@@ -20,10 +20,16 @@ pub struct ListArgs {
     pub kinds: Box<[Kind]>,
     /// Only this object, as NAME or DOMAIN/NAME
     pub name: Option<Label>,
+    /// Further objects
+    #[arg(value_name = "NAME")]
+    pub more_names: Vec<Label>,
     /// The domain; all domains if left out
     #[arg(short, long)]
     pub domain: Option<Label>,
-    /// Only endpoints with these labels, as app=web,tier!=db,rack,!test
+    /// All domains, which is the default
+    #[arg(short = 'A', long, conflicts_with = "domain")]
+    pub all_domains: bool,
+    /// Only endpoints with these labels, as 'app=web,tier!=db,rack,!test,zone in (a,b)'
     #[arg(short = 'l', long, value_parser = selector, conflicts_with = "name")]
     pub selector: Option<Selector>,
     /// Keep printing the objects that change
@@ -94,13 +100,26 @@ fn kind_list(text: &str) -> Result<Box<[Kind]>, String> {
 }
 
 fn selector(text: &str) -> serde_json::Result<Selector> {
-    let requirements = text.split(',').map(str::trim).map(|it| match (it.split_once('='), it.strip_prefix('!')) {
-        (Some((key, value)), _) => {
-            let operator = if key.ends_with('!') { "NotIn" } else { "In" };
-            json!({"key": key.trim_end_matches('!').trim(), "operator": operator, "values": [value.trim_start_matches('=').trim()]})
-        }
-        (None, Some(key)) => json!({"key": key, "operator": "DoesNotExist"}),
-        (None, None) => json!({"key": it, "operator": "Exists"}),
+    let mut in_set = false;
+    let terms = text.split(|c| {
+        in_set = c == '(' || in_set && c != ')';
+        c == ',' && !in_set
     });
-    serde_json::from_value(json!({"matchExpressions": Vec::from_iter(requirements)}))
+    serde_json::from_value(json!({"matchExpressions": Vec::from_iter(terms.map(str::trim).map(requirement))}))
+}
+
+fn requirement(term: &str) -> Value {
+    let set = term.strip_suffix(')').and_then(|it| it.split_once('('));
+    let set = set.and_then(|(head, values)| Some((head.trim().rsplit_once(' ')?, values)));
+    let (key, operator, values) = match (set, term.split_once('='), term.strip_prefix('!')) {
+        (Some(((key, word), values)), ..) if word.eq_ignore_ascii_case("in") => (key, "In", values),
+        (Some(((key, word), values)), ..) if word.eq_ignore_ascii_case("notin") => (key, "NotIn", values),
+        (_, Some((key, value)), _) => match key.strip_suffix('!') {
+            Some(key) => (key, "NotIn", value),
+            None => (key, "In", value.trim_start_matches('=')),
+        },
+        (_, None, Some(key)) => return json!({"key": key, "operator": "DoesNotExist"}),
+        (_, None, None) => return json!({"key": term, "operator": "Exists"}),
+    };
+    json!({"key": key.trim(), "operator": operator, "values": Vec::from_iter(values.split(',').map(str::trim))})
 }

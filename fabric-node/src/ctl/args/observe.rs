@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use bytesize::ByteSize;
 use clap::Args;
 use membership::id::Label;
+use overlay::quantity::{self, Unit};
 
 use super::EndpointRef;
 
@@ -19,9 +20,9 @@ The exit code is 0 if the connection is allowed, and 1 if not. With --live it is
 pub struct TraceArgs {
     /// An endpoint as DOMAIN/NAME, or an address
     pub source: String,
-    /// An endpoint or load balancer as DOMAIN/NAME, or an address
+    /// An endpoint or load balancer as DOMAIN/NAME, a DNS name of the domain, or an address; :PORT may follow
     pub destination: String,
-    /// tcp/PORT, udp/PORT, sctp/PORT, icmp or a protocol number
+    /// tcp/PORT, udp/PORT, sctp/PORT, icmp, a protocol number, or a TCP port above 255
     #[arg(default_value = "icmp")]
     pub protocol: String,
     /// The domain, if neither end names it
@@ -110,7 +111,10 @@ pub struct CaptureArgs {
     pub snaplen: Option<u32>,
 }
 
-fn seconds(text: &str) -> Result<u64, humantime::DurationError> {
-    text.parse()
-        .or_else(|_| humantime::parse_duration(text).map(|it| it.as_secs()))
+fn seconds(text: &str) -> Result<u64, String> {
+    let fractional = || quantity::duration(text).map(|it| it.as_secs());
+    Unit::Seconds
+        .parse(text)
+        .or_else(fractional)
+        .ok_or_else(|| format!("expected {}", Unit::Seconds.example()))
 }

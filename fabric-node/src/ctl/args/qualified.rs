@@ -1,4 +1,4 @@
-//! `DOMAIN/NAME` wherever a command takes `NAME --domain DOMAIN`.
+//! `DOMAIN/NAME` wherever a command takes `NAME --domain DOMAIN`, and `KIND/NAME` for `KIND NAME`.
 
 use std::ffi::OsString;
 
@@ -8,7 +8,7 @@ use clap::{Error, Parser as _};
 use super::Cli;
 
 impl Cli {
-    /// Parses a command line, splitting each NAME that is refused for its slash.
+    /// Parses a command line, splitting each KIND or NAME that is refused for its slash.
     pub fn parse_qualified(mut arguments: Vec<OsString>) -> Result<Self, Error> {
         Self::try_parse_from(&arguments).or_else(|error| match split(&error, &mut arguments) {
             Some(()) => Self::parse_qualified(arguments),
@@ -22,9 +22,32 @@ fn split(error: &Error, arguments: &mut Vec<OsString>) -> Option<()> {
         error.get(ContextKind::InvalidArg)?.to_string(),
         error.get(ContextKind::InvalidValue)?.to_string(),
     );
-    let is_name =
-        error.kind() == ErrorKind::ValueValidation && argument.trim_matches(['<', '>', '[', ']', '.']) == "NAME";
-    let (domain, name) = value.split_once('/').filter(|_| is_name)?;
+    let (prefix, name) = value
+        .split_once('/')
+        .filter(|_| error.kind() == ErrorKind::ValueValidation)?;
+    match argument.trim_matches(['<', '>', '[', ']', '.']) {
+        "NAME" => split_domain(&value, prefix, name, arguments),
+        "KIND" => split_kind(&value, prefix, arguments),
+        _ => None,
+    }
+}
+
+/// Turns `KIND/a KIND/b` into `KIND a b`.
+fn split_kind(value: &str, kind: &str, arguments: &mut Vec<OsString>) -> Option<()> {
+    let position = arguments.iter().position(|it| it == value)?;
+    for argument in &mut arguments[position..] {
+        if let Some(name) = argument
+            .to_str()
+            .and_then(|it| it.strip_prefix(kind)?.strip_prefix('/'))
+        {
+            *argument = name.into();
+        }
+    }
+    arguments.insert(position, kind.into());
+    Some(())
+}
+
+fn split_domain(value: &str, domain: &str, name: &str, arguments: &mut Vec<OsString>) -> Option<()> {
     *arguments.iter_mut().find(|it| **it == *value)? = name.into();
     if !arguments
         .windows(2)

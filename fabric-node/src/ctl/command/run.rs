@@ -59,6 +59,8 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
         Command::Get(GetArgs { kind, name, domain }) => {
             session
                 .get(ListArgs {
+                    more_names: Vec::new(),
+                    all_domains: false,
                     kinds: [kind].into(),
                     name,
                     domain,
@@ -200,7 +202,14 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
             session.show(&users, |it| user::table(it))
         }
         Command::User(UserCommand::Revoke { name }) => {
+            let listed: Vec<UserInfo> = session.client.get("/v1/users").await?;
+            // Certificates from before cluster version 6 are not listed, so the name is revoked in any case.
             let answer: UserRevoked = session.client.delete(&format!("/v1/users/{name}")).await?;
+            if listed.iter().all(|user| user.name != answer.name) {
+                return Err(Problem::Api(crate::api::types::error::ApiError::not_found(format!(
+                    "there is no user {name} in `fabricctl user list`; any certificate of that name from before cluster version 6 is revoked"
+                ))));
+            }
             session.show(&answer, |it| format!("user {} revoked", it.name))?;
             session.warn(&answer.warnings)
         }

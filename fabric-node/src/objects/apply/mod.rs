@@ -55,18 +55,23 @@ pub(crate) async fn apply(
     } else {
         request::read(&request)
     }?;
-    (request.manifests, request.objects) = Default::default();
+    request.objects = Vec::new();
     let asked = request::asked(&documents, only_if)?;
-    request::check_cluster_version(store, &documents)?;
+    let located = |error| request::with_field_lines(error, &request.manifests);
+    request::check_cluster_version(store, &documents).map_err(located)?;
     replicas::check(&store.sight, replicas)?;
     documents
         .iter()
         .try_for_each(|it| author.check(it.object.domain.as_str(), true))?;
-    let (mut plans, locks) = plan(store, author, &documents, &request).await?;
+    let (mut plans, locks) = plan(store, author, &documents, &request).await.map_err(located)?;
+    request.manifests = Vec::new();
     let guarded = write::guarded(&plans, &documents, asked);
-    drop(documents);
     let saw = version::check(store, &guarded)?;
-    let warnings = plans.iter().flat_map(|it| it.warnings(store)).collect();
+    let warnings = plans
+        .iter()
+        .flat_map(|it| it.warnings(store).into_iter().chain(it.prefix_warnings(&documents)))
+        .collect();
+    drop(documents);
     if request.dry_run {
         let changed = plans
             .iter_mut()

@@ -8,7 +8,7 @@ use overlay::admission::{self, Change, DeleteError, Outcome, Verdicts, hazards, 
 use overlay::catalogue::{Catalogue, Contents};
 use overlay::manifest::Document;
 use overlay::name::DomainName;
-use overlay::object::{Kind, Object};
+use overlay::object::{Kind, Object, Spec};
 
 use super::request::{admitted, title};
 use crate::api::types::error::ApiError;
@@ -95,6 +95,30 @@ fn settle(store: &ObjectStore, change: &mut Change) {
 }
 
 impl Plan {
+    /// Warns of addresses that were written with another prefix length than their subnet's.
+    pub(super) fn prefix_warnings(&self, documents: &[Document]) -> Vec<String> {
+        let given = self.changes.iter().filter_map(|it| match &it.object.spec {
+            Spec::Network(spec) => Some(spec),
+            _ => None,
+        });
+        let networks: Vec<_> = given
+            .chain(self.before.networks.values().map(|(spec, _)| spec))
+            .collect();
+        let mut warnings = Vec::new();
+        for change in &self.changes {
+            for written in documents.get(change.index).iter().flat_map(|it| &it.prefix_lengths) {
+                let subnet = networks.iter().find_map(|it| it.subnet_of(written.addr()));
+                warnings.extend(subnet.filter(|it| it.net() != written.trunc()).map(|subnet| {
+                    format!(
+                        "{}: the prefix length of {written} is ignored, because its subnet is {subnet}",
+                        title(&change.object)
+                    )
+                }));
+            }
+        }
+        warnings
+    }
+
     pub(super) fn warnings(&self, store: &ObjectStore) -> Vec<String> {
         let (domain, unmatched) = (&self.domain, selectors::unmatched(&self.before, &self.changes));
         let mut warnings: Vec<_> = unmatched

@@ -8,9 +8,9 @@ use overlay::manifest::{self, Document, ManifestError};
 use overlay::name::DomainName;
 use overlay::object::Object;
 
-use crate::api::types::Apply;
 use crate::api::types::error::{ApiError, Code, Detail};
 use crate::api::types::version::{NotAVersion, Precondition};
+use crate::api::types::{Apply, Manifest};
 use crate::display;
 use crate::objects::store::ObjectStore;
 
@@ -135,6 +135,25 @@ pub(super) fn admitted(verdicts: Verdicts, documents: &[Document]) -> Result<Vec
     ))
 }
 
+/// Points each of an error's details to its field's line instead of its document's first.
+pub(super) fn with_field_lines(mut error: ApiError, manifests: &[Manifest]) -> ApiError {
+    for manifest in manifests {
+        let own = error
+            .details
+            .iter_mut()
+            .filter(|it| it.source.as_ref() == Some(&manifest.source));
+        let (lines, fields): (Vec<_>, Vec<_>) = own
+            .filter_map(|it| Some((&mut it.line, (it.document?, it.field.as_deref()?))))
+            .unzip();
+        if !fields.is_empty() {
+            for (line, found) in lines.into_iter().zip(manifest::locate(&manifest.text, &fields)) {
+                *line = found.or(*line);
+            }
+        }
+    }
+    error
+}
+
 fn invalid(details: Vec<Detail>) -> ApiError {
     ApiError {
         code: Code::InvalidManifest,
@@ -186,7 +205,6 @@ mod tests {
 
     use super::*;
     use crate::api::types::Action;
-    use crate::api::types::Manifest;
     use crate::objects::apply::shown;
 
     fn request(text: &str) -> Apply {

@@ -1,6 +1,7 @@
 //! The resolver at each subnet's first address: its transports and per-endpoint limits.
 
 mod forward;
+pub(super) mod reply;
 pub(super) mod zone;
 
 use std::collections::HashMap;
@@ -27,7 +28,7 @@ static HOST_FORWARDS: Semaphore = Semaphore::const_new(8192);
 /// Per connection: queries in progress, and packets waiting.
 const PIPELINE: usize = 16;
 const PACKETS: usize = 64;
-/// A connection without an answer for this long is closed (RFC 7766 section 6.2.3).
+/// A connection without a query or an answer for this long is closed (RFC 7766 section 6.2.3).
 const IDLE: Duration = Duration::from_secs(10);
 
 pub(super) struct Resolver {
@@ -125,7 +126,10 @@ impl Session {
                 && let Some(query) = next_message(socket, &mut input)
             {
                 match self.look_up(&query) {
-                    Some(answer) => pending.push(self.complete(answer)),
+                    Some(answer) => {
+                        pending.push(self.complete(answer));
+                        deadline = Instant::now() + IDLE;
+                    }
                     None => self
                         .sender
                         .count_drop(self.workload.id, Reason::ServiceMalformed, query.len()),
@@ -152,8 +156,20 @@ impl Session {
     /// Answers from the current state, which may have changed during a connection.
     fn look_up(&self, query: &[u8]) -> Option<Answer> {
         let directory = self.directory.read();
-        let domain = directory.domains.get(&self.workload.domain)?;
-        let answer = zone::answer(domain, domain.networks.get(&self.workload.port.network)?, query)?;
+        let answer_for = |workload: &Workload| {
+            let domain = directory.domains.get(&workload.domain)?;
+            zone::answer(domain, domain.networks.get(&workload.port.network)?, query)
+        };
+        let mut answer = answer_for(&self.workload)?;
+        // A container in several domains asks its first resolver for the names of all.
+        if let Some(asked) = answer.asked_domain().filter(|it| *it != self.workload.domain)
+            && let Some(other) = directory
+                .workloads
+                .values()
+                .find(|it| it.domain == asked && it.shares_namespace(&self.workload))
+        {
+            answer = answer_for(other)?;
+        }
         if answer.is_format_error() {
             self.sender
                 .count_drop(self.workload.id, Reason::ServiceMalformed, query.len());

@@ -1,22 +1,22 @@
-//! Answers a query from a domain's endpoints and a network's static records.
+//! Answers a query from a domain's endpoints, aliases and static records.
 
 use std::net::IpAddr;
 
 use hickory_proto::op::{Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{CNAME, MX, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
-use hickory_proto::serialize::binary::BinDecodable as _;
+use hickory_proto::serialize::binary::{BinDecodable as _, BinEncodable as _, BinEncoder};
 use overlay::forwarding::host_bits;
-use overlay::name::EndpointName;
+use overlay::name::{DomainName, EndpointName};
 use overlay::object::services::{DnsName, Forwarder, RecordData};
 
-use crate::reconcile::directory::{Domain, Network};
+use crate::reconcile::directory::{Domain, Network, StaticRecords};
 
 const TTL: u32 = 30;
 /// Short, because a missing endpoint may be about to start.
 const NEGATIVE_TTL: u32 = 5;
 /// The largest UDP payload that fits every MTU.
-const PAYLOAD_MAX: u16 = 1232;
+pub(super) const PAYLOAD_MAX: u16 = 1232;
 const ALIASES_MAX: usize = 8;
 
 pub(crate) struct Answer {
@@ -53,6 +53,12 @@ pub(crate) fn answer(domain: &Domain, network: &Network, bytes: &[u8]) -> Option
 }
 
 impl Answer {
+    /// The domain that the question names, as in `NAME.DOMAIN.internal`.
+    pub(super) fn asked_domain(&self) -> Option<DomainName> {
+        let name = text(&self.response.queries.first()?.name);
+        below(&name, "internal")?.rsplit('.').next()?.parse().ok()
+    }
+
     pub(super) fn is_format_error(&self) -> bool {
         self.response.metadata.response_code == ResponseCode::FormErr
     }
@@ -61,12 +67,20 @@ impl Answer {
         self.encode(self.payload)
     }
 
-    /// The response, truncated if it is longer than the limit.
-    pub(super) fn encode(&self, limit: u16) -> Vec<u8> {
-        let whole = self.response.to_vec().ok().filter(|bytes| bytes.len() <= limit.into());
-        whole
-            .or_else(|| self.response.truncate().to_vec().ok())
-            .unwrap_or_default()
+    /// The response with as many records as fit. Clients that never retry over TCP, such as musl before 1.2.4, use those.
+    pub(crate) fn encode(&self, limit: u16) -> Vec<u8> {
+        if let Some(whole) = self.response.to_vec().ok().filter(|bytes| bytes.len() <= limit.into()) {
+            return whole;
+        }
+        // Missing additional records do not count as truncation (RFC 2181 section 9).
+        let (mut response, mut bytes) = (self.response.clone(), Vec::new());
+        response.additionals.clear();
+        let mut encoder = BinEncoder::new(&mut bytes);
+        encoder.set_max_size(limit);
+        match response.emit(&mut encoder) {
+            Ok(()) => bytes,
+            Err(_) => response.truncate().to_vec().unwrap_or_default(),
+        }
     }
 
     fn fill(&mut self, zone: &Zone<'_>, request: Message) -> ResponseCode {
@@ -110,6 +124,9 @@ impl Answer {
             if records.is_empty() {
                 self.response.authorities.extend(zone.negative(&query.name));
             }
+            // Round robin, for clients that take the first address.
+            let turn = usize::from(self.response.metadata.id) % records.len().max(1);
+            records.rotate_left(turn);
             self.response.answers.extend(
                 records
                     .into_iter()
@@ -155,32 +172,58 @@ enum Lookup {
 
 impl Zone<'_> {
     fn find(&self, name: &Name) -> Lookup {
-        let text = text(name);
-        if let Some(records) = self.network.records.get(&text) {
-            return Lookup::Found(
-                records
-                    .iter()
-                    .filter_map(|it| Some((it.ttl().unwrap_or(TTL), self.data(it.data())?)))
-                    .collect(),
-            );
+        let (text, zone) = (text(name), &self.network.zone);
+        // A single label is tried in the zone too, for clients without a search list.
+        let short = || {
+            self.records(&format!("{text}.{zone}"))
+                .filter(|_| name.num_labels() == 1)
+        };
+        if let Some(records) = self.records(&text).or_else(short) {
+            return Lookup::Found(records);
         }
-        if text == self.network.zone {
+        if text == *zone {
             return Lookup::Found(self.soa().map(|soa| (TTL, soa)).into_iter().collect());
         }
-        let Some(label) = below(&text, &self.network.zone) else {
+        if below(&text, zone).is_none() {
             let address = name.parse_arpa_name().ok().filter(|prefix| host_bits(*prefix) == 0);
             return address.map_or(Lookup::Outside, |address| self.reverse(address.addr()));
-        };
-        match label
-            .parse::<EndpointName>()
-            .ok()
-            .and_then(|endpoint| self.domain.resolve(&endpoint))
-        {
-            Some(addresses) => Lookup::Found(addresses.iter().map(|address| (TTL, RData::from(*address))).collect()),
-            // An empty non-terminal exists (RFC 8020).
-            None if self.network.records.keys().any(|other| below(other, &text).is_some()) => Lookup::Found(Vec::new()),
-            None => Lookup::Missing,
         }
+        // An empty non-terminal exists (RFC 8020).
+        match self.domain.records.keys().any(|other| below(other, &text).is_some()) {
+            true => Lookup::Found(Vec::new()),
+            false => Lookup::Missing,
+        }
+    }
+
+    /// In order of precedence: the network's records, endpoints and load balancers, other networks' records, aliases.
+    fn records(&self, name: &str) -> Option<Vec<(u32, RData)>> {
+        let fixed = |records: &StaticRecords| {
+            let found = records
+                .get(name)?
+                .iter()
+                .filter_map(|it| Some((it.ttl().unwrap_or(TTL), self.data(it.data())?)));
+            Some(found.collect())
+        };
+        let addresses =
+            |addresses: Box<[IpAddr]>| addresses.iter().map(|address| (TTL, RData::from(*address))).collect();
+        let endpoint = || {
+            self.domain
+                .resolve(&below(name, &self.network.zone)?.parse::<EndpointName>().ok()?)
+        };
+        fixed(&self.network.records)
+            .or_else(|| endpoint().map(addresses))
+            .or_else(|| fixed(&self.domain.records))
+            .or_else(|| self.domain.resolve_alias(name).map(|all| addresses(self.nearest(all))))
+    }
+
+    /// Those in the client's network, if there are any: it may have no route to a container's other networks.
+    fn nearest(&self, addresses: Box<[IpAddr]>) -> Box<[IpAddr]> {
+        let local: Box<_> = addresses
+            .iter()
+            .copied()
+            .filter(|it| self.network.server(*it).is_some())
+            .collect();
+        if local.is_empty() { addresses } else { local }
     }
 
     fn reverse(&self, address: IpAddr) -> Lookup {

@@ -63,6 +63,7 @@ impl Followed {
                 stations: BTreeMap::new(),
                 conditions: BTreeMap::new(),
                 names: BTreeMap::new(),
+                zone: Default::default(),
                 domain: forwarding.domain.clone(),
                 default_policy: forwarding.default_policy,
                 encapsulation: forwarding.encapsulation,
@@ -131,6 +132,7 @@ impl Followed {
         let forwarding = Forwarding {
             conditions: compiled.conditions,
             names: compiled.names,
+            zone: compiled.zone,
             ..self.forwarding.clone()
         };
         let endpoints = part.names;

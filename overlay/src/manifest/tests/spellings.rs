@@ -1,8 +1,10 @@
 //! Manifests as people write them.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::*;
+use crate::object::Spec;
 use crate::types::text::decode;
 
 fn objects(text: &str) -> Vec<Object> {
@@ -19,7 +21,16 @@ fn manifest(kind: &str, spec: &str) -> String {
 
 #[test]
 fn each_sample_gives_the_objects_of_its_clean_form() {
-    let read = |path: &Path| objects(&decode(std::fs::read(path).unwrap()).unwrap());
+    let read = |path: &Path| {
+        let mut objects = objects(&decode(std::fs::read(path).unwrap()).unwrap());
+        for object in &mut objects {
+            // Admission does this, since it needs the function's schema.
+            if let Spec::Chain(chain) = &mut object.spec {
+                chain.normalize(&BTreeMap::new());
+            }
+        }
+        objects
+    };
     let files = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/inputs")
         .read_dir()
@@ -28,7 +39,7 @@ fn each_sample_gives_the_objects_of_its_clean_form() {
         .map(|it| it.unwrap().path())
         .filter(|it| it.with_extension("clean.yaml").exists())
         .collect();
-    assert_eq!(samples.len(), 28);
+    assert_eq!(samples.len(), 44);
     for path in samples {
         assert_eq!(read(&path), read(&path.with_extension("clean.yaml")), "{path:?}");
     }
@@ -46,6 +57,31 @@ fn the_spellings_hold_for_every_kind() {
             "LoadBalancer",
             "addresses: 10.0.0.9, ports: {port: '53', protocol: Udp}, backends: {}",
             "addresses: [10.0.0.9], ports: [{port: 53, protocol: udp}], backends: {}",
+        ),
+        (
+            "gateway",
+            "router: d/r, mode: nat, nodes: a, snatAddresses: 192.0.2.8-192.0.2.9, addressPool: '2001:db8::10-2001:db8::20'",
+            "router: r, mode: nat, nodes: [a], snatAddresses: [192.0.2.8, 192.0.2.9], addressPool: ['2001:db8::10/124', '2001:db8::20/128']",
+        ),
+        (
+            "LoadBalancer",
+            "addresses: 10.0.0.9, ports: ['443:8443', 53/UDP], backends: {selector: app=web}",
+            "addresses: [10.0.0.9], ports: [{port: 443, targetPort: 8443}, {port: 53, protocol: udp}], backends: {selector: {matchLabels: {app: web}}}",
+        ),
+        (
+            "Network",
+            "subnets: 10.0.0.0/24, multicastRate: 5k, dns: {forwarders: 192.0.2.53}, dhcp: no",
+            "subnets: [10.0.0.0/24], multicastRate: 5000, dns: {enabled: true, forwarders: [192.0.2.53]}, dhcp: {enabled: false}",
+        ),
+        (
+            "LoadBalancer",
+            "addresses: 10.0.0.9, ports: 80-81/udp, backends: {}",
+            "addresses: 10.0.0.9, ports: [80/udp, 81/udp], backends: {}",
+        ),
+        (
+            "SecurityPolicy",
+            "appliesTo: {}, ingress: [{action: deny, ports: [53/UDP, 53/tcp, tcp/80-90]}]",
+            "appliesTo: {}, ingress: [{action: deny, protocol: tcp, ports: [53, 80-90]}, {action: deny, protocol: udp, ports: 53}]",
         ),
         (
             "Endpoint",
@@ -80,6 +116,7 @@ fn forms_that_the_first_release_read_are_still_read() {
 #[test]
 fn ambiguous_and_oversized_input_is_refused_in_one_short_line() {
     let policy = |spec: &str| manifest("SecurityPolicy", spec);
+    let record = |fields: &str| manifest("Network", &format!("dns: {{records: [{{name: a, {fields}}}]}}"));
     let aliases: String = (0..4000).map(|it| format!(", k{it}: *s")).collect();
     for (text, expected) in [
         (
@@ -122,7 +159,17 @@ fn ambiguous_and_oversized_input_is_refused_in_one_short_line() {
             "too large",
         ),
         (format!("spec: {}", r#"["]","#.repeat(40_000)), "nested too deeply"),
-        (manifest("FloatingIP", "address: 192.0.2.0/24"), "invalid IP address"),
+        (manifest("FloatingIP", "address: 192.0.2.0/24"), "is a prefix"),
+        (manifest("Gateway", "snatAddresses: [192.0.2.8/30]"), "is a prefix"),
+        (manifest("Gateway", "addressPool: 192.0.2.9-192.0.2.8"), "192.0.2.9"),
+        (manifest("FloatingIP", "endpoint: other/web"), "another domain"),
+        (
+            manifest("Network", "multicastRate: '1.000'"),
+            "a whole number per second",
+        ),
+        (record("type: CNAME, value: 10.0.0.1"), "is an address"),
+        (record("type: TXT, value: '\"v=spf1\"'"), "zone-file quotes"),
+        (manifest("Chain", "steps: [{config: {deny: [*.example.org]}}]"), "quote"),
         (
             "kind: Domain\nspec:\n\tdescription: x".into(),
             "line 3: this line is indented with a tab",

@@ -1,13 +1,13 @@
 //! Parses transport headers.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use super::ip::{Fragment, Ip};
 
 /// Of IPv4 only.
 pub(crate) const ICMP: u8 = 1;
 pub(crate) const TCP: u8 = 6;
-const UDP: u8 = 17;
+pub(crate) const UDP: u8 = 17;
 /// Of IPv6 only.
 pub(crate) const ICMPV6: u8 = 58;
 const SCTP: u8 = 132;
@@ -95,6 +95,11 @@ impl Transport {
         }
     }
 
+    /// Whether it goes to a DHCPv4 server.
+    pub(crate) fn is_dhcp4_request(self) -> bool {
+        self.protocol == UDP && self.ports().1 == 67
+    }
+
     /// P10, T11: what routers and DHCP servers send.
     pub(crate) fn is_server(self, v4: bool) -> bool {
         let client = if v4 { 68 } else { 546 };
@@ -121,6 +126,22 @@ impl Tuple {
             protocol: transport.protocol,
             source: (source, from),
             destination: (destination, to),
+        }
+    }
+
+    /// The key of a broadcast or multicast request, which any address may answer.
+    pub(crate) fn to_anyone(self) -> Self {
+        Self {
+            destination: (Ipv6Addr::UNSPECIFIED.into(), self.destination.1),
+            ..self
+        }
+    }
+
+    /// The TFTP request that this transfer would belong to.
+    pub(crate) fn to_tftp(self) -> Self {
+        Self {
+            destination: (self.destination.0, 69),
+            ..self
         }
     }
 

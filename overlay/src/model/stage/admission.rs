@@ -8,10 +8,10 @@ use super::owner::{Speaker, is_martian};
 use super::policy::{self, End, Spoken};
 use super::related;
 use crate::forwarding::{Direction, Forwarding};
-use crate::model::Reason;
 use crate::model::account::Account;
 use crate::model::parse::ip::{Fragment, Ip};
-use crate::model::parse::transport::{ACK, Content, FIN, Message, RST, SYN, TCP, Transport, Tuple, tcp_flags};
+use crate::model::parse::transport::{ACK, Content, FIN, Message, RST, SYN, TCP, Transport, Tuple, UDP, tcp_flags};
+use crate::model::{Reason, is_group};
 
 /// What a host remembers of packets.
 #[derive(Debug, Clone, Default)]
@@ -89,9 +89,20 @@ impl<'a> Passenger<'a> {
                 .then_some(())
                 .ok_or(Reason::FragmentState);
         }
-        let standing = self.standing(&mut memory.connections)?;
+        let mut standing = self.standing(&mut memory.connections)?;
         memory.account.length = self.ip.packet.len();
-        if !self.allowed(standing, source, destination, &mut memory.account) {
+        let mut allowed = self.allowed(standing, source, destination, &mut memory.account);
+        if !allowed
+            && standing.state.is_none()
+            && self.transport.protocol == UDP
+            && let Some(expected) = memory
+                .connections
+                .expected(&self.domain.domain, standing.initiator, self.now)
+            && self.allowed(expected, source, destination, &mut memory.account)
+        {
+            (standing, allowed) = (expected, true);
+        }
+        if !allowed {
             if let Some(state) = standing.state.or(standing.ended) {
                 let domain = &self.domain.domain;
                 memory.connections.set(domain, standing.initiator, state, self.now);
@@ -112,6 +123,21 @@ impl<'a> Passenger<'a> {
         Spoken::by(tuple, false, self.transport)
     }
 
+    /// B2a: records a broadcast or multicast request.
+    pub(crate) fn expect_replies(&self, memory: &mut Memory, frame: &[u8]) {
+        let is_request =
+            self.transport.protocol == UDP || matches!(self.transport.message(), Some(Message::Request(_)));
+        if is_request
+            && self.transport.content != Content::Unknown
+            && frame.first_chunk().copied().is_some_and(is_group)
+        {
+            let request = Tuple::of(self.ip.source, self.ip.destination, self.transport).to_anyone();
+            memory
+                .connections
+                .set(&self.domain.domain, request, State::first(self.transport), self.now);
+        }
+    }
+
     /// Remembers a first fragment.
     pub(crate) fn remember(&self, memory: &mut Memory) {
         let (domain, fragments) = (&self.domain.domain, &mut memory.fragments);
@@ -127,8 +153,10 @@ impl<'a> Passenger<'a> {
             Some(Message::Request(_)) => Ok(of(tuple, Side::Initiator, connections.live(domain, tuple, self.now))),
             Some(Message::Reply(_)) => {
                 let initiator = tuple.reversed();
-                let live = connections.live(domain, initiator, self.now).ok_or(Reason::Unrelated)?;
-                Ok(of(initiator, Side::Responder, Some(live)))
+                let live = connections.live(domain, initiator, self.now);
+                live.map(|state| of(initiator, Side::Responder, Some(state)))
+                    .or_else(|| connections.expected(domain, tuple, self.now))
+                    .ok_or(Reason::Unrelated)
             }
             Some(Message::Other | Message::Error) => Ok(of(tuple, Side::Initiator, None)),
             None => {
@@ -149,7 +177,15 @@ impl<'a> Passenger<'a> {
             Side::Initiator => (source, destination),
             Side::Responder => (destination, source),
         };
-        let what = Spoken::by(standing.initiator, standing.state.is_some(), self.transport);
+        let request = match standing.state {
+            Some(State::Tftp) => standing.initiator.to_tftp(),
+            _ => standing.initiator,
+        };
+        let what = Spoken::by(
+            request,
+            standing.state.is_some() || standing.side == Side::Responder,
+            self.transport,
+        );
         let mut says = |direction, ends: (End<'_>, End<'_>)| {
             !ends.0.asked || policy::allows(self.domain, direction, ends, what, &mut account.audits)
         };

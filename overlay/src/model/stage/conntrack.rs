@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::model::parse::transport::{ACK, FIN, ICMP, ICMPV6, RST, SYN, TCP, Transport, Tuple};
+use crate::model::parse::transport::{ACK, FIN, ICMP, ICMPV6, RST, SYN, TCP, Transport, Tuple, UDP};
 use crate::types::name::DomainName;
 
 /// Which end of a connection a packet is of.
@@ -27,6 +27,8 @@ pub(crate) enum State {
     OneWay,
     TwoWay,
     Echo,
+    /// A TFTP transfer.
+    Tftp,
 }
 
 /// What a TCP packet does.
@@ -64,7 +66,7 @@ impl State {
         };
         match (self, side, step) {
             (Self::OneWay, Responder, _) => Self::TwoWay,
-            (Self::OneWay | Self::TwoWay | Self::Echo, ..) => self,
+            (Self::OneWay | Self::TwoWay | Self::Echo | Self::Tftp, ..) => self,
             (Self::Established | Self::Closing(_) | Self::Reset, _, Reset) => Self::Reset,
             (_, _, Reset) => Self::Closed,
             (Self::Reset, _, Acknowledge) => Self::Established,
@@ -84,7 +86,7 @@ impl State {
             Self::Established | Self::Reset => 7440,
             Self::Closing(_) => 240,
             Self::Closed => 10,
-            Self::OneWay => 120,
+            Self::OneWay | Self::Tftp => 120,
             Self::TwoWay => 300,
         })
     }
@@ -150,6 +152,18 @@ impl Connections {
             }
             None => Standing::of(tuple, Side::Initiator, None),
         }
+    }
+
+    /// C10: the connection that a packet without one opens on behalf of a request that it answers.
+    pub(crate) fn expected(&self, domain: &DomainName, tuple: Tuple, now: Duration) -> Option<Standing> {
+        let initiator = tuple.reversed();
+        let is_live = |request| self.live(domain, request, now).is_some();
+        let state = match is_live(initiator.to_anyone()) {
+            true => None,
+            false if tuple.protocol == UDP && is_live(initiator.to_tftp()) => Some(State::Tftp),
+            false => return None,
+        };
+        Some(Standing::of(initiator, Side::Responder, state))
     }
 
     pub(crate) fn set(&mut self, domain: &DomainName, initiator: Tuple, state: State, now: Duration) {

@@ -99,6 +99,7 @@ impl Sender<'_> {
         if !policy::allows(self.domain, Direction::Egress, ends, what, &mut memory.account.audits) {
             return Err(Reason::Policy.into());
         }
+        passenger.expect_replies(memory, frame);
         passenger.remember(memory);
         if ip.packet.len() > usize::from(segment.mtu) {
             return Err(Reason::Mtu.into());

@@ -2,20 +2,31 @@
 
 use std::net::IpAddr;
 
-use crate::model::parse::ip::{Fragment, Ip};
+use super::admission::Passenger;
+use super::related;
+use crate::model::parse::ip::Fragment;
 use crate::model::parse::transport::{Content, Transport};
 
-/// The number of one of `hops` hops.
-pub(crate) fn hop(ip: &Ip<'_>, transport: Transport, hops: usize) -> usize {
-    let protocol = u64::from(transport.protocol);
-    let upper = match (ip.fragment, transport.content) {
-        (Fragment::None, Content::Ports { source, destination }) => {
-            u64::from(source) << 24 | u64::from(destination) << 8 | protocol
+/// The number of one of `hops` hops. An ICMP error counts as a packet of the connection that it quotes.
+pub(crate) fn hop(passenger: &Passenger<'_>, hops: usize) -> usize {
+    let upper = |transport: Transport, reversed: bool| match transport.content {
+        Content::Ports { source, destination } => {
+            let (source, destination) = if reversed {
+                (destination, source)
+            } else {
+                (source, destination)
+            };
+            u64::from(source) << 24 | u64::from(destination) << 8 | u64::from(transport.protocol)
         }
-        (Fragment::None, _) => protocol,
-        _ => 0,
+        _ => transport.protocol.into(),
     };
-    let words = match (ip.source, ip.destination) {
+    let ip = passenger.ip;
+    let (source, upper) = match related::quoted(passenger) {
+        Some((_, peer, transport)) => (peer, upper(transport, true)),
+        None if ip.fragment == Fragment::None => (ip.source, upper(passenger.transport, false)),
+        None => (ip.source, 0),
+    };
+    let words = match (source, ip.destination) {
         (IpAddr::V4(source), IpAddr::V4(destination)) => {
             vec![upper, pair(&source.octets(), 0, &destination.octets(), 0)]
         }

@@ -69,6 +69,11 @@ pub(crate) struct Speaker {
 }
 
 impl Speaker {
+    /// The exception of P10 and T11.
+    pub(crate) fn may_serve_dhcp(self, domain: &Forwarding) -> bool {
+        station(domain, self.vni, self.mac.octets()).is_some_and(|(_, it)| domain.may_serve_dhcp(self.vni, it))
+    }
+
     /// Table S.
     pub(crate) fn may_use(self, domain: &Forwarding, address: IpAddr) -> bool {
         may_use(domain, self.vni, self.mac, address)

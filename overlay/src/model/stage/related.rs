@@ -19,19 +19,7 @@ const UPPER: usize = 8;
 
 /// Whether an error of this station speaks of a live connection that is its business.
 pub(crate) fn check(connections: &Connections, error: &Passenger<'_>, speaker: Speaker) -> Result<(), Reason> {
-    let quote = error.ip.upper.get(ICMP..).ok_or(Reason::Unrelated)?;
-    let quoted = if error.ip.source.is_ipv4() {
-        v4(quote)
-    } else {
-        v6(quote)
-    };
-    let (source, destination, transport) = quoted.ok_or(Reason::Unrelated)?;
-    if source != error.ip.destination {
-        return Err(Reason::Unrelated);
-    }
-    if matches!(transport.message(), Some(Message::Error | Message::Other)) {
-        return Err(Reason::Unrelated);
-    }
+    let (source, destination, transport) = quoted(error).ok_or(Reason::Unrelated)?;
     if ![destination, source]
         .into_iter()
         .any(|end| speaker.may_use(error.domain, end))
@@ -47,6 +35,23 @@ pub(crate) fn check(connections: &Connections, error: &Passenger<'_>, speaker: S
 }
 
 type Quoted = (IpAddr, IpAddr, Transport);
+
+/// E1 and E2: the source, destination and upper layer that an error quotes.
+pub(super) fn quoted(error: &Passenger<'_>) -> Option<Quoted> {
+    let quote = error
+        .ip
+        .upper
+        .get(ICMP..)
+        .filter(|_| error.transport.message() == Some(Message::Error))?;
+    let quoted = if error.ip.source.is_ipv4() {
+        v4(quote)
+    } else {
+        v6(quote)
+    };
+    quoted.filter(|(source, _, transport)| {
+        *source == error.ip.destination && !matches!(transport.message(), Some(Message::Error | Message::Other))
+    })
+}
 
 fn v4(quote: &[u8]) -> Option<Quoted> {
     let header = Ipv4HeaderSlice::from_slice(quote).ok()?;

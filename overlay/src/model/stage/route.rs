@@ -111,6 +111,6 @@ fn target<'a>(domain: &'a Forwarding, router: &'a Router, passenger: &Passenger<
 type Hop = (NetworkName, IpAddr);
 
 fn hop<'a>(hops: &'a BTreeSet<Hop>, passenger: &Passenger<'_>) -> Option<&'a Hop> {
-    let number = hash::hop(passenger.ip, passenger.transport, hops.len().max(1));
+    let number = hash::hop(passenger, hops.len().max(1));
     hops.iter().nth(number)
 }

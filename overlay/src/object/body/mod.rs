@@ -337,6 +337,7 @@ impl TryFrom<EndpointV1> for EndpointSpec {
             allowed_macs: Default::default(),
             port_security: true,
             container: None,
+            aliases: Default::default(),
             allowed_hosts: wire.allowed_hosts.try_into()?,
             description: Description::default(),
         })

@@ -23,6 +23,9 @@ impl Spec {
     /// does.
     #[must_use]
     pub fn required_version(&self) -> (u16, Option<&'static str>) {
+        if matches!(self, Self::Network(spec) if spec.dhcp.as_ref().is_some_and(|it| !it.default_route)) {
+            return (7, Some("dhcp.defaultRoute"));
+        }
         let since = self.kind().info().since;
         let newer = fields(self).map(|(field, _)| field).filter(|field| field.since > since);
         newer

@@ -88,6 +88,7 @@ impl TryFrom<PolicyV1> for SecurityPolicySpec {
             priority: wire.priority,
             applies_to: wire.applies_to.try_into()?,
             rules: rules.map_err(SpecError::from)?,
+            description: Default::default(),
         })
     }
 }

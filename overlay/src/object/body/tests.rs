@@ -17,6 +17,7 @@ fn endpoint() -> Spec {
         allowed_macs: Default::default(),
         port_security: true,
         container: None,
+        aliases: Default::default(),
     })
 }
 
@@ -174,6 +175,7 @@ fn the_largest_objects_fit_into_a_record() {
         allowed_macs: Default::default(),
         port_security: true,
         container: None,
+        aliases: Default::default(),
     };
     let description = "\u{10000}".repeat(256).try_into().unwrap();
     let domain = DomainSpec {

@@ -16,6 +16,7 @@ use crate::object::Kind;
 use crate::object::bounded::Bounded;
 use crate::object::definition::{Cell, Column, Definition, Field};
 use crate::object::present::present;
+use crate::types::quantity;
 
 /// Most steps of an endpoint in one direction.
 pub const STEPS_MAX: usize = 8;
@@ -156,6 +157,15 @@ impl Definition for ChainSpec {
 }
 
 impl ChainSpec {
+    /// Gives the steps' settings their canonical spelling. Admission refuses those that are invalid.
+    pub(crate) fn normalize(&mut self, functions: &BTreeMap<Label, FunctionSpec>) {
+        for step in self.steps.iter_mut() {
+            if let Some((manifest, _)) = step.function.as_ref().and_then(|it| it.resolve(functions)) {
+                manifest.normalize(&mut step.config);
+            }
+        }
+    }
+
     /// The endpoints that it sends packets to.
     pub(crate) fn targets(&self) -> impl Iterator<Item = &Label> {
         self.steps
@@ -233,8 +243,8 @@ impl TryFrom<String> for TimeBudget {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        match humantime::parse_duration(&text).map(|time| time.as_nanos()) {
-            Ok(time @ 100..=10_000_000) => Ok(Self(time as u32)),
+        match quantity::duration(&text).map(|time| time.as_nanos()) {
+            Some(time @ 100..=10_000_000) => Ok(Self(time as u32)),
             _ => Err(format!("expected a time from 100ns to 10ms, not {text:?}")),
         }
     }

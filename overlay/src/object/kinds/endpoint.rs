@@ -14,6 +14,7 @@ pub use super::labels::{LabelKey, LabelValue, Labels};
 use crate::object::bounded::Bounded;
 use crate::object::definition::{Cell, Column, Definition, Field};
 use crate::object::{Kind, SpecError};
+use crate::types::dns_name::DnsName;
 use crate::types::name::Mac;
 use crate::types::subnet::unusable_address;
 
@@ -56,12 +57,16 @@ pub struct EndpointSpec {
     /// If false, it may use any MAC and IP address that no other endpoint has.
     #[serde(default = "enabled", skip_serializing_if = "Clone::clone")]
     pub port_security: bool,
-    /// Set on endpoints that `fabric-cni` manages.
+    /// Set on endpoints that `fabric-cni` or `fabric-netavark` manages. They are deleted when their container is gone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container: Option<Box<Container>>,
+    /// Further DNS names. Several endpoints may have the same one.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub aliases: Bounded<DnsName, 32>,
 }
 
-fn enabled() -> bool {
+pub(super) fn enabled() -> bool {
     true
 }
 
@@ -108,6 +113,7 @@ impl Definition for EndpointSpec {
         Field::new(8, "allowedMacs").since(4),
         Field::new(9, "portSecurity").since(4),
         Field::new(10, "container").since(4),
+        Field::new(11, "aliases").since(7),
     ];
     const COLUMNS: &[Column] = &[
         ("NETWORK", Cell::Spec("network")),

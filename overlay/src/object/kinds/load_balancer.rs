@@ -12,6 +12,7 @@ use super::policy::Selector;
 use crate::object::SpecError;
 use crate::object::bounded::{Bounded, Ranged};
 use crate::object::definition::{Cell, Column, Definition, Field};
+use crate::types::quantity;
 
 /// A TCP or UDP port.
 pub type PortNumber = Ranged<1, 65_535>;
@@ -182,8 +183,7 @@ impl TryFrom<String> for Interval {
 
     fn try_from(text: String) -> Result<Self, SpecError> {
         let allowed = Duration::from_millis(200)..=Duration::from_secs(3600);
-        humantime::parse_duration(&text)
-            .ok()
+        quantity::duration(&text)
             .filter(|it| allowed.contains(it))
             .map(Self)
             .ok_or(SpecError::Interval(text))

@@ -5,7 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::endpoint::enabled;
 use crate::object::bounded::Bounded;
+pub use crate::types::dns_name::DnsName;
 
 /// DHCPv4, DHCPv6 and router advertisements.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -29,6 +31,9 @@ pub struct Dhcp {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub boot_file: Option<BootFile>,
+    /// Whether to offer the router as the default route; true if unset. Its prefixes are offered in any case.
+    #[serde(default = "enabled", skip_serializing_if = "Clone::clone")]
+    pub default_route: bool,
 }
 
 /// The resolver at each subnet's first address.
@@ -206,8 +211,8 @@ impl TryFrom<DnsRecord> for Record {
                 "an IPv6 address",
                 value.parse().ok().map(|ip: Ipv6Addr| RecordData::Address(ip.into())),
             ),
-            Some("CNAME") => (NAME, DnsName::parse(value).map(RecordData::Cname)),
-            Some("PTR") => (NAME, DnsName::parse(value).map(RecordData::Ptr)),
+            Some("CNAME") => (NAME, value.parse().ok().map(RecordData::Cname)),
+            Some("PTR") => (NAME, value.parse().ok().map(RecordData::Ptr)),
             Some("MX") => (
                 "PREFERENCE NAME",
                 numbers_and_name(value).map(|([n], name)| RecordData::Mx(n, name)),
@@ -223,7 +228,7 @@ impl TryFrom<DnsRecord> for Record {
             Some(other) => return Err(invalid("the type A, AAAA, CNAME, MX, PTR, SRV or TXT", other)),
         };
         Ok(Self {
-            name: DnsName::parse(&given.name).ok_or_else(|| invalid(NAME, &given.name))?,
+            name: given.name.parse().map_err(|_| invalid(NAME, &given.name))?,
             data: data.ok_or_else(|| invalid(expected, value))?,
             given,
         })
@@ -239,34 +244,10 @@ impl From<Record> for DnsRecord {
 fn numbers_and_name<const N: usize>(value: &str) -> Option<([u16; N], DnsName)> {
     let (numbers, name) = value.rsplit_once(' ')?;
     let numbers: Option<Vec<u16>> = numbers.split_whitespace().map(|number| number.parse().ok()).collect();
-    Some((numbers?.try_into().ok()?, DnsName::parse(name)?))
+    Some((numbers?.try_into().ok()?, name.parse().ok()?))
 }
 
-const NAME: &str = "a DNS name of at most 180 letters, digits, '-', '_' and '.'";
-
-/// A lower-case DNS name, short enough for any `DOMAIN.internal` to be appended.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DnsName(String);
-
-impl DnsName {
-    fn parse(text: &str) -> Option<Self> {
-        let valid = |label: &str| {
-            (1..64).contains(&label.len()) && label.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_".contains(&c))
-        };
-        let mut labels = text.strip_suffix('.').unwrap_or(text).split('.');
-        (text.len() <= 180 && labels.all(valid)).then(|| Self(text.to_ascii_lowercase()))
-    }
-
-    /// The fully qualified name in a domain, without a final dot.
-    #[must_use]
-    pub fn qualified(&self, domain: &str) -> String {
-        match self.0.rsplit_once('.') {
-            Some((absolute, "")) => absolute.to_owned(),
-            Some((_, last)) if !last.starts_with('_') => self.0.clone(),
-            _ => format!("{}.{domain}.internal", self.0),
-        }
-    }
-}
+const NAME: &str = "a DNS name of ASCII letters, digits, '-', '_' and '.'";
 
 #[cfg(test)]
 mod tests {
@@ -291,11 +272,5 @@ mod tests {
                 .to_string();
             assert!(error.contains(expected), "{error}");
         }
-    }
-
-    #[test]
-    fn only_short_names_and_service_names_are_relative() {
-        let names = ["DB", "_a._tcp", "db.", "example.org"].map(|name| DnsName::parse(name).unwrap().qualified("red"));
-        assert_eq!(names, ["db.red.internal", "_a._tcp.red.internal", "db", "example.org"]);
     }
 }

@@ -4,9 +4,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-use overlay::function::Package;
+use overlay::function::{FunctionManifest, Package};
+use overlay::{manifest, text};
 
 use super::{refused, unusable};
+use crate::api::types::error::ApiError;
 use crate::ctl::args::Language;
 use crate::ctl::error::Problem;
 
@@ -42,13 +44,19 @@ pub(super) fn create(name: &str, language: Language) -> Result<(), Problem> {
 /// Returns the path of the package.
 pub(super) fn build(folder: &Path) -> Result<PathBuf, Problem> {
     let path = folder.join(MANIFEST);
-    let manifest =
-        serde_norway::from_str(&fs::read_to_string(&path).map_err(unusable(&path))?).map_err(refused(&path))?;
+    let text = text::decode(fs::read(&path).map_err(unusable(&path))?)
+        .ok_or("not UTF-8 or UTF-16 text")
+        .map_err(refused(&path))?;
+    let manifest: FunctionManifest =
+        manifest::parse_as(&path.to_string_lossy(), &text).map_err(|error| ApiError::refused(error.to_string()))?;
     let package = Package {
-        manifest,
+        manifest: manifest.with_canonical_defaults(),
         object: compile(folder).map_err(refused(folder))?,
         signer: None,
     };
+    for warning in datapath::check_layout(&package.object, &package.manifest).map_err(refused(&path))? {
+        eprintln!("warning: {}: {warning}", path.display());
+    }
     let (bytes, output) = (
         package.encode(None),
         folder.join(format!("{}.fpk", package.manifest.name)),
@@ -60,7 +68,9 @@ pub(super) fn build(folder: &Path) -> Result<PathBuf, Problem> {
 
 fn compile(folder: &Path) -> io::Result<Vec<u8>> {
     let (program, arguments, object, needs) = if folder.join("Cargo.toml").exists() {
-        let arguments = "build --release -Zbuild-std=core --target bpfel-unknown-none --target-dir target";
+        // Debug information names the config struct's members and the source lines.
+        let arguments = "rustc --release -Zbuild-std=core --target bpfel-unknown-none --target-dir target --bin function \
+            -- -Cdebuginfo=2 -Clink-arg=--btf";
         (
             "cargo",
             arguments,

@@ -6,12 +6,12 @@ use std::path::Path;
 
 use data_encoding::HEXLOWER;
 use datapath::{Tested, Tester};
-use overlay::function::{Config, Package};
+use overlay::function::{Config, Package, Settings};
 use overlay::object::chain::FunctionName;
 use pcap_file::DataLink;
 use pcap_file::pcap::PcapReader;
 use pcap_file::pcapng::{Block, PcapNgReader};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{open, refused, unusable};
 use crate::ctl::error::Problem;
@@ -31,7 +31,7 @@ struct Row {
     dscp: Option<u8>,
     edits: Vec<Edit>,
     reply: String,
-    /// Why the frame was not run.
+    /// Why the frame was not run, or why the function failed.
     error: Option<String>,
 }
 
@@ -41,10 +41,19 @@ struct Edit {
     bytes: String,
 }
 
+/// `--config`, read as a step's field of that name.
+#[derive(Deserialize)]
+struct Flag {
+    config: Settings,
+}
+
 pub(super) fn run(file: &Path, capture: &Path, config: &str) -> Result<Replay, Problem> {
     let (Package { manifest, object, .. }, flag) = (package(file)?, Path::new("--config"));
-    let config =
-        Config::new(&manifest, &serde_norway::from_str(config).map_err(unusable(flag))?).map_err(unusable(flag))?;
+    let Flag { config } =
+        overlay::manifest::parse_as("--config", &format!("config:\n {}", config.replace('\n', "\n ")))
+            .map_err(|error| unusable(flag)(error.cause))?;
+    let config = Config::new(&manifest, &config).map_err(unusable(flag))?;
+    datapath::check_layout(&object, &manifest).map_err(refused(file))?;
     let frames = frames(capture).map_err(unusable(capture))?;
     let mut tester = Tester::load(&object, &manifest, &config).map_err(refused(file))?;
     let packets = (1..).zip(frames).map(|(number, frame)| match tester.run(&frame) {
@@ -127,7 +136,7 @@ fn row(number: usize, tested: Tested) -> Row {
         dscp: tested.dscp,
         edits,
         reply: HEXLOWER.encode(&tested.reply),
-        error: None,
+        error: tested.failure,
     }
 }
 

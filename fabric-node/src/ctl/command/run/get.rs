@@ -56,14 +56,15 @@ impl<O: Write, E: Write> Session<'_, O, E> {
     async fn fetch(&self, args: &ListArgs) -> Result<Vec<Object>, Problem> {
         let mut objects = Vec::new();
         for &kind in &args.kinds {
-            if let Some(name) = args.name.clone() {
+            for name in args.name.iter().chain(&args.more_names) {
                 let path = object_path(&NamedArgs {
                     kind,
-                    name,
+                    name: name.clone(),
                     domain: args.domain.clone(),
                 })?;
                 objects.push(self.client.get(&format!("{path}?programmed=false")).await?);
-            } else {
+            }
+            if args.name.is_none() {
                 objects.extend(
                     self.client
                         .get::<Vec<Object>>(&list_path(kind, args.domain.as_ref()))

@@ -20,8 +20,31 @@ use crate::ctl::output::{observe, show};
 /// Much shorter than the 10 s for which a closed connection stays listed.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Splits `NAME:PORT`, `IPV4:PORT` or `[IPV6]:PORT`.
+fn split_port(text: &str) -> Option<(String, u16)> {
+    let (host, port) = text
+        .rsplit_once(':')
+        .filter(|_| text.parse::<std::net::IpAddr>().is_err())?;
+    Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
+}
+
 impl<O: Write, E: Write> Session<'_, O, E> {
     pub(super) async fn trace(&mut self, mut args: TraceArgs) -> Result<(), Problem> {
+        if let Some((host, port)) = split_port(&args.destination) {
+            args.protocol = match &*args.protocol.to_ascii_lowercase() {
+                "icmp" => format!("tcp/{port}"),
+                protocol @ ("tcp" | "udp" | "sctp") => format!("{protocol}/{port}"),
+                _ => return Err(Problem::Usage("give the port only once".into())),
+            };
+            args.destination = host;
+        }
+        for end in [&args.source, &args.destination] {
+            let zone = end
+                .trim_end_matches('.')
+                .strip_suffix(".internal")
+                .and_then(|it| it.rsplit_once('.'));
+            args.domain = args.domain.or(zone.and_then(|(_, domain)| domain.parse().ok()));
+        }
         let query = TraceQuery {
             source: unqualified(&args.source, &mut args.domain)?,
             destination: unqualified(&args.destination, &mut args.domain)?,

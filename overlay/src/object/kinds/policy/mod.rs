@@ -10,6 +10,7 @@ use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
 use self::rule::{Egress, Ingress};
+use super::domain::Description;
 use crate::object::SpecError;
 use crate::object::definition::{Cell, Column, Definition, Field};
 use crate::object::present::{optional, present};
@@ -32,6 +33,8 @@ pub struct SecurityPolicySpec {
     pub applies_to: Selector,
     /// What it says of them.
     pub rules: Rules,
+    /// A free-form description.
+    pub description: Description,
 }
 
 impl Definition for SecurityPolicySpec {
@@ -40,6 +43,7 @@ impl Definition for SecurityPolicySpec {
         Field::new(2, "appliesTo"),
         Field::new(3, "ingress"),
         Field::new(4, "egress"),
+        Field::new(5, "description").since(7),
     ];
     const COLUMNS: &[Column] = &[
         ("PRIORITY", Cell::Spec("priority")),
@@ -105,6 +109,10 @@ struct Raw {
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<rule::Raw>)]
     egress: Vec<Egress>,
+    /// A free-form description.
+    #[serde(default, skip_serializing_if = "Description::is_empty")]
+    #[schema(value_type = String)]
+    description: Description,
 }
 
 impl TryFrom<Raw> for SecurityPolicySpec {
@@ -118,6 +126,7 @@ impl TryFrom<Raw> for SecurityPolicySpec {
             priority: u16::try_from(priority).map_err(|_| PolicyError::Priority(priority))?,
             applies_to: raw.applies_to,
             rules: Rules::new(ingress, egress)?,
+            description: raw.description,
         })
     }
 }
@@ -129,6 +138,7 @@ impl From<SecurityPolicySpec> for Raw {
             applies_to: spec.applies_to,
             ingress: spec.rules.ingress.into_iter().map(Ingress).collect(),
             egress: spec.rules.egress.into_iter().map(Egress).collect(),
+            description: spec.description,
         }
     }
 }

@@ -1,12 +1,13 @@
-//! Sends gratuitous ARP to local workloads when an IPv4 address gets another MAC address.
+//! Sends gratuitous ARP or an unsolicited neighbour advertisement to local workloads when an address gets another MAC address.
 //!
-//! The datapath answers ARP itself, so workloads never hear from the new owner of a reused address and would keep a stale entry.
+//! The datapath answers ARP and ND itself, so workloads never hear from the new owner of a reused address and would keep a stale entry.
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use datapath::ServiceSender;
+use etherparse::PacketBuilder;
 use overlay::name::{DomainName, Mac, Vni};
 
 use super::directory::Directory;
@@ -15,13 +16,18 @@ use super::incremental::Order;
 /// Per domain. Addresses are remembered after their endpoint is deleted, so churn in a huge subnet needs a bound.
 const REMEMBERED_MAX: usize = 1 << 18;
 
-pub(crate) struct ArpRefresh {
+/// RFC 4861 section 6.1.
+const ND_HOP_LIMIT: u8 = 255;
+pub(crate) const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+pub(crate) const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
+
+pub(crate) struct Announcer {
     sender: Arc<ServiceSender>,
     /// The last MAC address of each IP address.
-    known: BTreeMap<DomainName, HashMap<(Vni, Ipv4Addr), Mac>>,
+    known: BTreeMap<DomainName, HashMap<(Vni, IpAddr), Mac>>,
 }
 
-impl ArpRefresh {
+impl Announcer {
     pub(crate) fn new(sender: Arc<ServiceSender>) -> Self {
         Self {
             sender,
@@ -44,7 +50,8 @@ impl ArpRefresh {
             .stations
             .iter()
             .chain(changed)
-            .flat_map(|(at, station)| station.addresses.iter().map(|address| (*at, *address)));
+            .flat_map(|(at, station)| station.addresses.iter().map(|address| (*at, *address, false)))
+            .filter(|((_, mac), address, _)| *address != mac.link_local());
         let routers = forwarding.networks.iter().filter_map(|(name, segment)| {
             let router = forwarding.routers.get(segment.router.as_ref()?)?;
             Some(
@@ -52,17 +59,19 @@ impl ArpRefresh {
                     .addresses
                     .get(name)?
                     .keys()
-                    .map(|address| ((segment.vni, router.mac), *address)),
+                    .map(|address| ((segment.vni, router.mac), *address, true)),
             )
         });
         let known = self.known.entry(domain.clone()).or_default();
         if known.len() > REMEMBERED_MAX {
             known.clear();
         }
-        for ((vni, mac), address) in stations.chain(routers.flatten()) {
-            let IpAddr::V4(address) = address else { continue };
+        for ((vni, mac), address, is_router) in stations.chain(routers.flatten()) {
             if known.insert((vni, address), mac).is_some_and(|before| before != mac) {
-                let frame = arp_request(mac.octets(), address, address);
+                let frame = match address {
+                    IpAddr::V4(v4) => arp_request(mac.octets(), v4, v4),
+                    IpAddr::V6(v6) => advertisement(mac.octets(), v6, is_router),
+                };
                 for workload in directory
                     .read()
                     .workloads
@@ -74,6 +83,33 @@ impl ArpRefresh {
             }
         }
     }
+}
+
+/// An unsolicited neighbour advertisement (RFC 4861 section 7.2.6). Without the router flag, hosts would drop their routes.
+fn advertisement(mac: [u8; 6], target: Ipv6Addr, is_router: bool) -> Vec<u8> {
+    const ADVERTISEMENT: u8 = 136;
+    const ROUTER: u8 = 0x80;
+    const OVERRIDE: u8 = 0x20;
+    /// Type and length of the target link-layer address option.
+    const OPTION: [u8; 2] = [2, 1];
+    let flags = [if is_router { ROUTER | OVERRIDE } else { OVERRIDE }, 0, 0, 0];
+    nd(
+        (mac, target),
+        (ALL_NODES_MAC, ALL_NODES),
+        ADVERTISEMENT,
+        flags,
+        &[&target.octets()[..], &OPTION, &mac].concat(),
+    )
+}
+
+/// A neighbour discovery message. `head` is the four bytes after its checksum, and `body` must fit an MTU.
+pub(crate) fn nd(from: ([u8; 6], Ipv6Addr), to: ([u8; 6], Ipv6Addr), kind: u8, head: [u8; 4], body: &[u8]) -> Vec<u8> {
+    let mut frame = Vec::new();
+    let ip = PacketBuilder::ethernet2(from.0, to.0).ipv6(from.1.octets(), to.1.octets(), ND_HOP_LIMIT);
+    ip.icmpv6_raw(kind, 0, head)
+        .write(&mut frame, body)
+        .expect("the body is below 64 kB");
+    frame
 }
 
 /// A broadcast ARP request (RFC 826).

@@ -1,0 +1,145 @@
+//! Deletes the endpoints of this host's containers that ended without their runtime's clean-up, as after a crash or a power cut.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use datapath::PortState;
+use membership::id::{Label, Scope};
+use overlay::catalogue::Catalogue;
+use overlay::fact::{Attachment, Binding, Content as _};
+use overlay::object::{EndpointSpec, Kind};
+use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use super::delete::{Named, delete};
+use super::store::ObjectStore;
+use crate::api::backend::Author;
+use crate::api::types::DeleteQuery;
+
+/// An endpoint that two scans in a row find without a port was left by an interrupted set-up or teardown.
+const SCAN_INTERVAL: Duration = Duration::from_secs(30);
+/// Limits the work that frequent changes cause.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Held from finding an endpoint dead until it is deleted, so that a successor of the same name is safe.
+static DELETING: Mutex<()> = Mutex::const_new(());
+
+/// A domain and an endpoint.
+type Id = (Label, Label);
+
+pub(crate) async fn run(store: &ObjectStore, stop: CancellationToken) {
+    let (mut applied, mut scans) = (store.waiter.reconcile.force(), tokio::time::interval(SCAN_INTERVAL));
+    scans.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut suspects = BTreeSet::new();
+    loop {
+        delete_ended(store).await;
+        tokio::time::sleep(PAUSE).await;
+        tokio::select! {
+            () = stop.cancelled() => return,
+            Ok(()) = applied.changed() => {}
+            _ = scans.tick() => {
+                let earlier = std::mem::replace(&mut suspects, without_port(store));
+                for id in earlier.intersection(&suspects) {
+                    delete_if_dead(store, id).await;
+                }
+            }
+        }
+    }
+}
+
+/// Deletes the endpoints whose ports have lost their namespace.
+pub(crate) async fn delete_ended(store: &ObjectStore) {
+    let mut waiting = Vec::new();
+    for (domain, applied) in &store.waiter.reconcile.force().borrow().domains {
+        let ports = applied
+            .ports
+            .iter()
+            .filter(|(_, port)| matches!(port, PortState::Waiting(_)));
+        waiting.extend(ports.map(|(name, _)| (domain.clone(), name.clone())));
+    }
+    for id in waiting.iter().filter(|id| own_binding(store, id).is_some()) {
+        delete_if_dead(store, id).await;
+    }
+}
+
+fn without_port(store: &ObjectStore) -> BTreeSet<Id> {
+    let (catalogue, node) = (
+        store.sight.with_catalogue(Catalogue::clone),
+        store.membership.id().to_string(),
+    );
+    let applied = store.waiter.reconcile.force().borrow().clone();
+    let mut found = BTreeSet::new();
+    for (domain, applied) in &applied.domains {
+        let endpoints = catalogue.domain(domain).into_iter().flat_map(|it| it.endpoints.iter());
+        let own = endpoints.filter(|(name, spec)| runs_on(spec, &node) && !applied.ports.contains_key(*name));
+        found.extend(own.map(|(name, _)| (domain.clone(), name.clone())));
+    }
+    found
+}
+
+async fn delete_if_dead(store: &ObjectStore, id @ (domain, name): &Id) {
+    let (_deleting, node) = (DELETING.lock().await, store.membership.id().to_string());
+    if !store.sight.with_catalogue(|it| {
+        it.domain(domain)
+            .and_then(|it| it.endpoints.get(name))
+            .is_some_and(|spec| runs_on(spec, &node))
+    }) {
+        return;
+    }
+    let _attaching = store.writes.attach(domain, name).await;
+    if is_dead(store, id).await {
+        let endpoint = Named {
+            kind: Kind::Endpoint,
+            domain,
+            name,
+        };
+        match delete(
+            store,
+            &Author::Local("fabric-node".into()),
+            &endpoint,
+            DeleteQuery::default(),
+            None,
+        )
+        .await
+        {
+            Ok(_) => tracing::info!(%domain, endpoint = %name, "deleted the endpoint of a container that has ended"),
+            Err(error) => {
+                tracing::debug!(%domain, endpoint = %name, %error, "cannot delete the endpoint of a container that has ended")
+            }
+        }
+    }
+}
+
+async fn is_dead(store: &ObjectStore, id: &Id) -> bool {
+    let (domain, name) = id.clone();
+    match own_binding(store, id) {
+        Some(Binding::Namespace { path, .. }) => {
+            let ended = store
+                .waiter
+                .reconcile
+                .with_datapath(move |it| Ok(it.namespace_has_ended(&domain, &name, &path)));
+            ended.await.unwrap_or(false)
+        }
+        Some(Binding::Interface { .. }) => false,
+        None => store
+            .sight
+            .read(&domain)
+            .view
+            .is_some_and(|view| view.endpoints.get(&name).is_some_and(|it| it.attachment.is_none())),
+    }
+}
+
+fn runs_on(spec: &EndpointSpec, node: &str) -> bool {
+    spec.container.as_ref().is_some_and(|it| it.node.as_str() == node)
+}
+
+fn own_binding(store: &ObjectStore, (domain, name): &Id) -> Option<Binding> {
+    store.membership.read(|replica| {
+        let fact = replica.fact(
+            &Scope::Domain(domain.clone()),
+            store.membership.id(),
+            &Attachment::key(name),
+        )?;
+        Some(Attachment::decode(fact.body.as_ref()?).ok()?.binding)
+    })
+}

@@ -1,0 +1,141 @@
+//! What container runtimes do besides ADD and DEL: crash, ask for limits, fill a subnet, and call the netavark plugin.
+
+use std::io::{Seek as _, Write as _};
+
+use anyhow::{Result, ensure};
+use fabric_tests::cni::Plugin;
+use fabric_tests::deadline::eventually;
+use fabric_tests::lab::Lab;
+use fabric_tests::netns::command;
+use fabric_tests::sandbox::contains;
+use fabric_tests::scenario::{Step, step};
+use fabric_tests::tenant::{Tenant, object};
+use fabric_tests::vm::{Vm, reaches};
+use serde_json::{Value, json};
+
+use super::cni::{add, has_containers, routed};
+use super::dns::dig;
+use super::{CLIENT, FAR, without_fab3};
+
+pub(super) fn steps() -> Vec<Step<Lab>> {
+    vec![
+        step("container_that_ends_without_del_frees_its_address", crash),
+        step("cni_refuses_what_it_cannot_honour_and_names_the_field", refusals),
+        step("cni_status_reports_a_full_subnet", full_subnet),
+        step("netavark_plugin_connects_and_names_a_container", netavark),
+    ]
+}
+
+fn crash(lab: &Lab) -> Result<()> {
+    let tenant = routed(lab, "crash")?;
+    let far = Vm::start(tenant, FAR, "fab2")?;
+    let plugin = Plugin::new(tenant, "fab3");
+    let fixed = plugin.with("runtimeConfig", json!({"ips": ["10.1.0.77/24"]}));
+    let ((survivor, addresses), (first, _)) = (add(&plugin, "survivor")?, add(&fixed, "first")?);
+    drop(first);
+    has_containers(tenant, &[&survivor])?;
+    let (second, _) = add(&fixed, "second")?;
+    // As in a power cut, the daemon does not see the container end.
+    without_fab3(lab, || {
+        drop(second);
+        Ok(())
+    })?;
+    has_containers(tenant, &[&survivor])?;
+    let (third, _) = add(&fixed, "third")?;
+    reaches(&far.netns, &third, &["10.1.0.77".parse()?])?;
+    reaches(&far.netns, &survivor, &addresses)
+}
+
+fn refusals(lab: &Lab) -> Result<()> {
+    let tenant = routed(lab, "unfit")?;
+    let plugin = Plugin::new(tenant, "fab1");
+    let container = plugin.container("one")?;
+    for (key, value, text) in [
+        (
+            "runtimeConfig",
+            json!({"bandwidth": {"ingressRate": 8_000_000}}),
+            "bandwidth",
+        ),
+        ("runtimeConfig", json!({"ips": 5}), "runtimeConfig.ips"),
+        ("domain", json!(["a"]), "domain"),
+        ("labels", json!("app=web"), "labels"),
+    ] {
+        let error = plugin
+            .with(key, value)
+            .call("ADD", Some(&container.name))
+            .err()
+            .map(|it| it.to_string());
+        contains(&error.unwrap_or_default(), &[text])?;
+    }
+    has_containers(tenant, &[])
+}
+
+fn full_subnet(lab: &Lab) -> Result<()> {
+    let tenant = Tenant::create(
+        lab,
+        "full",
+        "allow",
+        &[object("Network", "lan", "subnets: [10.1.0.0/29]")],
+    )?;
+    let plugin = Plugin::new(tenant, "fab1");
+    let mut containers = Vec::new();
+    for number in 0..5 {
+        plugin.call("STATUS", None)?;
+        containers.push(add(&plugin, &number.to_string())?);
+    }
+    ensure!(plugin.error("STATUS", None)? == 50);
+    containers.pop();
+    eventually("a free address", || plugin.call("STATUS", None)).map(drop)
+}
+
+/// `tests/runtimes` runs the plugin under netavark itself.
+fn netavark(lab: &Lab) -> Result<()> {
+    let tenant = routed(lab, "podman5")?;
+    tenant.apply(&[CLIENT.endpoint("")])?;
+    let client = Vm::start(tenant, CLIENT, "fab2")?;
+    let container = Plugin::new(tenant, "fab1").container("one")?;
+    let call = |arguments: &[&str], input: &Value| -> Result<Value> {
+        let mut file = tempfile::tempfile()?;
+        write!(file, "{input}")?;
+        file.rewind()?;
+        let program = lab.binaries()?.join("fabric-netavark");
+        let output = command(&lab.netns("fab1"), &program.to_string_lossy())
+            .args(arguments)
+            .stdin(file)
+            .output()?;
+        let result: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        ensure!(output.status.success() == result["error"].is_null(), "{output:?}");
+        Ok(result)
+    };
+    contains(
+        &call(&["create"], &json!({"name": "web"}))?["error"].to_string(),
+        &["domain"],
+    )?;
+    let api = format!("unix:{}", tenant.socket("fab1").display());
+    let options = json!({"domain": "podman5", "network": "lan", "api": api});
+    let network = call(&["create"], &json!({"name": "web", "options": options}))?;
+    let input = json!({
+        "container_id": container.name, "container_name": "shop", "network": network,
+        "network_options": {"interface_name": "eth0", "aliases": ["www"], "static_ips": ["10.1.0.77"]},
+    });
+    let path = format!("/run/netns/{}", container.name);
+    let status = call(&["setup", &path], &input)?;
+    ensure!(
+        status["interfaces"]["eth0"]["subnets"][0] == json!({"ipnet": "10.1.0.77/24", "gateway": "10.1.0.1"}),
+        "{status}"
+    );
+    reaches(&client.netns, &container, &["10.1.0.77".parse()?])?;
+    for name in ["shop", "www"] {
+        eventually(name, || {
+            dig(
+                &client,
+                &format!("@10.1.0.1 {name}.podman5.internal"),
+                &["IN A 10.1.0.77 "],
+            )
+        })?;
+    }
+    for _ in 0..2 {
+        ensure!(call(&["teardown", &path], &input)?.is_null());
+    }
+    has_containers(tenant, &[])
+}
