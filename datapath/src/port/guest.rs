@@ -168,7 +168,7 @@ async fn set_routes(netlink: &Netlink, inner: u32, wanted: &Inside) -> Result<()
         let (via, backup) = ((default, gateway), BACKUP_METRIC + inner);
         let is_backup = there.iter().any(|route| route.via == via && route.metric == backup);
         if !wanted.default_route || is_backup || !ensure_route(netlink, inner, via, None, &there).await? {
-            if wanted.default_route {
+            if wanted.default_route && !there.iter().any(|route| route.via.0 == default) {
                 ensure_route(netlink, inner, via, Some(backup), &there).await?;
             }
             if gateway.is_ipv6() {

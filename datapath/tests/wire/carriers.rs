@@ -46,10 +46,10 @@ fn nested_super_packets(ways: [Way; 2]) {
             !drops.contains_key(&(ONE.endpoint(), "unsegmentable")),
             "{way:?}: {drops:?}"
         );
-        // What is no super-packet does without.
+        // Single packets take it too, so that a NIC finds their inner checksum.
         let before = counted(&wire.a.namespace, device, "tx");
         echoes(&one, &far, INSIDE[1].into(), 1000);
-        assert_eq!(counted(&wire.a.namespace, device, "tx"), before, "{way:?}");
+        assert!(counted(&wire.a.namespace, device, "tx") > before, "{way:?}");
     }
 }
 

@@ -73,11 +73,9 @@ fn qdiscs(lab: &Lab) -> Result<()> {
         Ok(())
     })?;
 
+    output(&host, "ip tuntap add limited0 mode tap")?;
+    output(&host, "tc qdisc add dev limited0 ingress")?;
     tenant.ctl("fab1", "endpoint detach shaped/client")?;
-    eventually("the interface is free", || tc("add", "ingress"))?;
-    let refusal = client
-        .endpoint("fab1", "attach")
-        .err()
-        .map(|error| format!("{error:#}"));
-    contains(&refusal.unwrap_or_default(), &["has an ingress qdisc"])
+    let attached = tenant.ctl("fab1", "endpoint attach shaped/client --interface limited0");
+    contains(&format!("{attached:?}"), &["has an ingress qdisc"])
 }
