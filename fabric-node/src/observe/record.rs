@@ -87,7 +87,14 @@ impl Filter {
 impl Record {
     /// The connection's paths in some state of its domain.
     pub(super) fn paths(&self, tracer: &Tracer) -> Vec<Path> {
-        let (real, original) = (self.seen.tuple, self.seen.original_destination);
+        let (mut real, mut original) = (self.seen.tuple, self.seen.original_destination);
+        if self.seen.outcome.state() == Some("tftp") {
+            // The rules for its request admit a transfer.
+            original
+                .iter_mut()
+                .chain([&mut real.destination])
+                .for_each(|it| it.set_port(69));
+        }
         tracer.paths(
             Tuple {
                 destination: original.unwrap_or(real.destination),

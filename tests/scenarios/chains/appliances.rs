@@ -9,8 +9,8 @@ use fabric_tests::scenario::{Step, step};
 use fabric_tests::wire::send_frames;
 
 use super::connection::Connection;
-use super::firewall::{DENIED, Firewall};
-use super::site::{CLIENT, ENDS, SERVER, Site};
+use super::firewall::{DENIED, Firewall, REJECTED};
+use super::site::{CLIENT, ENDS, SERVER, Site, refused};
 
 pub(super) fn steps() -> Vec<Step<Lab>> {
     vec![
@@ -63,6 +63,10 @@ fn filters(site: &Site<'_>, firewall: &Firewall) -> Result<()> {
     for connection in site.connections()? {
         connection.request("edit.......", "edit.a11b11")?;
         connection.respond("edit.......", "edit.a12b12")?;
+    }
+    for flow in Connection::udp(&site.client.netns, &site.server.netns, REJECTED)? {
+        flow.client.send("hello")?;
+        refused(flow.client.receive(), "refused")?;
     }
     site.counts_each_packet_once()?;
     site.carries_everything()?;

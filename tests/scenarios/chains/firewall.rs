@@ -7,6 +7,7 @@ use fabric_tests::vm::sysctl;
 use serde_json::Value;
 
 pub(super) const DENIED: u16 = 23;
+pub(super) const REJECTED: u16 = 24;
 
 /// Connections may only start at `in`, so a reply that reaches the wrong port or instance is dropped.
 const RULES: &str = r#"
@@ -48,6 +49,10 @@ impl Firewall {
                 &format!("endpoint attach {}/{port} --interface {port}", tenant.domain),
             )?;
         }
+        let reject = format!(
+            "table netdev early {{ chain ports {{ type filter hook ingress device in priority 0; udp dport {REJECTED} reject; }}; }}"
+        );
+        run(command(&netns.name, "nft").arg(reject))?;
         Ok(Self { netns })
     }
 

@@ -60,7 +60,7 @@ fn hello(name: &str) -> Vec<u8> {
 }
 
 /// Each connection has a SYN and then these parts of the hello.
-fn pcap(hello: &[u8], connections: &[Vec<Range<usize>>]) -> Result<Vec<u8>> {
+pub(super) fn pcap(hello: &[u8], connections: &[Vec<Range<usize>>]) -> Result<Vec<u8>> {
     let mut file = [0xa1b2_c3d4, 0x0004_0002, 0, 0, 65535, 1]
         .map(u32::to_le_bytes)
         .concat();

@@ -4,9 +4,11 @@ use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::lab::Lab;
+use fabric_tests::sandbox::contains;
 use fabric_tests::scenario::{Step, step};
 
 use super::author::{MANIFEST, PACKAGE};
+use super::hellos::pcap;
 use super::site::{Site, refused};
 
 pub(super) fn steps() -> Vec<Step<Lab>> {
@@ -78,6 +80,11 @@ fn packages(site: &Site<'_>) -> Result<()> {
     let (offset, tag) = ("  - {name: offset", "  - {name: tag, type: string, default: a}\n");
     let swapped = MANIFEST.replace(tag, "").replace(offset, &format!("{tag}{offset}"));
     refused(author.build("'2'", &swapped), "tag")?;
+    author.build("'2'", &MANIFEST.replace("[write]", "[]"))?;
+    let whole = 0..8;
+    fs::write(author.path("edit.pcap"), pcap(b"edit....", &[vec![whole]])?)?;
+    let report = author.function(&format!("test {PACKAGE} edit.pcap"));
+    contains(&format!("{report:?}"), &["lacks `capabilities: [write]`"])?;
     author.build("'2'", MANIFEST)?;
     refused(site.push(), "sign")?;
     author.function("keygen other")?;

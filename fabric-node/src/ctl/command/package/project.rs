@@ -70,7 +70,7 @@ fn compile(folder: &Path) -> io::Result<Vec<u8>> {
     let (program, arguments, object, needs) = if folder.join("Cargo.toml").exists() {
         // Debug information names the config struct's members and the source lines.
         let arguments = "rustc --release -Zbuild-std=core --target bpfel-unknown-none --target-dir target --bin function \
-            -- -Cdebuginfo=2 -Clink-arg=--btf";
+            -- -Cdebuginfo=2 -Clink-arg=--btf -Zremap-cwd-prefix=.";
         (
             "cargo",
             arguments,
