@@ -31,7 +31,8 @@ fn crash(lab: &Lab) -> Result<()> {
     let far = Vm::start(tenant, FAR, "fab2")?;
     let plugin = Plugin::new(tenant, "fab3");
     let fixed = plugin.with("runtimeConfig", json!({"ips": ["10.1.0.77/24"]}));
-    let ((survivor, addresses), (first, _)) = (add(&plugin, "survivor")?, add(&fixed, "first")?);
+    // The fixed address comes first, because an automatic one can be any that is free.
+    let ((first, _), (survivor, addresses)) = (add(&fixed, "first")?, add(&plugin, "survivor")?);
     drop(first);
     has_containers(tenant, &[&survivor])?;
     let (second, _) = add(&fixed, "second")?;
