@@ -22,4 +22,6 @@ pub struct Config {
     pub geneve_port: u16,
     /// VXLAN packets with reserved bits set are dropped, not only counted (RFC 7348 section 5 has them ignored).
     pub strict_vxlan: bool,
+    /// The number of established connections that conntrack holds.
+    pub connections: u32,
 }

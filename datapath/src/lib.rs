@@ -38,19 +38,20 @@ pub use self::host::status::{COUNTED_FOR, Counts, Hook, Status};
 pub use self::monitor::audits::AuditCount;
 pub use self::monitor::drops::{DropCount, reasons};
 pub use self::monitor::gateway::{GATEWAY_INTERVAL, GatewayMonitor, UplinkStatus, WantedUplink};
-pub use self::monitor::nat_gc::{NatTables, PortUse};
+pub use self::monitor::nat_gc::{NAT_LINGER, NatTables, PortUse};
 pub use self::monitor::observe::{FlowEvents, LiveTrace, Observed, Observer, Outcome, RuleMatch};
 pub use self::monitor::probe::{PROBE_INTERVAL, PathState, PathVerdict, Prober};
+pub use self::monitor::quotas::QuotaUse;
 pub use self::monitor::selftest::SelfTest;
 pub use self::port::setup::PortState;
 pub use self::sys::capture::{Capture, Captured};
 pub use self::underlay::device::Device;
 pub use self::underlay::interfaces::UnderlayMtu;
 pub use config::Config;
-pub use datapath_common::Reason;
 pub use datapath_common::punt::{
-    HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_NEW_MAC, KIND_STANDBY,
+    HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_NEW_MAC, KIND_STANDBY,
     KIND_UNRESOLVED, PUNT_COPY, PUNT_TAKE, PuntKey, PuntRule,
 };
+pub use datapath_common::{CONNECTIONS_MAX, Reason};
 pub use error::Error;
 pub use lower::Interface;

@@ -176,6 +176,7 @@ spec:
   # For floating IPs and external load balancers.
   addressPool: [203.0.113.16/28]
   #portBlockSize: 128
+  # By default an endpoint may take as many blocks as it leaves free.
   #maxPortBlocks: 32
   # Mode routed adds routedPrefixes, such as [10.0.1.0/24], and virtualAddresses, such as [203.0.113.11].
 

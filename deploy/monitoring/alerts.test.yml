@@ -86,6 +86,17 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'fabric_connections_quota_ratio{instance="a"}', values: '0.85x20' }
+      - { series: 'fabric_connections_quota_ratio{instance="b"}', values: '0.5x20' }
+    alert_rule_test:
+      - alertname: FabricConnectionTablePressure
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations: { summary: A conntrack quota is nearly full. Run fabricctl status on the node. }
+
+  - interval: 1m
+    input_series:
       - { series: 'fabric_connections_full_total{instance="a"}', values: '0x19 1' }
       - { series: 'fabric_connections_full_total{instance="b"}', values: '7x20' }
     alert_rule_test:

@@ -51,6 +51,13 @@ groups:
         annotations:
           summary: Domain {{ $labels.domain }} is not applied. Run fabricctl status on the node.
 
+      - alert: FabricConnectionTablePressure
+        expr: fabric_connections_quota_ratio >= 0.8
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: A conntrack quota is nearly full. Run fabricctl status on the node.
+
       - alert: FabricConnectionTableFull
         expr: increase(fabric_connections_full_total[5m]) > 0
         labels: { severity: warning }

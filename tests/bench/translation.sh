@@ -47,15 +47,13 @@ make_external() {
     ip -n "${server[$1]}" link set eth0 up
 }
 
-# One port block is as large as the client's range of local ports, all of which nftables can use too.
 make_translated() {
     make_external nat "$id-fab2"
     lab exec fab1 -- fabricctl apply --wait -f - >&2 <<'YAML'
 kind: Gateway
 domain: bench
 name: out
-spec: { router: core, mode: nat, nodes: [fab2], interface: ext0, nextHops: [203.0.113.1], snatAddresses: [203.0.113.10],
-        portBlockSize: 28232 }
+spec: { router: core, mode: nat, nodes: [fab2], interface: ext0, nextHops: [203.0.113.1], snatAddresses: [203.0.113.10] }
 ---
 kind: LoadBalancer
 domain: bench

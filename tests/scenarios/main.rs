@@ -40,6 +40,7 @@ const PARALLEL: &[Scenario] = &[
     ("endurance", endurance::main),
     ("upkeep", upkeep::main),
     ("continuity", services::continuity),
+    ("translation", services::translation),
     ("chains", chains::main),
     ("observe", services::observability),
     ("gateways", services::gateways),

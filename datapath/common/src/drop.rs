@@ -161,6 +161,8 @@ reasons! {
     GatewayDestination = 68, "gateway_destination";
     /// A frame to or from an appliance or mirror target that matches no step, port or steered connection.
     ChainTransit = 69, "chain_transit";
+    /// The connection has lost its backend or its external address. A TCP sender gets a reset.
+    StaleConnection = 70, "stale_connection";
 }
 
 #[cfg(test)]

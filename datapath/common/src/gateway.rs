@@ -1,8 +1,8 @@
 //! Map keys and values of gateways, and the transit format.
 //!
 //! A transit frame carries a packet with its external addresses between a gateway node and a workload's host. Its source MAC is
-//! the workload's. Its destination MAC is 0x02, a hop count and a 32-bit number: outbound the workload's VNI, inbound the
-//! [`crate::nat::backend_id`] of the inner address.
+//! the workload's. Its destination MAC is 0x02, a `FRAME_*` byte and a 32-bit number: outbound the workload's VNI, inbound the
+//! [`crate::nat::backend_id`] of the inner address or a position in a search.
 
 use crate::Address;
 
@@ -59,7 +59,7 @@ layouts! {
     HostRoute {
         /// A hash of the interface's name.
         interface: u64,
-        /// The interface; 0 if the destination is unreachable.
+        /// The interface; 0 if the destination is unreachable. For an address of this host, the interface that has it.
         ifindex: u32,
         /// MTU of the route.
         mtu: u32,
@@ -69,6 +69,18 @@ layouts! {
         first_port: u32,
         /// The host's source address.
         source: Address,
+        /// With `HOST_ROUTE_MULTIPATH`: the next hop on that interface.
+        next_hop: Address,
+    }
+
+    /// Value of `ON_LINK`, by interface and address: a machine that may be on a gateway's external segment.
+    OnLink {
+        /// Its MAC address; zero while packets go to the next hop.
+        mac: [u8; 6],
+        /// Zero.
+        zero: u16,
+        /// When a packet was last sent to it, in seconds of the coarse monotonic clock.
+        used: u32,
     }
 
     /// Key of `READINESS`. The value is the last reply's `Uplink::readiness`; user space removes what it has read.
@@ -86,6 +98,18 @@ pub const NODES_MAX: usize = 8;
 pub const TRANSIT_IN: u32 = 0xff_fffd;
 /// The reserved VNI from a workload's host to a gateway node.
 pub const TRANSIT_OUT: u32 = 0xff_fffc;
+
+/// A transit frame straight from a gateway node or from the workload's host.
+pub const FRAME_DIRECT: u8 = 0;
+/// Inbound: a workload's former host has passed the frame on.
+pub const FRAME_FORWARDED: u8 = 1;
+/// Inbound: a host returns the frame to the gateway node, because it does not know the connection. The number is the position at
+/// which the search continues.
+pub const FRAME_RETURNED: u8 = 2;
+/// Inbound: only for a host that knows the connection. The number is that host's position in the search.
+pub const FRAME_SEARCH: u8 = 3;
+/// Outbound: the packet answers a connection that its destination opened, so that may be a node.
+pub const FRAME_REPLY: u8 = 1;
 
 /// Mode `host`.
 pub const GATEWAY_HOST: u32 = 1;
@@ -109,6 +133,8 @@ pub const EXTERNAL_VIRTUAL: u32 = 5;
 pub const HOST_ROUTE_NODE: u32 = 1;
 /// The destination needs no next hop.
 pub const HOST_ROUTE_ON_LINK: u32 = 2;
+/// The route has several next hops.
+pub const HOST_ROUTE_MULTIPATH: u32 = 4;
 
 /// `Actions::exit`: out of the interface `Flow::target`, with the MAC addresses `Flow::leaves`.
 pub const EXIT_LINK: u32 = 1;
@@ -116,3 +142,5 @@ pub const EXIT_LINK: u32 = 1;
 pub const EXIT_ROUTE: u32 = 2;
 /// `Actions::exit`: received again by that interface.
 pub const EXIT_HAIRPIN: u32 = 3;
+/// `Actions::exit`: out of that interface, to `HostRoute::next_hop`. The kernel may select a next hop of another interface.
+pub const EXIT_NEXT_HOP: u32 = 4;

@@ -34,6 +34,10 @@ pub const LIMIT_PORTS: u32 = 12;
 pub const LIMIT_HEALTH: u32 = 13;
 /// `LimitKey::kind`: new drop samples, at the rate of `LIMIT_ICMP`.
 pub const LIMIT_SAMPLES: u32 = 14;
+/// `LimitKey::kind`: packets that wait for SNAT ports, at the rate of `LIMIT_SLOW`.
+pub const LIMIT_HELD: u32 = 15;
+/// `LimitKey::kind`, by domain: steps of searches for a connection's backend, at the rate of `LIMIT_SLOW`.
+pub const LIMIT_SEARCH: u32 = 16;
 
 /// A token bucket's.
 #[derive(Debug, Clone, Copy)]
@@ -70,22 +74,50 @@ const fn rate(second: u64, burst: u64) -> Rate {
 
 /// `Connection::endpoint` of those that came faster than their opener's fair rate, or are closed.
 pub const CROWD: u32 = u32::MAX;
-/// How many connections `CONNECTIONS` holds. No domain has more of them than are free besides [`CONNECTIONS_RESERVE`],
-/// unless these are fewer than [`CONNECTIONS_FLOOR`].
+/// The default [`Capacity`].
 pub const CONNECTIONS_MAX: u32 = 262_144;
-/// Room that is left to domains with few connections, however many want all.
-pub const CONNECTIONS_RESERVE: u32 = 65_536;
-/// Connections that a domain may have of that room.
+/// The entries that are reserved for domains with few connections, at the default capacity.
+pub const CONNECTIONS_RESERVE: u32 = CONNECTIONS_MAX / 4;
+/// The connections that a domain may take from the reserve.
 pub const CONNECTIONS_FLOOR: u32 = 1024;
-/// Whether a domain that has `held` connections may have one more where there is room for `free`.
-#[must_use]
-#[inline(always)]
-pub const fn shares(held: u64, free: u64) -> bool {
-    held.saturating_add(CONNECTIONS_RESERVE as u64) < free || held < CONNECTIONS_FLOOR as u64 && free > 0
+/// [`Capacity::per_endpoint`] at the default capacity.
+pub const ESTABLISHED_MAX: u32 = CONNECTIONS_MAX / 4;
+/// A UDP exchange with a single answer may use only this fraction of the quotas, so that finished queries displace nothing.
+pub const EXCHANGE_FRACTION: u64 = 8;
+
+/// The number of established connections that `CONNECTIONS` takes. All quotas derive from it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Capacity(pub u32);
+
+impl Capacity {
+    /// The connections that an endpoint may open. As many may be opened to it.
+    #[must_use]
+    #[inline(always)]
+    pub const fn per_endpoint(self) -> u64 {
+        self.0 as u64 / 4
+    }
+
+    /// Whether a domain that holds `held` connections may have another while `free` entries remain. It must leave as many
+    /// as it holds, and a quarter of the table.
+    #[must_use]
+    #[inline(always)]
+    pub const fn admits(self, held: u64, free: u64) -> bool {
+        held.saturating_add(self.0 as u64 / 4) < free || held < CONNECTIONS_FLOOR as u64 && free > 0
+    }
+
+    /// The most connections that a domain can reach while the other domains hold `others`.
+    #[must_use]
+    pub fn per_domain(self, others: u64) -> u64 {
+        let left = u64::from(self.0).saturating_sub(others);
+        (left.saturating_sub(u64::from(self.0) / 4) / 2).max(left.min(CONNECTIONS_FLOOR.into()))
+    }
 }
-/// Connections that an endpoint opened and that stand in `CONNECTIONS`, at most; and those that other hosts' workloads
-/// opened to it.
-pub const ESTABLISHED_MAX: u32 = 65_536;
+
+/// [`Capacity::admits`] at the default capacity.
+#[must_use]
+pub const fn shares(held: u64, free: u64) -> bool {
+    Capacity(CONNECTIONS_MAX).admits(held, free)
+}
 
 /// Of `LimitKey::endpoint`: not an endpoint's number, but a station's of another host ([`remote_station`]). Of
 /// `Connection::endpoint` and keys of `ESTABLISHED`: what other hosts' workloads opened to the endpoint.

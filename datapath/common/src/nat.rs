@@ -4,7 +4,7 @@
 //! tuple: the source as it arrived and the destination as it leaves.
 
 use crate::entropy::Entropy;
-use crate::{Address, ConnectionKey};
+use crate::{Address, ConnectionKey, StationKey};
 
 layouts! {
     /// Value of `TRANSLATIONS` and `NAT_HALF_OPEN`. The key is the tuple as it arrives, with domain 0 for replies to a host's own
@@ -20,7 +20,7 @@ layouts! {
         vni: u32,
         /// `TRANSLATION_*`.
         flags: u32,
-        /// Creation time, in seconds of the coarse monotonic clock.
+        /// When it was created, or became dead or orphaned, in seconds of the coarse monotonic clock.
         created: u32,
     }
 
@@ -34,17 +34,57 @@ layouts! {
         seen: u32,
     }
 
-    /// Key of `SERVICES`, `BACKENDS`, `FLOATING` and `PORT_OWNERS`.
+    /// Value of `STATION_CHOICES`, by a connection's inbound tuple: the station whose packets a gateway node saw last.
+    StationChoice {
+        /// All zero after a search that found no backend.
+        station: StationKey,
+        /// The time of the last packet or failed search, in milliseconds of the coarse monotonic clock.
+        seen: u32,
+        /// Failed searches. From [`SEARCH_FAILURES`] on, the connection is reset.
+        failures: u32,
+        /// 1 once the backend has closed the connection or the client was reset.
+        closed: u32,
+    }
+
+    /// Key of `TIME_WAIT`: an SNAT connection as its server sees it.
+    TimeWaitKey {
+        /// A hash of both addresses.
+        addresses: u32,
+        /// Source port << 16 | destination port.
+        ports: u32,
+    }
+
+    /// Value of `TIME_WAIT`: the client's FIN, which the server may remember.
+    TcpMark {
+        /// Milliseconds of the coarse monotonic clock.
+        time: u32,
+        /// The sequence number.
+        sequence: u32,
+        /// The timestamp option's value, or 0.
+        timestamp: u32,
+    }
+
+    /// Value of `HOST_SHARES`, by domain: its part of the ports of mode `host`.
+    HostShare {
+        /// The lowest port for masquerading.
+        first_port: u32,
+        /// The slice that only this domain uses.
+        slice: u32,
+        /// The number of such slices. They lie at the top of the range, and the ports below them are common.
+        slices: u32,
+    }
+
+    /// Key of `SERVICES`, `BACKENDS`, `FLOATING`, `PORT_OWNERS` and `SEARCH_HOSTS`.
     NatKey {
         /// Domain.
         domain: u32,
-        /// Protocol << 16 | port; the [`backend_id`]; 0; the block's first port.
+        /// Protocol << 16 | port; the [`backend_id`]; 0; the block's first port; the position.
         number: u32,
-        /// The service address; zero; the inner address; the SNAT address.
+        /// The service address; zero; the inner address; the SNAT address; zero.
         address: Address,
     }
 
-    /// Key of `PORT_BLOCKS`, and with index 0 of `PORT_PRESSURE`.
+    /// Key of `PORT_BLOCKS`, and with index 0 of `PORT_PRESSURE` and `PORT_HOLD`.
     BlockKey {
         /// Domain.
         domain: u32,
@@ -72,7 +112,7 @@ layouts! {
     Service {
         /// Its pool in `POOLS`; 0 without backends.
         pool: u64,
-        /// The pool before the last change, or 0.
+        /// Unused; 0.
         previous: u64,
         /// The router that internal clients send to.
         router_mac: [u8; 6],
@@ -101,9 +141,23 @@ pub const TRANSLATION_INBOUND: u32 = 2;
 pub const TRANSLATION_SERVICE: u32 = 4;
 /// The connection occupies an SNAT port.
 pub const TRANSLATION_SNAT: u32 = 8;
+/// The connection uses a floating IP.
+pub const TRANSLATION_FLOATING: u32 = 16;
+/// The TCP connection has lost its backend or external address, and is reset at its next segment.
+pub const TRANSLATION_DEAD: u32 = 32;
+/// The UDP flow has got another translation. This entry still translates replies for [`TRANSLATION_GRACE`].
+pub const TRANSLATION_ORPHAN: u32 = 64;
+/// A TFTP transfer, which has the translation of its request with another server port.
+pub const TRANSLATION_TFTP: u32 = 128;
+/// The conntrack domain of the host's own connections.
+pub const HOST_DOMAIN: u32 = (1 << 30) - 1;
+/// Failed searches after which a connection counts as lost. One may fail while an endpoint migrates.
+pub const SEARCH_FAILURES: u32 = 2;
 /// Seconds for which a new entry is kept while its opposite entry or its connection is still missing.
 pub const TRANSLATION_GRACE: u32 = 2;
 
+/// Milliseconds for which a server may hold a connection in TIME-WAIT.
+pub const TIME_WAIT_LENGTH: u32 = 70_000;
 /// The lowest port that translation assigns.
 pub const FIRST_PORT: u32 = 1024;
 /// Value of `PORT_PRESSURE`: a free port was hard to find.
@@ -138,6 +192,28 @@ impl ConnectionKey {
 #[must_use]
 pub const fn backend_id(address: [u32; 4]) -> u32 {
     Entropy::of(false, address, [0; 4], 0).hash()
+}
+
+impl TcpMark {
+    /// Whether a server that holds this FIN's connection in TIME-WAIT accepts the SYN (RFC 6191). The margins cover the FIN's
+    /// payload and the segments after it.
+    #[inline(always)]
+    #[must_use]
+    pub const fn permits(&self, syn: &Self) -> bool {
+        const MARGIN: u32 = 1 << 17;
+        const HALF: u32 = 1 << 31;
+        syn.sequence.wrapping_sub(self.sequence).wrapping_sub(MARGIN) < HALF - 2 * MARGIN
+            && (self.timestamp == 0 || syn.timestamp == 0 || syn.timestamp.wrapping_sub(self.timestamp) < HALF - MARGIN)
+    }
+}
+
+impl HostShare {
+    /// Ports per slice. The slices take at most half of the range.
+    #[inline(always)]
+    #[must_use]
+    pub fn slice_size(&self) -> u32 {
+        (((1 << 16) - self.first_port) / 2 / self.slices.max(1)).min(256)
+    }
 }
 
 /// The Maglev slot of a client's address and port.

@@ -1,4 +1,5 @@
-//! The programs and their places: ours in the program array `PROGRAMS`, functions of domains in `CHAIN`.
+//! The programs and their slots: the hooks in the permanent array `PROGRAMS`, the pipeline stages in `STAGES`, which each load
+//! creates for itself, and the functions of domains in `CHAIN`.
 
 /// Slots of the program array `PROGRAMS` that the stubs call.
 pub const SLOT_FROM_ENDPOINT: u32 = 0;
@@ -18,7 +19,7 @@ pub const SLOT_FLOOD: u32 = 6;
 pub const SLOT_TO_DEVICE: u32 = 7;
 /// What an external interface receives.
 pub const SLOT_FROM_OUTSIDE: u32 = 8;
-/// Pipeline stage: gateway steering, DNAT and SNAT.
+/// Pipeline stage: packets from outside, and transit frames.
 pub const SLOT_TRANSLATE: u32 = 9;
 /// Output of flows with `FLOW_EDGE`.
 pub const SLOT_EMIT: u32 = 10;
@@ -34,8 +35,18 @@ pub const SLOT_FROM_DEVICE: u32 = 14;
 pub const SLOT_INGRESS: u32 = 15;
 /// Runs one leg of a chain.
 pub const SLOT_STEPS: u32 = 16;
+/// Pipeline stage: translation lookup and DNAT, before routing.
+pub const SLOT_DNAT: u32 = 17;
 /// Carries packets to and from appliances and mirror targets.
 pub const SLOT_DETOUR: u32 = 18;
+/// Pipeline stage: SNAT, after the policy.
+pub const SLOT_SNAT: u32 = 19;
+/// Answers a TCP segment with a RST.
+pub const SLOT_RESET: u32 = 20;
+/// Tracks the host's own connections that use the ports of mode `host`.
+pub const SLOT_HOST_NAT: u32 = 21;
+/// What an external interface sends. Releases up to 0.2 leave only this slot of `PROGRAMS` and slot 30 unused.
+pub const SLOT_TO_OUTSIDE: u32 = 24;
 /// Alias of [`SLOT_CHAIN`].
 pub const SLOT_CHAIN_FLOOD: u32 = SLOT_CHAIN;
 /// Alias of [`SLOT_CHAIN`].
@@ -44,12 +55,34 @@ pub const SLOT_CHAIN_ENDPOINT: u32 = SLOT_CHAIN;
 pub const SLOT_CHAIN_UNDERLAY: u32 = SLOT_CHAIN;
 /// Alias of [`SLOT_SLOW_UNDERLAY`].
 pub const SLOT_SLOW_DEVICE: u32 = SLOT_SLOW_UNDERLAY;
-/// How many slots a bank has. The first bank's are those that the stubs call; all other programs of a load stand in the
-/// bank that the load before did not use, so that no program ever calls one of another load.
+/// Half the size of `PROGRAMS`. Releases up to 0.2 keep their stages in its two halves.
 pub const SLOTS: u32 = 16;
+/// The size of `STAGES`.
+pub const STAGE_SLOTS: u32 = 64;
 
-/// A program's index in `PROGRAMS`. That map stays pinned across upgrades and cannot grow, so slots beyond a bank borrow the
-/// second bank's places of the stubs' programs, which are never used.
+/// Whether a stub calls the slot, which is then one of `PROGRAMS`.
+#[must_use]
+pub const fn is_hook(slot: u32) -> bool {
+    matches!(
+        slot,
+        SLOT_FROM_ENDPOINT
+            | SLOT_TO_ENDPOINT
+            | SLOT_FROM_UNDERLAY
+            | SLOT_FROM_DEVICE
+            | SLOT_TO_DEVICE
+            | SLOT_FROM_OUTSIDE
+            | SLOT_TO_OUTSIDE
+    )
+}
+
+/// The name of the array that holds the slot.
+#[must_use]
+pub const fn program_array(slot: u32) -> &'static str {
+    if is_hook(slot) { "PROGRAMS" } else { "STAGES" }
+}
+
+/// A stage's index in `PROGRAMS` in releases up to 0.2.
+#[deprecated = "the stages are in `STAGES`, at their slots"]
 #[must_use]
 #[inline(always)]
 pub const fn banked(bank: u32, slot: u32) -> u32 {
@@ -60,8 +93,8 @@ pub const fn banked(bank: u32, slot: u32) -> u32 {
     }
 }
 
-/// The program of each slot that is in use. In the order of filling: who is called comes first.
-pub const SLOT_PROGRAMS: [(u32, &str); 18] = [
+/// The program of each slot that is in use.
+pub const SLOT_PROGRAMS: [(u32, &str); 23] = [
     (SLOT_ROUTER, "router"),
     (SLOT_FLOOD, "flood"),
     (SLOT_EMIT, "emit"),
@@ -70,7 +103,11 @@ pub const SLOT_PROGRAMS: [(u32, &str); 18] = [
     (SLOT_COMMIT, "commit"),
     (SLOT_CHAIN, "chain"),
     (SLOT_FORWARD, "forward"),
-    (SLOT_TRANSLATE, "translate"),
+    (SLOT_TRANSLATE, "steer"),
+    (SLOT_DNAT, "dnat"),
+    (SLOT_SNAT, "snat"),
+    (SLOT_RESET, "reset"),
+    (SLOT_HOST_NAT, "host_nat"),
     (SLOT_INGRESS, "ingress"),
     (SLOT_SLOW_ENDPOINT, "egress"),
     (SLOT_SLOW_UNDERLAY, "vtep"),
@@ -80,6 +117,7 @@ pub const SLOT_PROGRAMS: [(u32, &str); 18] = [
     (SLOT_FROM_DEVICE, "from_device"),
     (SLOT_TO_DEVICE, "to_device"),
     (SLOT_FROM_OUTSIDE, "from_outside"),
+    (SLOT_TO_OUTSIDE, "to_outside"),
 ];
 
 /// Slots of `CHAIN`.

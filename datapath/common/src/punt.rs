@@ -66,6 +66,8 @@ pub const KIND_ANNOUNCEMENT: u32 = KIND_DHCP + 4;
 pub const KIND_UNRESOLVED: u32 = KIND_DHCP + 5;
 /// `PuntHeader::kind`: a reply to a health check.
 pub const KIND_HEALTH: u32 = KIND_DHCP + 6;
+/// `PuntHeader::kind`: a connection's first packet, which waits for more SNAT ports.
+pub const KIND_HELD: u32 = KIND_DHCP + 7;
 /// The lowest source port of health checks.
 pub const HEALTH_FIRST_PORT: u16 = 32_768;
 

@@ -12,7 +12,6 @@ use std::process::ExitCode;
 use aya::EbpfLoader;
 use aya::programs::{ProgramError, SchedClassifier};
 use datapath::object::{self, OBJECT};
-use datapath_common::SLOTS;
 
 /// Most instructions that the verifier may look at.
 const MOST: u32 = 400_000;
@@ -40,21 +39,19 @@ fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
     let file = std::env::args_os().nth(1).map(std::fs::read).transpose()?;
     let object = file.as_deref().unwrap_or(OBJECT);
     let stacks = stack::depths(object)?;
-    // Both are loaded, whatever the first one says.
-    let fit = [0, SLOTS].map(|bank| all_fit(object, &stacks, bank));
-    if fit == [true; 2] {
+    if all_fit(object, &stacks) {
         Ok(ExitCode::SUCCESS)
     } else {
         Ok(ExitCode::FAILURE)
     }
 }
 
-/// Whether every program that calls the others in this bank is fit; says so of each.
-fn all_fit(object: &[u8], stacks: &BTreeMap<String, u32>, bank: u32) -> bool {
-    let mut ebpf = match EbpfLoader::new().override_global("BANK", &bank, true).load(object) {
+/// Whether every program is fit; says so of each.
+fn all_fit(object: &[u8], stacks: &BTreeMap<String, u32>) -> bool {
+    let mut ebpf = match EbpfLoader::new().load(object) {
         Ok(ebpf) => ebpf,
         Err(error) => {
-            eprintln!("bank {bank}: the object does not load: {error:?}");
+            eprintln!("the object does not load: {error:?}");
             return false;
         }
     };
@@ -67,11 +64,11 @@ fn all_fit(object: &[u8], stacks: &BTreeMap<String, u32>, bank: u32) -> bool {
             .and_then(|program| verify(program, stack))
         {
             Ok((verified, translated, jited)) => println!(
-                "{{\"program\":\"{name}\",\"bank\":{bank},\"verified_insns\":{verified},\"stack\":{stack},\"translated\":{translated},\"jited\":{jited}}}"
+                "{{\"program\":\"{name}\",\"verified_insns\":{verified},\"stack\":{stack},\"translated\":{translated},\"jited\":{jited}}}"
             ),
             Err(error) => {
                 fit = false;
-                eprintln!("bank {bank}: {name}: {error}{}", log(&error));
+                eprintln!("{name}: {error}{}", log(&error));
             }
         }
     }

@@ -29,6 +29,8 @@ pub(crate) enum Hook {
     ToDevice,
     /// External interface of a gateway, ingress.
     FromOutside,
+    /// External interface of a gateway, egress.
+    ToOutside,
 }
 
 /// How a stub is attached.
@@ -41,8 +43,9 @@ pub(crate) enum Mechanism {
 }
 
 impl Hook {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::FromOutside,
+        Self::ToOutside,
         Self::FromEndpoint,
         Self::ToEndpoint,
         Self::FromUnderlay,
@@ -64,6 +67,7 @@ impl Hook {
             Self::FromDevice => "from_device",
             Self::ToDevice => "to_device",
             Self::FromOutside => "from_outside",
+            Self::ToOutside => "to_outside",
         }
     }
 
@@ -76,13 +80,14 @@ impl Hook {
             Self::FromDevice => "stub_from_device",
             Self::ToDevice => "stub_to_device",
             Self::FromOutside => "stub_from_outside",
+            Self::ToOutside => "stub_to_outside",
         }
     }
 
     pub(crate) fn direction(self) -> TcAttachType {
         match self {
             Self::FromEndpoint | Self::FromUnderlay | Self::FromDevice | Self::FromOutside => TcAttachType::Ingress,
-            Self::ToEndpoint | Self::ToDevice => TcAttachType::Egress,
+            Self::ToEndpoint | Self::ToDevice | Self::ToOutside => TcAttachType::Egress,
         }
     }
 }
@@ -313,7 +318,7 @@ mod tests {
             geneve_port: 6081,
             strict_vxlan: false,
         };
-        let Loaded { maps, ebpf, .. } = load(pins, &kernel, local).expect("it loads");
+        let Loaded { maps, ebpf } = load(pins, &kernel, local, datapath_common::Capacity(1024)).expect("it loads");
         let mut stubs = Stubs {
             ebpf,
             node,

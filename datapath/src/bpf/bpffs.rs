@@ -7,6 +7,7 @@
 //!                          /state/CONNECTIONS …    what outlives a build: what stubs call, functions, connections,
 //!                                                  counters, names
 //!                          /former/CONNECTIONS …   the same of a build that gave it other sizes, while it is carried over
+//!                          /stages/<map id>        the pipeline stages of the active load
 //!                          /hooks/<ifindex>-<program>-<mechanism>     an attachment: a tcx link, or the program where
 //!                                                  the kernel has only clsact
 //!                          /qdiscs/<ifindex>/      a clsact qdisc of ours is on this interface
@@ -28,7 +29,7 @@ use crate::error::Error;
 use crate::table::registry::persistent;
 
 /// Version of the tables' layouts in `datapath_common`; raised when existing entries would change size or meaning.
-pub(crate) const LAYOUT: u32 = 6;
+pub(crate) const LAYOUT: u32 = 7;
 /// First letter of the folders of tables.
 const TABLES: char = 'v';
 
@@ -68,6 +69,10 @@ impl Pins {
         self.node.join("former")
     }
 
+    pub(crate) fn stages(&self) -> PathBuf {
+        self.node.join("stages")
+    }
+
     pub(crate) fn hooks(&self) -> PathBuf {
         self.node.join("hooks")
     }
@@ -92,7 +97,7 @@ impl Pins {
 
     /// Makes the folders.
     pub(crate) fn create(&self) -> Result<(), Error> {
-        for path in [self.tables(), self.state(), self.hooks(), self.qdiscs()] {
+        for path in [self.tables(), self.state(), self.stages(), self.hooks(), self.qdiscs()] {
             fs::create_dir_all(&path).map_err(Error::file("make the folder", path))?;
         }
         Ok(())

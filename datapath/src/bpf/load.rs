@@ -2,44 +2,50 @@
 
 use std::fs;
 use std::io::Read as _;
+use std::path::PathBuf;
 
+use aya::maps::{MapData, ProgramArray};
 use aya::programs::SchedClassifier;
 use aya::{Ebpf, EbpfLoader};
-use datapath_common::{KERNEL_SHARED_GENEVE, KERNEL_SHARED_VXLAN, KERNEL_STRICT, SLOT_PROGRAMS, Settings, banked};
+use datapath_common::{
+    Capacity, KERNEL_SHARED_GENEVE, KERNEL_SHARED_VXLAN, KERNEL_STRICT, SLOT_PROGRAMS, SLOTS, Settings, is_hook,
+    program_array,
+};
 
 use super::attach::Hook;
-use super::bpffs::Pins;
+use super::bpffs::{Pins, entries};
 use super::features::Kernel;
 use super::lru;
 use super::maps::{self, Maps};
 use super::object::{self, OBJECT};
 use crate::error::Error;
 use crate::lower::Local;
+use crate::sys::grace;
 use crate::table::tables::address;
 
 /// What was loaded: the maps, and the object, whose stubs are ready to be attached.
 pub(crate) struct Loaded {
     pub(crate) maps: Maps,
     pub(crate) ebpf: Ebpf,
-    /// First slot of the bank in which the programs call each other.
-    pub(crate) bank: u32,
 }
 
-/// Loads the object onto the pinned maps (which it makes if they are not there), writes the settings, and puts the
-/// programs that others call into the bank that is not in force. No packet meets them before [`enter`].
-pub(crate) fn load(pins: &Pins, kernel: &Kernel, local: Local) -> Result<Loaded, Error> {
+/// Loads the object onto the pinned maps, creating those that are missing, writes the settings, and fills this load's array of
+/// stages. No packet reaches the programs before [`enter`].
+pub(crate) fn load(pins: &Pins, kernel: &Kernel, local: Local, capacity: Capacity) -> Result<Loaded, Error> {
     pins.create()?;
-    let bank = maps::spare_bank(pins)?;
     let enlarged = lru::enlarged(aya::util::nr_cpus().unwrap_or(1));
     let mut loader = EbpfLoader::new();
     for (name, size) in &enlarged {
         loader.map_max_entries(name, *size);
     }
+    for (name, size) in maps::sized_by(capacity) {
+        loader.map_max_entries(name, size);
+    }
     let pinned: Vec<_> = maps::of_object(pins).collect();
     for (name, path) in &pinned {
         loader.map_pin_path(name, path);
     }
-    loader.override_global("BANK", &bank, true);
+    loader.override_global("CAPACITY", &capacity.0, true);
     let mut ebpf = loader.load(OBJECT)?;
     for hook in Hook::ALL {
         load_program(&mut ebpf, hook.stub())?;
@@ -49,44 +55,60 @@ pub(crate) fn load(pins: &Pins, kernel: &Kernel, local: Local) -> Result<Loaded,
     }
     let mut maps = Maps::of(&ebpf, pins)?;
     write_settings(&mut maps, kernel, local)?;
-    for (slot, program) in SLOT_PROGRAMS.into_iter().filter(|(_, name)| !is_entry(name)) {
-        fill_slot(&ebpf, &mut maps, banked(bank, slot), program)?;
+    for (slot, program) in SLOT_PROGRAMS.into_iter().filter(|(slot, _)| !is_hook(*slot)) {
+        fill_slot(&ebpf, slot, program)?;
     }
-    Ok(Loaded { maps, ebpf, bank })
+    Ok(Loaded { maps, ebpf })
 }
 
-/// Lets all stubs, attached by whatever load, run the programs of this one from one map update a hook on.
-pub(crate) fn enter(ebpf: &Ebpf, maps: &mut Maps, bank: u32) -> Result<(), Error> {
-    for (slot, program) in SLOT_PROGRAMS.into_iter().filter(|(_, name)| is_entry(name)) {
-        fill_slot(ebpf, maps, slot, program)?;
+/// Switches all stubs to this load's programs, with one map update per hook, and releases the stages of earlier loads.
+pub(crate) fn enter(ebpf: &Ebpf, pins: &Pins) -> Result<(), Error> {
+    let own = pin_stages(ebpf, pins)?;
+    for (slot, program) in SLOT_PROGRAMS.into_iter().filter(|(slot, _)| is_hook(*slot)) {
+        fill_slot(ebpf, slot, program)?;
     }
-    maps.set_bank(bank)
+    grace::wait();
+    for pin in entries(&pins.stages())?.into_iter().filter(|pin| *pin != own) {
+        fs::remove_file(&pin).map_err(Error::file("remove the pin", pin))?;
+    }
+    let mut programs: ProgramArray<MapData> = maps::shared(ebpf, "PROGRAMS")?;
+    for slot in (0..2 * SLOTS).filter(|slot| !is_hook(*slot)) {
+        maps::absent_is_fine(programs.clear_index(&slot)).map_err(Error::map("write", "PROGRAMS"))?;
+    }
+    Ok(())
 }
 
-/// Puts the programs of this load back that somebody took out of their slots, those that stubs call where this load is in
-/// force; whether there were some.
-pub(crate) fn mend(ebpf: &Ebpf, maps: &mut Maps, bank: u32, is_in_force: bool) -> Result<bool, Error> {
+/// The kernel empties a program array that has neither a pin nor a descriptor.
+fn pin_stages(ebpf: &Ebpf, pins: &Pins) -> Result<PathBuf, Error> {
+    let path = pins.stages().join(maps::id(ebpf, "STAGES")?.to_string());
+    if !path.exists() {
+        pins.create()?;
+        let stages = ebpf.map("STAGES").ok_or(Error::Part("STAGES"))?;
+        stages.pin(&path).map_err(Error::pin(&path))?;
+    }
+    Ok(path)
+}
+
+/// Restores this load's programs that another process took out of their slots, and returns whether there were any. The hooks
+/// count only if the load `is_active`.
+pub(crate) fn mend(ebpf: &Ebpf, pins: &Pins, is_active: bool) -> Result<bool, Error> {
     let mut mended = false;
-    for (slot, name) in SLOT_PROGRAMS {
-        let slot = match is_entry(name) {
-            true if is_in_force => slot,
-            true => continue,
-            false => banked(bank, slot),
-        };
+    if is_active {
+        pin_stages(ebpf, pins)?;
+    }
+    for (slot, name) in SLOT_PROGRAMS
+        .into_iter()
+        .filter(|(slot, _)| is_active || !is_hook(*slot))
+    {
         let program = ebpf.program(name).ok_or(Error::Part(name))?;
         let program: &SchedClassifier = program.try_into().map_err(Error::program("load", name))?;
         let id = program.info().map_err(Error::program("look at", name))?.id();
-        if maps.entered.get(&slot)? != Some(id) {
-            fill_slot(ebpf, maps, slot, name)?;
+        if maps::elements(ebpf, program_array(slot))?.get(&slot)? != Some(id) {
+            fill_slot(ebpf, slot, name)?;
             mended = true;
         }
     }
     Ok(mended)
-}
-
-/// Whether a stub calls it.
-fn is_entry(program: &str) -> bool {
-    Hook::ALL.into_iter().any(|hook| hook.program() == program)
 }
 
 pub(crate) fn load_program(ebpf: &mut Ebpf, name: &'static str) -> Result<(), Error> {
@@ -95,11 +117,12 @@ pub(crate) fn load_program(ebpf: &mut Ebpf, name: &'static str) -> Result<(), Er
     object::load(program).map_err(Error::program("load", name))
 }
 
-fn fill_slot(ebpf: &Ebpf, maps: &mut Maps, slot: u32, name: &'static str) -> Result<(), Error> {
+fn fill_slot(ebpf: &Ebpf, slot: u32, name: &'static str) -> Result<(), Error> {
     let program = ebpf.program(name).ok_or(Error::Part(name))?;
     let program: &SchedClassifier = program.try_into().map_err(Error::program("load", name))?;
     let fd = program.fd().map_err(Error::program("load", name))?;
-    maps.programs.set(slot, fd, 0).map_err(Error::map("write", "PROGRAMS"))
+    let mut array: ProgramArray<MapData> = maps::shared(ebpf, program_array(slot))?;
+    array.set(slot, fd, 0).map_err(Error::map("write", program_array(slot)))
 }
 
 /// The mark stays as long as the pins do, so that packets in flight over a restart are known; and the tunnel devices,

@@ -55,21 +55,6 @@ pub struct ServiceSender {
     drops: ServiceDrops,
 }
 
-pub(crate) fn open(ebpf: &Ebpf, mark: u32, drops: ServiceDrops) -> Result<(ServiceReceiver, ServiceSender), Error> {
-    let ring = punt::ring(ebpf)?;
-    // SAFETY: the ring owns its descriptor, and nothing replaces the ring.
-    let ring = unsafe { AsyncFd::register_with_interest(ring, Interest::READABLE) };
-    let ring = ring.map_err(|error| Error::file("poll", "the punt ring")(error.into()))?;
-    let marked = |mark| packet_socket(mark).map_err(Error::file("open", "a packet socket"));
-    let sender = ServiceSender {
-        deliver: marked(mark)?,
-        replay: marked(replay_mark(mark))?,
-        ports: Elements::of("PORTS", ebpf.map("PORTS").ok_or(Error::Part("PORTS"))?)?,
-        drops,
-    };
-    Ok((ServiceReceiver(ring), sender))
-}
-
 pub(crate) fn packet_socket(mark: u32) -> io::Result<OwnedFd> {
     let socket = socket(
         AddressFamily::Packet,
@@ -83,6 +68,14 @@ pub(crate) fn packet_socket(mark: u32) -> io::Result<OwnedFd> {
 }
 
 impl ServiceReceiver {
+    pub(crate) fn open(ebpf: &Ebpf) -> Result<Self, Error> {
+        let ring = punt::ring(ebpf)?;
+        // SAFETY: the ring owns its descriptor, and nothing replaces the ring.
+        let ring = unsafe { AsyncFd::register_with_interest(ring, Interest::READABLE) };
+        ring.map(Self)
+            .map_err(|error| Error::file("poll", "the punt ring")(error.into()))
+    }
+
     /// The next frame, if one is waiting.
     pub fn try_receive(&mut self) -> Option<Punted> {
         punt::next(self.0.get_mut())
@@ -107,6 +100,33 @@ impl fmt::Debug for ServiceReceiver {
 }
 
 impl ServiceSender {
+    pub(crate) fn open(ebpf: &Ebpf, mark: u32, drops: ServiceDrops) -> Result<Self, Error> {
+        let marked = |mark| packet_socket(mark).map_err(Error::file("open", "a packet socket"));
+        Ok(Self {
+            deliver: marked(mark)?,
+            replay: marked(replay_mark(mark))?,
+            ports: Elements::of("PORTS", ebpf.map("PORTS").ok_or(Error::Part("PORTS"))?)?,
+            drops,
+        })
+    }
+
+    /// The programmed ports, by endpoint.
+    pub(crate) fn ports(&self) -> Result<BTreeMap<u32, PortId>, Error> {
+        let ports = self.ports.read_all()?.into_iter();
+        Ok(ports
+            .map(|(ifindex, Port { domain, endpoint, .. })| {
+                (
+                    endpoint,
+                    PortId {
+                        domain,
+                        endpoint,
+                        ifindex,
+                    },
+                )
+            })
+            .collect())
+    }
+
     /// Sends a frame to a port's workload.
     pub fn send(&self, port: PortId, frame: &[u8]) {
         self.transmit(&self.deliver, port, frame);

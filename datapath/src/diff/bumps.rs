@@ -81,6 +81,8 @@ fn concerned(key: &Key, tables: &Tables, covering: &Covering<'_>, slots: &mut BT
         | Key::PortOwner(_)
         | Key::Service(_)
         | Key::Backend(_)
+        | Key::SearchHost(_)
+        | Key::HostShare(_)
         | Key::HostRoute(_) => {}
     }
 }

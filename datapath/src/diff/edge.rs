@@ -23,6 +23,7 @@ pub(crate) fn diff(installed: &Tables, wanted: &Tables, domains: impl IntoIterat
         };
     }
     tables!(backends Backend, services Service, port_owners PortOwner, port_blocks PortBlock);
+    tables!(search_hosts SearchHost, host_shares HostShare);
     // The tables above affect only new connections.
     let uncached = operations.len();
     tables!(host_routes HostRoute, gateways Gateway, externals External, floating Floating);
@@ -46,6 +47,7 @@ impl Tables {
             port_owners: of(&self.port_owners, domain),
             services: of(&self.services, domain),
             backends: of(&self.backends, domain),
+            search_hosts: of(&self.search_hosts, domain),
             ..Self::default()
         };
         own.gateways
@@ -59,7 +61,7 @@ impl Tables {
 
     /// The pools that services refer to.
     pub(crate) fn pools(&self) -> BTreeSet<u64> {
-        self.services.values().flat_map(|it| [it.pool, it.previous]).collect()
+        self.services.values().map(|it| it.pool).collect()
     }
 
     /// The domains that have a gateway.

@@ -6,7 +6,6 @@
 
 mod check;
 mod error;
-mod grace;
 mod instance;
 mod instructions;
 mod layout;
@@ -31,6 +30,7 @@ use self::placed::Placed;
 use self::slots::Chains;
 use crate::bpf::maps::state::MapState;
 use crate::error::Error;
+use crate::sys::grace;
 use crate::table::ids::Name;
 use crate::table::registry::{Entry, Operation, Tables};
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use datapath_common::Capacity;
 use datapath_common::punt::PUNT_INTERFACE;
 use membership::id::NodeId;
 use overlay::fact::Binding;
@@ -24,7 +25,7 @@ use crate::bpf::maps::set_others_aside;
 use crate::bpf::maps::state::MapState;
 use crate::bpf::punt::Punts;
 use crate::bpf::rcu_expedite::Hurry;
-use crate::bpf::service::{self, PortId, ServiceDrops, ServiceReceiver, ServiceSender};
+use crate::bpf::service::{PortId, ServiceDrops, ServiceReceiver, ServiceSender};
 use crate::config::Config;
 use crate::diff::diff;
 use crate::error::Error;
@@ -34,6 +35,7 @@ use crate::lower::Local;
 use crate::monitor::audits::AuditCount;
 use crate::monitor::drops::{self, DropCount};
 use crate::monitor::poll::Monitors;
+use crate::monitor::quotas;
 use crate::port::binding::{Surroundings, Waiting};
 use crate::port::setup::Ports;
 use crate::sys::events::{LINKS, NEIGHBOURS, ROUTES};
@@ -48,6 +50,7 @@ pub struct Datapath {
     pub(crate) node: NodeId,
     pub(crate) local: Local,
     kernel: Kernel,
+    pub(crate) capacity: Capacity,
     pub(crate) stubs: Stubs,
     pub(crate) state: MapState,
     /// The hitless upgrade from another build.
@@ -80,7 +83,8 @@ impl Datapath {
         }
         let pins = Pins::new(&config.bpffs, config.node);
         Hurry::end_former(&pins);
-        set_others_aside(&pins)?;
+        let capacity = Capacity(config.connections);
+        set_others_aside(&pins, capacity)?;
         let local = Local {
             ipv4: config.ipv4,
             ipv6: config.ipv6,
@@ -88,8 +92,8 @@ impl Datapath {
             geneve_port: config.geneve_port,
             strict_vxlan: config.strict_vxlan,
         };
-        let Loaded { maps, ebpf, bank } = load(&pins, &kernel, local)?;
-        let succession = Succession::begin(&pins, bank)?;
+        let Loaded { maps, ebpf } = load(&pins, &kernel, local, capacity)?;
+        let succession = Succession::begin(&pins)?;
         let mut datapath = Self {
             node: config.node,
             local,
@@ -103,6 +107,7 @@ impl Datapath {
                 attached: BTreeSet::new(),
             },
             kernel,
+            capacity,
             state: MapState::read(maps)?,
             succession,
             functions: Functions::default(),
@@ -229,8 +234,12 @@ impl Datapath {
 
     /// Opens the channel for DHCP, DNS, migration and learning. It reads the same ring as [`Self::punts`], so use only one.
     pub fn services(&self) -> Result<(ServiceReceiver, ServiceSender), Error> {
+        Ok((ServiceReceiver::open(&self.stubs.ebpf)?, self.service_sender()?))
+    }
+
+    pub(crate) fn service_sender(&self) -> Result<ServiceSender, Error> {
         let settings = self.state.maps.settings()?.ok_or(Error::Part("SETTINGS"))?;
-        service::open(&self.stubs.ebpf, settings.mark, self.service_drops.clone())
+        ServiceSender::open(&self.stubs.ebpf, settings.mark, self.service_drops.clone())
     }
 
     /// The port that is programmed on an interface.
@@ -295,6 +304,10 @@ impl Datapath {
             devices: self.underlay.devices.status(),
             self_test: self.monitors.streams.adds_to(self.monitors.tests.status()),
             counts,
+            capacity: self.capacity.0,
+            fullest_quota: quotas::fullest(&self.state, self.capacity)
+                .inspect_err(|error| warn!(error = error.words(), "cannot read the connection quotas"))
+                .unwrap_or_default(),
             waits: self.waits(),
         }
     }
@@ -334,6 +347,7 @@ mod tests {
                 port: 1,
                 geneve_port: 2,
                 strict_vxlan: false,
+                connections: 1,
             })
         });
         sendable(|_, _| crate::purge("/".as_ref(), NodeId::of_key(&[1; 32])));

@@ -32,9 +32,8 @@ impl Datapath {
             self.state.unknown = true;
             self.refresh.changed = true;
         }
-        let (bank, is_in_force) = (self.succession.bank(), !self.succession.is_pending());
-        found.extend(self.state.maps.mend(&self.state.numbers, is_in_force.then_some(bank))?);
-        if load::mend(&self.stubs.ebpf, &mut self.state.maps, bank, is_in_force)? {
+        found.extend(self.state.maps.mend(&self.state.numbers)?);
+        if load::mend(&self.stubs.ebpf, &self.stubs.pins, !self.succession.is_pending())? {
             found.push("PROGRAMS");
         }
         found.extend(self.functions.mend_functions(&self.state)?);

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use datapath_common::gateway::{GATEWAY_HOST, Uplink};
+use datapath_common::gateway::{GATEWAY_HOST, HOST_ROUTE_NODE, Uplink};
+use datapath_common::nat::HOST_DOMAIN;
 use datapath_common::slot;
 use overlay::forwarding::backends::Health;
 use overlay::name::DomainName;
@@ -14,16 +15,21 @@ use crate::bpf::attach::Hook;
 use crate::diff::edge::diff;
 use crate::error::Error;
 use crate::lower::edge::LocalEdge;
-use crate::lower::host_routes::Host;
+use crate::lower::host_routes::{Host, shares};
 use crate::monitor::gateway::GatewayMonitor;
-use crate::monitor::nat_gc::NatTables;
+use crate::monitor::nat_gc::{NatTables, SharedEdges};
 use crate::sys::host_routes::first_free_port;
+use crate::sys::links::fnv1a;
 use crate::sys::offload;
 use crate::table::registry::{Entry, Operation, Tables};
 
 #[derive(Debug, Default)]
 pub(crate) struct Edges {
-    domains: BTreeMap<DomainName, LocalEdge>,
+    domains: BTreeMap<DomainName, Arc<LocalEdge>>,
+    /// The same, for the sweep of translations.
+    shared: SharedEdges,
+    /// The interfaces of the host's routes. Until they are known, no hook is detached.
+    routed: Option<BTreeSet<u32>>,
     /// The nodes' addresses in `HOST_ROUTES`. Until they are known, that map stays as the last run left it.
     pub(super) protected: Option<Arc<BTreeSet<IpAddr>>>,
 }
@@ -35,7 +41,7 @@ impl Datapath {
         let Some(local) = self.edges.domains.get_mut(domain) else {
             return Ok(());
         };
-        local.edge.health = health;
+        Arc::make_mut(local).edge.health = health;
         self.write_edge(domain).map(drop)
     }
 
@@ -70,7 +76,7 @@ impl Datapath {
 
     /// Opens the translation maps for use on another thread.
     pub fn nat_tables(&self) -> Result<NatTables, Error> {
-        NatTables::open(&self.stubs.ebpf)
+        NatTables::open(&self.stubs.ebpf, self.edges.shared.clone(), self.service_sender()?)
     }
 
     /// Returns the number of map operations.
@@ -80,7 +86,17 @@ impl Datapath {
             (!local.edge.gateways.is_empty()).then(|| local.edge.node_addresses.clone()),
         );
         let gateways = self.state.installed.tables().gateways.clone();
-        self.edges.domains.insert(domain.clone(), local);
+        let (number, masquerades) = (local.numbers.domain, local.masquerades());
+        if masquerades != self.state.installed.tables().host_shares.contains_key(&number) {
+            self.write_shares(|domains| {
+                _ = if masquerades {
+                    domains.insert(number)
+                } else {
+                    domains.remove(&number)
+                }
+            })?;
+        }
+        self.edges.domains.insert(domain.clone(), local.into());
         let written = self.write_edge(domain);
         if empty {
             self.edges.domains.remove(domain);
@@ -96,26 +112,44 @@ impl Datapath {
     }
 
     fn write_edge(&mut self, domain: &DomainName) -> Result<usize, Error> {
-        let written = self
-            .state
-            .maps
-            .write_edge(&self.edges.domains[domain], &mut self.state.installed);
+        let local = &self.edges.domains[domain];
+        self.edges.shared.set(local);
+        let written = self.state.maps.write_edge(local, &mut self.state.installed);
         self.state.unknown |= matches!(&written, Err(error) if !matches!(error, Error::Full { .. }));
         written
     }
 
+    /// Divides the ports of mode `host` again, after `change` has edited the set of domains that use them.
+    fn write_shares(&mut self, change: impl FnOnce(&mut BTreeSet<u32>)) -> Result<(), Error> {
+        let installed = self.state.installed.tables().host_shares.clone();
+        let mut domains = installed.keys().copied().filter(|it| *it != HOST_DOMAIN).collect();
+        change(&mut domains);
+        let wanted = shares(&installed, &domains, first_free_port());
+        let [installed, wanted] = [installed, wanted].map(|host_shares| Tables {
+            host_shares,
+            ..Tables::default()
+        });
+        self.state.obey(&diff(&installed, &wanted, []))
+    }
+
     pub(crate) async fn refresh_host_routes(&mut self) -> Result<(), Error> {
+        self.write_shares(|_| {})?;
         let tables = self.state.installed.tables();
         let wanted = match &self.edges.protected {
             _ if tables.gateways.is_empty() && tables.host_routes.is_empty() => return Ok(()),
-            _ if tables.gateways.is_empty() => Tables::default(),
+            _ if tables.gateways.is_empty() => {
+                self.edges.routed = Some(BTreeSet::new());
+                Tables::default()
+            }
             Some(nodes) => {
                 let host = Host {
                     links: &self.links,
                     addresses: &self.netlink.addresses().await?,
                     first_port: first_free_port(),
                 };
-                host.lower(self.netlink.host_routes().await?, nodes)
+                let routes = self.netlink.host_routes().await?;
+                self.edges.routed = Some(host.interfaces(&routes));
+                host.lower(routes, nodes)
             }
             None => return Ok(()),
         };
@@ -125,7 +159,7 @@ impl Datapath {
         };
         let mut operations = diff(&installed, &wanted, tables.gateway_domains());
         // A node's address is denied before a route to it exists.
-        operations.sort_by_key(|it| !matches!(it, Operation::Put(Entry::HostRoute(_, route)) if route.ifindex == 0));
+        operations.sort_by_key(|it| !matches!(it, Operation::Put(Entry::HostRoute(_, route)) if route.ifindex == 0 || route.flags & HOST_ROUTE_NODE != 0));
         self.state.obey(&operations)?;
         self.attach_outside()
     }
@@ -139,10 +173,13 @@ impl Datapath {
             .filter(|it| it.flags & GATEWAY_HOST != 0)
             .map(|it| it.uplink)
             .collect();
-        let routed = tables
-            .host_routes
-            .values()
-            .filter(|it| allowed.contains(&0) || allowed.contains(&it.interface));
+        let routed = self
+            .edges
+            .routed
+            .iter()
+            .flatten()
+            .filter_map(|ifindex| self.links.get(ifindex));
+        let routed = routed.filter(|it| allowed.contains(&0) || allowed.contains(&fnv1a(it.name.as_bytes())));
         let uplinks = self.state.maps.uplinks.read()?.into_values().map(|it| it.ifindex);
         let wanted: BTreeSet<u32> = routed
             .map(|it| it.ifindex)
@@ -152,12 +189,14 @@ impl Datapath {
         for link in wanted.iter().filter_map(|ifindex| self.links.get(ifindex)) {
             if !self.stubs.attached.contains(&(link.ifindex, Hook::FromOutside)) {
                 offload::disable_lro(&link.name);
+                self.stubs.attach(link, Hook::ToOutside)?;
                 self.stubs.attach(link, Hook::FromOutside)?;
             }
         }
-        if self.succession.is_pending() {
+        if self.succession.is_pending() || self.edges.routed.is_none() && !allowed.is_empty() {
             return Ok(());
         }
+        self.stubs.sweep(&self.links, Hook::ToOutside, &wanted)?;
         self.stubs.sweep(&self.links, Hook::FromOutside, &wanted)
     }
 }

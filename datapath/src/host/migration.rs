@@ -1,25 +1,27 @@
 //! Exports and imports the conntrack entries of a migrating endpoint.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 
 use datapath_common::connection::{State, elapsed};
-use datapath_common::nat::{TRANSLATION_INBOUND, TRANSLATION_REPLY, Translation};
-use datapath_common::step::{StepFlow, StepKey};
-use datapath_common::{
-    CONNECTIONS_MAX, Connection, ConnectionKey, ESTABLISHED_DOMAIN, ESTABLISHED_MAX, LIMIT_REMOTE, shares,
+use datapath_common::nat::{
+    TIME_WAIT_LENGTH, TRANSLATION_DEAD, TRANSLATION_INBOUND, TRANSLATION_REPLY, TcpMark, TimeWaitKey, Translation,
 };
+use datapath_common::step::{StepFlow, StepKey};
+use datapath_common::{Capacity, Connection, ConnectionKey, ESTABLISHED_DOMAIN, LIMIT_REMOTE};
 use ipnet::IpNet;
 use overlay::forwarding::TrackedConnection;
 use overlay::forwarding::chain::TrackedStep;
-use overlay::forwarding::edge::TrackedTranslation;
+use overlay::forwarding::edge::{ClosedConnection, TrackedTranslation};
 use overlay::name::{DomainName, EndpointName};
+use overlay::view::edge::PortBlock;
 
 use super::datapath::Datapath;
 use crate::bpf::maps::Maps;
 use crate::error::Error;
-use crate::monitor::conntrack_gc::{is_over, said, seconds};
-use crate::monitor::nat_gc::connection_of;
+use crate::lower::flag;
+use crate::monitor::conntrack_gc::{is_over, milliseconds, said, seconds};
+use crate::monitor::nat_gc::{TCP, connection_of};
 use crate::table::ids::Name;
 use crate::table::tables::{address, ip};
 
@@ -70,10 +72,11 @@ impl Datapath {
         };
         let mut new = connections.iter().map(entry).collect();
         remove_older(&self.state.maps, &mut new)?;
-        insert(&self.state.maps, new)
+        insert(&self.state.maps, self.capacity, new)
     }
 
-    /// The translations that this host makes for these addresses, except those to its own address.
+    /// The translations that this host makes for these addresses. Those to its own address cannot move: they are exported as
+    /// dead if they are TCP's, so that the new host resets them.
     pub fn export_translations(
         &self,
         domain: &DomainName,
@@ -89,7 +92,7 @@ impl Datapath {
             .read_all()?
             .into_iter()
             .chain(maps.translations.read_all()?);
-        let all: HashMap<_, _> = all.filter(|(key, _)| Some(key.domain) == domain).collect();
+        let all: HashMap<_, _> = all.filter(|(_, entry)| Some(entry.domain) == domain).collect();
         let own = all.iter().filter(|(key, entry)| {
             let workload = if entry.flags & TRANSLATION_INBOUND != 0 {
                 entry.opposite.source
@@ -97,6 +100,7 @@ impl Datapath {
                 key.source
             };
             entry.flags & TRANSLATION_REPLY == 0
+                && (entry.opposite.domain != 0 || key.protocol == TCP)
                 && covers(prefixes, workload)
                 && all.get(&entry.opposite).is_some_and(|it| it.opposite == **key)
         });
@@ -105,9 +109,57 @@ impl Datapath {
                 original: tuple(key),
                 reply: tuple(&entry.opposite),
                 real_ports: entry.real_ports,
-                flags: entry.flags,
+                flags: entry.flags | flag(entry.opposite.domain == 0, TRANSLATION_DEAD),
             })
             .collect())
+    }
+
+    /// The recently closed SNAT connections with a source port in one of the blocks, newest first.
+    pub fn export_closed(&self, blocks: &[PortBlock]) -> Result<Vec<ClosedConnection>, Error> {
+        let (all, now) = (self.state.maps.time_wait.read_all()?, milliseconds());
+        let ports: HashSet<u32> = blocks
+            .iter()
+            .flat_map(|it| (it.first.into()..).take(it.size.into()))
+            .collect();
+        let own = all.into_iter().filter(|(key, _)| ports.contains(&(key.ports >> 16)));
+        let closed = own.map(|(TimeWaitKey { addresses, ports }, fin)| ClosedConnection {
+            age: now.wrapping_sub(fin.time),
+            addresses,
+            ports,
+            sequence: fin.sequence,
+            timestamp: fin.timestamp,
+        });
+        let mut closed = Vec::from_iter(closed.filter(|it| it.age < TIME_WAIT_LENGTH));
+        closed.sort_unstable();
+        Ok(closed)
+    }
+
+    /// Installs them, so that this host reuses their ports as carefully as the former one.
+    pub fn import_closed(&self, closed: &[ClosedConnection]) -> Result<(), Error> {
+        let now = milliseconds();
+        let entries = closed.iter().map(
+            |&ClosedConnection {
+                 age,
+                 addresses,
+                 ports,
+                 sequence,
+                 timestamp,
+             }| {
+                (
+                    TimeWaitKey { addresses, ports },
+                    TcpMark {
+                        time: now.wrapping_sub(age),
+                        sequence,
+                        timestamp,
+                    },
+                )
+            },
+        );
+        self.state
+            .maps
+            .time_wait
+            .put(&Vec::from_iter(entries))
+            .map_err(|stopped| stopped.error)
     }
 
     /// The steps' flow state of the endpoint with these addresses.
@@ -222,7 +274,7 @@ fn remove_older(maps: &Maps, new: &mut HashMap<ConnectionKey, Connection>) -> Re
 }
 
 /// Writes established connections to the permanent table as far as the quotas allow, and all others to the LRU table.
-fn insert(maps: &Maps, new: HashMap<ConnectionKey, Connection>) -> Result<(), Error> {
+fn insert(maps: &Maps, capacity: Capacity, new: HashMap<ConnectionKey, Connection>) -> Result<(), Error> {
     let (before, mut counters) = (maps.established.read()?, std::collections::BTreeMap::new());
     let (mut permanent, mut others) = (Vec::new(), Vec::new());
     for (key, entry) in new {
@@ -233,7 +285,8 @@ fn insert(maps: &Maps, new: HashMap<ConnectionKey, Connection>) -> Result<(), Er
                 .or_else(|| before.get(&quota))
                 .map_or(0, |count| said(*count))
         });
-        let fits = endpoint < ESTABLISHED_MAX.into() && shares(domain, u64::from(CONNECTIONS_MAX).saturating_sub(all));
+        let fits =
+            endpoint < capacity.per_endpoint() && capacity.admits(domain, u64::from(capacity.0).saturating_sub(all));
         if fits && State::from_number(entry.state).is_some_and(State::permanent) {
             counters.extend(quotas.into_iter().zip(used.map(|count| count + 1)));
             permanent.push((key, entry));

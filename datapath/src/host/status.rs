@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use datapath_common::{AUDIT_CONNECTIONS_FULL, AUDIT_VXLAN_RESERVED, Connection, MemberKey};
+use datapath_common::{
+    AUDIT_CONNECTIONS_FULL, AUDIT_VXLAN_RESERVED, CONNECTIONS_MAX, Connection, ESTABLISHED_DOMAIN, MemberKey,
+};
 use tokio::time::Instant;
 
 use crate::bpf::bpffs::{Pins, entries, parse_hook};
 use crate::bpf::maps::Maps;
 use crate::error::Error;
 use crate::monitor::conntrack_gc;
+use crate::monitor::quotas::QuotaUse;
 use crate::monitor::selftest::SelfTest;
 use crate::sys::netlink::Link;
 use crate::underlay::device::Device;
@@ -32,6 +35,10 @@ pub struct Status {
     pub self_test: SelfTest,
     /// How full the tables of traffic are.
     pub counts: Counts,
+    /// The configured number of established connections.
+    pub capacity: u32,
+    /// The conntrack quota with the highest use.
+    pub fullest_quota: Option<QuotaUse>,
     /// How long this build has waited to take over from one with other tables, whose tables are in force; nothing if this
     /// one's are.
     pub waits: Option<Duration>,
@@ -80,7 +87,11 @@ impl Maps {
         let audits = self.audits()?;
         let counted = |key: &MemberKey| audits.get(key).map_or(0, |count| count.packets);
         Ok(Counts {
-            connections: self.connections.count(is_live)?,
+            // Reading a larger table would take too long.
+            connections: match self.established.get(&ESTABLISHED_DOMAIN)?.map_or(0, conntrack_gc::said) {
+                counted if counted > CONNECTIONS_MAX.into() => counted as usize,
+                _ => self.connections.count(is_live)?,
+            },
             half_open: self.half_open.count(is_live)?,
             flows: self.flows.count(|_| true)?,
             connections_full: counted(&AUDIT_CONNECTIONS_FULL),
@@ -94,7 +105,7 @@ impl Maps {
 pub struct Hook {
     /// The interface.
     pub interface: String,
-    /// `from_endpoint`, `to_endpoint`, `from_underlay`, `from_device` or `to_device`.
+    /// `from_endpoint`, `to_endpoint`, `from_underlay`, `from_device`, `to_device`, `from_outside` or `to_outside`.
     pub program: &'static str,
     /// `tcx` or `clsact`.
     pub mechanism: &'static str,

@@ -7,9 +7,8 @@
 //! Connections and whatever else has to outlive a build are in maps that both share (see [`crate::bpf::bpffs`]). Where this
 //! build gives such a map another size, the two have maps of their own and what is in the one is carried over to the
 //! other: while the tables are filled, again until there is little left, and once more behind the turn. The front of each
-//! value is the same in every build; what a build adds stands behind it and is zero in what came from before. A connection
-//! that began between the last two rounds, some milliseconds, may have to repeat its first answer. Of what both have, the
-//! one counts that was seen later: a turn that was cut off anywhere is gone through again, and does no harm.
+//! value is the same in every build; what a build adds stands behind it and is zero in what came from before.
+//! Of what both have, the one counts that was seen later: a turn that was cut off anywhere is gone through again, and does no harm.
 //!
 //! Until the turn nothing is taken away that the other build's programs use: tunnel devices, stubs on uplinks, next hops.
 
@@ -20,7 +19,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use aya::maps::{MapData, MapError, MapType};
-use datapath_common::{Connection, FragmentState};
+use datapath_common::{Connection, ESTABLISHED_DOMAIN, FragmentState};
 use nix::libc;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -29,7 +28,9 @@ use super::datapath::Datapath;
 use crate::bpf::bpffs::Pins;
 use crate::bpf::load::enter;
 use crate::error::Error;
+use crate::monitor::conntrack_gc::said;
 use crate::sys::bpf_syscall::{Element, LOOKUP, NEXT_KEY, UPDATE, bpf};
+use crate::sys::grace;
 
 /// Rounds of carrying over before the turn, at most; each takes as long as the table is large.
 const ROUNDS: usize = 3;
@@ -37,18 +38,15 @@ const ROUNDS: usize = 3;
 /// What is left to do until this build is in force.
 #[derive(Debug)]
 pub(crate) struct Succession {
-    /// First slot of the bank of this build's programs.
-    bank: u32,
     /// Since when this build has waited, while another one is in force.
     pending: Option<Instant>,
 }
 
 impl Succession {
     /// Carries over what another build left, so that names of numbers can be read.
-    pub(crate) fn begin(pins: &Pins, bank: u32) -> Result<Self, Error> {
+    pub(crate) fn begin(pins: &Pins) -> Result<Self, Error> {
         carry_all(pins, false)?;
         Ok(Self {
-            bank,
             pending: pins.has_others()?.then(Instant::now),
         })
     }
@@ -56,11 +54,6 @@ impl Succession {
     /// Whether the tables of another build are in force.
     pub(crate) fn is_pending(&self) -> bool {
         self.pending.is_some()
-    }
-
-    /// First slot of the bank of this build's programs.
-    pub(crate) fn bank(&self) -> u32 {
-        self.bank
     }
 }
 
@@ -79,12 +72,16 @@ impl Datapath {
         if !self.succession.is_pending() {
             return Ok(());
         }
-        for _ in 0..ROUNDS {
-            if carry_all(&self.stubs.pins, true)? == 0 {
-                break;
-            }
-        }
-        enter(&self.stubs.ebpf, &mut self.state.maps, self.succession.bank)?;
+        let resizes = self
+            .stubs
+            .pins
+            .set_aside()?
+            .iter()
+            .any(|it| it.ends_with("CONNECTIONS"));
+        self.pause_promotions(resizes)?;
+        let switched = self.copy_and_switch();
+        self.pause_promotions(false)?;
+        switched?;
         carry_all(&self.stubs.pins, false)?;
         self.stubs.pins.forget_others()?;
         self.succession.pending = None;
@@ -93,13 +90,40 @@ impl Datapath {
         self.find_functions()
     }
 
+    fn copy_and_switch(&self) -> Result<(), Error> {
+        for _ in 0..ROUNDS {
+            if carry_all(&self.stubs.pins, true)? == 0 {
+                break;
+            }
+        }
+        enter(&self.stubs.ebpf, &self.stubs.pins)
+    }
+
+    /// Makes `CONNECTIONS` look full to the programs. New connections then stay in the LRU maps, which both loads share, so the
+    /// copy misses none. If the daemon dies meanwhile, the next one's cutover ends the pause.
+    fn pause_promotions(&self, paused: bool) -> Result<(), Error> {
+        const FULL: u64 = 1 << 40;
+        let counters = &self.state.maps.established;
+        let count = counters.get(&ESTABLISHED_DOMAIN)?.map_or(0, said);
+        let wanted = match (paused, count > FULL / 2) {
+            (true, false) => count + FULL,
+            (false, true) => count.saturating_sub(FULL),
+            _ => return Ok(()),
+        };
+        counters
+            .put(&[(ESTABLISHED_DOMAIN, wanted)])
+            .map_err(|stopped| stopped.error)?;
+        grace::wait();
+        Ok(())
+    }
+
     /// Lets packets go by this load's programs, unless another build's tables are in force.
     pub(crate) fn succeed(&mut self) -> Result<(), Error> {
         if self.succession.is_pending() {
             info!("the previous datapath stays active until all domains are applied");
             return Ok(());
         }
-        enter(&self.stubs.ebpf, &mut self.state.maps, self.succession.bank)
+        enter(&self.stubs.ebpf, &self.stubs.pins)
     }
 }
 

@@ -24,13 +24,13 @@ use crate::table::tables::address;
 pub(crate) type Pools = BTreeMap<u64, Vec<Address>>;
 
 /// A domain's edge with this host's numbers. It is kept, so that a health change needs nothing else.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct LocalEdge {
     pub(crate) edge: Edge,
     pub(crate) numbers: DomainNumbers,
     peers: BTreeMap<NodeId, u32>,
     /// VNI and router MAC.
-    segments: BTreeMap<NetworkName, (u32, [u8; 6])>,
+    pub(crate) segments: BTreeMap<NetworkName, (u32, [u8; 6])>,
 }
 
 impl LocalEdge {
@@ -49,7 +49,7 @@ impl LocalEdge {
         }
     }
 
-    pub(crate) fn lower(&self, installed: &Tables) -> (Tables, Pools) {
+    pub(crate) fn lower(&self) -> (Tables, Pools) {
         let mut tables = Tables::default();
         for gateway in self.edge.gateways.values() {
             self.gateway(gateway, &mut tables);
@@ -60,11 +60,47 @@ impl LocalEdge {
             };
             self.member(member, gateway, &mut tables);
             if let Some(endpoint) = self.numbers.endpoints.get(name) {
-                self.local_member(*endpoint, member, &mut tables);
+                self.local_member(*endpoint, member, gateway, &mut tables);
             }
         }
-        let pools = self.services(installed, &mut tables);
+        self.search_hosts(&mut tables);
+        let pools = self.services(&mut tables);
         (tables, pools)
+    }
+
+    /// Whether a local endpoint is behind a gateway in mode `host`.
+    pub(crate) fn masquerades(&self) -> bool {
+        let mut local = self
+            .numbers
+            .endpoints
+            .keys()
+            .filter_map(|name| self.edge.members.get(name));
+        local.any(|it| {
+            self.edge
+                .gateway_of(&it.network)
+                .is_some_and(|(_, it)| it.spec.mode == GatewayMode::Host)
+        })
+    }
+
+    /// Any endpoint may have been a backend, but the present ones' hosts come first. Unreachable hosts come last, where the
+    /// search stalls instead of failing.
+    fn search_hosts(&self, tables: &mut Tables) {
+        let is_gateway_node = self.edge.gateways.values().any(|it| it.position().is_some());
+        if !is_gateway_node || self.edge.frontends().all(|it| it.network.is_some()) {
+            return;
+        }
+        let (health, mut serves) = (&self.edge.health, BTreeMap::<NodeId, bool>::new());
+        for member in self.edge.members.values().filter(|it| !health.lost.contains(&it.host)) {
+            *serves.entry(member.host).or_default() |= !member.serves.is_empty();
+        }
+        let mut hosts = Vec::from_iter(serves);
+        hosts.sort_by_key(|(host, serves)| (health.unreachable.contains(host), !serves));
+        let peers = hosts.iter().filter_map(|(host, _)| self.peers.get(host));
+        tables.search_hosts.extend(
+            (0..)
+                .zip(peers)
+                .map(|(position, peer)| (self.key(position, [0; 16]), *peer)),
+        );
     }
 
     fn gateway(&self, gateway: &Gateway, tables: &mut Tables) {
@@ -117,11 +153,7 @@ impl LocalEdge {
     }
 
     fn member(&self, member: &Member, gateway: &Gateway, tables: &mut Tables) {
-        let station = StationKey {
-            vni: member.station.0.get(),
-            mac: member.station.1.octets(),
-            zero: [0; 2],
-        };
+        let station = station_key(member);
         for (inner, floating) in &member.floating {
             let external = External {
                 inner: address(*inner),
@@ -139,14 +171,19 @@ impl LocalEdge {
         }
     }
 
-    fn local_member(&self, endpoint: u32, member: &Member, tables: &mut Tables) {
+    fn local_member(&self, endpoint: u32, member: &Member, gateway: &Gateway, tables: &mut Tables) {
         tables.floating.extend(
             member
                 .floating
                 .iter()
                 .map(|(inner, floating)| (self.key(0, address(*inner)), address(*floating))),
         );
-        for backend in member.serves.iter().map(|(_, backend, _)| address(*backend)) {
+        // A gateway node may learn of a new backend or floating IP before this host does.
+        let choosable = member
+            .addresses
+            .iter()
+            .filter(|_| !gateway.spec.address_pool.is_empty());
+        for backend in choosable.copied().map(address) {
             let words = std::array::from_fn(|index| u32::from_ne_bytes(backend.as_chunks().0[index]));
             tables.backends.insert(self.key(backend_id(words), [0; 16]), backend);
         }
@@ -175,7 +212,7 @@ impl LocalEdge {
         }
     }
 
-    fn services(&self, installed: &Tables, tables: &mut Tables) -> Pools {
+    fn services(&self, tables: &mut Tables) -> Pools {
         let mut pools = Pools::new();
         for (name, backends) in self.edge.health.backends(&self.edge) {
             let balancer = &self.edge.balancers[name];
@@ -192,19 +229,11 @@ impl LocalEdge {
                         (port.protocol as u32) << 16 | u32::from(port.port.get()),
                         address(frontend.address),
                     );
-                    let before = installed.services.get(&key).filter(|_| frontend.network.is_none());
-                    let previous = before.map_or(0, |it| {
-                        if [0, pool].contains(&it.pool) {
-                            it.previous
-                        } else {
-                            it.pool
-                        }
-                    });
                     tables.services.insert(
                         key,
                         Service {
                             pool,
-                            previous,
+                            previous: 0,
                             router_mac,
                             target_port: port.target(),
                             affinity,
@@ -234,5 +263,13 @@ impl LocalEdge {
             block_size: 0,
             inner: [0; 16],
         }
+    }
+}
+
+pub(crate) fn station_key(member: &Member) -> StationKey {
+    StationKey {
+        vni: member.station.0.get(),
+        mac: member.station.1.octets(),
+        zero: [0; 2],
     }
 }

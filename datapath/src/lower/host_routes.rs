@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use datapath_common::gateway::{self as map, HOST_ROUTE_NODE, HOST_ROUTE_ON_LINK};
+use datapath_common::gateway::{self as map, HOST_ROUTE_MULTIPATH, HOST_ROUTE_NODE, HOST_ROUTE_ON_LINK};
+use datapath_common::nat::{HOST_DOMAIN, HostShare};
 use ipnet::IpNet;
 
 use super::{flag, is_link_local, routes};
@@ -21,6 +22,7 @@ const UNREACHABLE: map::HostRoute = map::HostRoute {
     flags: 0,
     first_port: 0,
     source: [0; 16],
+    next_hop: [0; 16],
 };
 
 /// The host's interfaces and addresses, and its lowest port for masquerading.
@@ -32,11 +34,16 @@ pub(crate) struct Host<'a> {
 
 impl Host<'_> {
     pub(crate) fn lower(&self, mut routes: Vec<HostRoute>, nodes: &BTreeSet<IpAddr>) -> Tables {
-        routes.retain(|it| !is_link_local(it.prefix.addr()) && !it.prefix.addr().is_multicast());
+        routes.retain(is_global);
         routes.sort_by_key(|it| Reverse(it.metric));
         let own = routes.iter().filter(|it| it.local).map(|it| it.prefix);
-        let node = map::HostRoute {
+        let node = |prefix: IpNet| map::HostRoute {
             flags: HOST_ROUTE_NODE,
+            ifindex: self
+                .addresses
+                .iter()
+                .find(|it| it.ip == prefix.addr())
+                .map_or(0, |it| it.ifindex),
             ..UNREACHABLE
         };
         let mut tables = Tables::default();
@@ -47,9 +54,18 @@ impl Host<'_> {
         );
         tables.host_routes.extend(
             own.chain(nodes.iter().copied().map(IpNet::from))
-                .map(|it| (routes::key(&it), node)),
+                .map(|it| (routes::key(&it), node(it))),
         );
         tables
+    }
+
+    /// The interfaces on which replies to masqueraded packets may arrive.
+    pub(crate) fn interfaces(&self, routes: &[HostRoute]) -> BTreeSet<u32> {
+        let usable = routes.iter().filter(|it| is_global(it) && self.route(it).is_some());
+        let all = usable.flat_map(|it| it.other_interfaces.iter().chain([&it.ifindex]));
+        all.copied()
+            .filter(|it| self.links.get(it).is_some_and(|link| link.mac != [0; 6]))
+            .collect()
     }
 
     fn route(&self, route: &HostRoute) -> Option<map::HostRoute> {
@@ -58,7 +74,12 @@ impl Host<'_> {
             interface: fnv1a(link.name.as_bytes()),
             ifindex: link.ifindex,
             mtu: route.mtu.unwrap_or(link.mtu).min(link.mtu),
-            flags: flag(route.gateway.is_none(), HOST_ROUTE_ON_LINK),
+            flags: flag(route.gateway.is_none(), HOST_ROUTE_ON_LINK)
+                | flag(
+                    route.gateway.is_some() && !route.other_interfaces.is_empty(),
+                    HOST_ROUTE_MULTIPATH,
+                ),
+            next_hop: route.gateway.map_or([0; 16], address),
             first_port: self.first_port,
             source: address(route.source.or_else(|| self.source(route))?),
         })
@@ -86,9 +107,62 @@ impl Host<'_> {
     }
 }
 
+fn is_global(route: &HostRoute) -> bool {
+    !is_link_local(route.prefix.addr()) && !route.prefix.addr().is_multicast()
+}
+
+/// Gives each domain a slice of the ports of mode `host`. A domain keeps its slice, and a spare one awaits the next domain.
+pub(crate) fn shares(
+    installed: &BTreeMap<u32, HostShare>,
+    domains: &BTreeSet<u32>,
+    first_port: u32,
+) -> BTreeMap<u32, HostShare> {
+    const SLICES_MIN: u32 = 4;
+    let kept = |domain| installed.get(domain).map(|it| it.slice);
+    let taken: BTreeSet<u32> = domains.iter().filter_map(kept).collect();
+    let mut free = (0..).filter(|slice| !taken.contains(slice));
+    let mut assigned: BTreeMap<u32, u32> = domains
+        .iter()
+        .filter_map(|it| Some((*it, kept(it).or_else(|| free.next())?)))
+        .collect();
+    let Some(slices) = assigned.values().max().map(|last| SLICES_MIN.max(last + 2)) else {
+        return BTreeMap::new();
+    };
+    assigned.insert(HOST_DOMAIN, 0);
+    assigned
+        .into_iter()
+        .map(|(domain, slice)| {
+            (
+                domain,
+                HostShare {
+                    first_port,
+                    slice,
+                    slices,
+                },
+            )
+        })
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_domain_keeps_its_slice_as_others_come_and_go() {
+        let mut installed = BTreeMap::new();
+        for (domains, slices, count) in [
+            (&[7][..], &[0][..], 4),
+            (&[3, 7], &[1, 0], 4),
+            (&[1, 2, 3], &[0, 2, 1], 4),
+            (&[1, 2, 3, 4], &[0, 2, 1, 3], 5),
+        ] {
+            installed = shares(&installed, &domains.iter().copied().collect(), 61_000);
+            assert_eq!(Vec::from_iter(domains.iter().map(|it| installed[it].slice)), slices);
+            assert_eq!(installed[&HOST_DOMAIN].slices, count);
+        }
+        assert!(shares(&installed, &BTreeSet::new(), 61_000).is_empty());
+    }
 
     #[test]
     fn source_is_neither_tentative_nor_deprecated() {
@@ -114,10 +188,7 @@ mod tests {
             prefix: "::/0".parse().unwrap(),
             ifindex: 2,
             gateway: "fe80::1".parse().ok(),
-            source: None,
-            mtu: None,
-            metric: 0,
-            local: false,
+            ..HostRoute::default()
         };
         assert_eq!(host.source(&route), Some(addresses[2].ip));
     }

@@ -7,7 +7,7 @@ mod floods;
 mod groups;
 pub(crate) mod host_routes;
 pub(crate) mod maglev;
-mod routes;
+pub(crate) mod routes;
 mod rules;
 #[cfg(test)]
 pub(crate) mod sim;
@@ -173,7 +173,7 @@ fn port_flags(interface: Interface) -> u32 {
     flag(interface.namespace, map::PORT_NAMESPACE)
 }
 
-fn flag<T: Default>(set: bool, flag: T) -> T {
+pub(crate) fn flag<T: Default>(set: bool, flag: T) -> T {
     if set { flag } else { T::default() }
 }
 

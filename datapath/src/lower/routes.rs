@@ -165,7 +165,7 @@ fn install(content: Content, ground: &mut Ground<'_>, tables: &mut Tables) -> u3
     number
 }
 
-pub(super) fn key(prefix: &IpNet) -> Prefix<map::RouteKey> {
+pub(crate) fn key(prefix: &IpNet) -> Prefix<map::RouteKey> {
     let ip = prefix.network();
     Prefix {
         data: map::RouteKey {

@@ -148,6 +148,11 @@ pub(crate) fn seconds() -> u32 {
     time.map_or(0, |time| u32::try_from(time.tv_sec()).unwrap_or(u32::MAX))
 }
 
+/// The same clock in milliseconds, which wrap.
+pub(crate) fn milliseconds() -> u32 {
+    clock_gettime(ClockId::CLOCK_MONOTONIC_COARSE).map_or(0, |time| std::time::Duration::from(time).as_millis() as u32)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,4 +10,5 @@ pub(crate) mod observe;
 pub(crate) mod offload_test;
 pub(crate) mod poll;
 pub(crate) mod probe;
+pub(crate) mod quotas;
 pub(crate) mod selftest;

@@ -6,7 +6,7 @@ use futures::TryStreamExt as _;
 use ipnet::IpNet;
 use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_route::route::{
-    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteNextHopFlags, RouteType,
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteNextHopFlags, RouteType,
 };
 
 use super::netlink::{Netlink, gateway, route_mtu};
@@ -19,13 +19,15 @@ const DEFAULT_FIRST_PORT: u32 = 61_000;
 const PORTS_MIN: u32 = 1024;
 
 /// A route of the main table, or to the host itself.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct HostRoute {
     pub(crate) prefix: IpNet,
     pub(crate) local: bool,
     /// 0 unless it is a unicast route.
     pub(crate) ifindex: u32,
     pub(crate) gateway: Option<IpAddr>,
+    /// The interfaces of its other next hops, on which replies may arrive too.
+    pub(crate) other_interfaces: Vec<u32>,
     pub(crate) source: Option<IpAddr>,
     pub(crate) mtu: Option<u32>,
     pub(crate) metric: u32,
@@ -61,7 +63,8 @@ fn parse(message: &RouteMessage, mut destination: IpAddr) -> Option<HostRoute> {
         RouteAddress::Inet6(v6) => Some(IpAddr::V6(*v6)),
         _ => None,
     };
-    let header = &message.header;
+    // The dump also lists learned path MTUs and redirects, and the routes that `ignore_routes_with_linkdown` disables.
+    let header = Some(&message.header).filter(|it| !it.flags.intersects(RouteFlags::Cloned | RouteFlags::Dead))?;
     let mut route = HostRoute {
         local: header.kind == RouteType::Local,
         mtu: route_mtu(message),
@@ -79,6 +82,11 @@ fn parse(message: &RouteMessage, mut destination: IpAddr) -> Option<HostRoute> {
                         .intersects(RouteNextHopFlags::Dead | RouteNextHopFlags::Linkdown)
                 })?;
                 (route.ifindex, route.gateway) = (hop.interface_index, hop.attributes.iter().find_map(gateway));
+                route.other_interfaces = hops
+                    .iter()
+                    .map(|it| it.interface_index)
+                    .filter(|it| *it != route.ifindex)
+                    .collect();
             }
             other => route.gateway = route.gateway.or_else(|| gateway(other)),
         }

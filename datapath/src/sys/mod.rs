@@ -5,6 +5,7 @@ pub(crate) mod capture;
 mod dump;
 pub(crate) mod events;
 pub(crate) mod file;
+pub(crate) mod grace;
 pub(crate) mod host_routes;
 pub(crate) mod links;
 pub(crate) mod netlink;

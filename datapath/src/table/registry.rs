@@ -50,8 +50,12 @@ macro_rules! map_table {
                 port_owners PortOwner "PORT_OWNERS": abi::nat::NatKey => abi::StationKey;
                 /// Load balancers.
                 services Service "SERVICES": abi::nat::NatKey => abi::nat::Service;
-                /// Local backends.
+                /// Local addresses that gateway nodes may choose.
                 backends Backend "BACKENDS": abi::nat::NatKey => abi::Address;
+                /// The hosts that a gateway node asks for a connection.
+                search_hosts SearchHost "SEARCH_HOSTS": abi::nat::NatKey => u32;
+                /// Domain → its ports in mode `host`.
+                host_shares HostShare "HOST_SHARES": u32 => abi::nat::HostShare;
                 /// The host's routes and the nodes' addresses, shared by all domains.
                 host_routes HostRoute "HOST_ROUTES": Prefix<abi::RouteKey> => abi::gateway::HostRoute;
             }
@@ -68,10 +72,11 @@ macro_rules! map_table {
                 crowded_fragments "CROWDED_FRAGMENTS": abi::FragmentKey => abi::FragmentState, Layout;
                 functions "FUNCTIONS": u32 => abi::Function, Persistent;
                 chain "CHAIN": u32 => u32, Persistent;
-                entered "PROGRAMS": u32 => u32, Persistent;
                 translations "TRANSLATIONS": abi::ConnectionKey => abi::nat::Translation, Persistent;
                 nat_half_open "NAT_HALF_OPEN": abi::ConnectionKey => abi::nat::Translation, Persistent;
                 choices "CHOICES": abi::ConnectionKey => abi::nat::Choice, Persistent;
+                station_choices "STATION_CHOICES": abi::ConnectionKey => abi::nat::StationChoice, Persistent;
+                time_wait "TIME_WAIT": abi::nat::TimeWaitKey => abi::nat::TcpMark, Persistent;
                 pools "POOLS": abi::nat::PoolKey => abi::nat::Chunk, Layout;
                 uplinks "UPLINKS": u64 => abi::gateway::Uplink, Persistent;
                 drop_samples "DROP_SAMPLES": abi::observe::SampleKey => abi::observe::Sample, Layout;
@@ -84,6 +89,8 @@ macro_rules! map_table {
             }
             // Only pinned; whoever needs one opens it.
             pinned {
+                "PROGRAMS": u32 => u32, Persistent;
+                "ON_LINK": abi::NeighbourKey => abi::gateway::OnLink, Persistent;
                 "SECRETS": u32 => abi::Factors, Layout;
                 "LIMITS": abi::LimitKey => abi::Bucket, Layout;
                 "AUDITS": abi::MemberKey => abi::Count, Layout;

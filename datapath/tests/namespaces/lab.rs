@@ -98,6 +98,7 @@ impl Host {
             port: self.port,
             geneve_port: GENEVE,
             strict_vxlan: false,
+            connections: datapath::CONNECTIONS_MAX,
         }
     }
 

@@ -35,6 +35,7 @@ impl Probing {
             port: host.vtep().port,
             geneve_port: 6081,
             strict_vxlan: false,
+            connections: datapath::CONNECTIONS_MAX,
         };
         let (sender, states) = mpsc::channel();
         let thread = host.namespace.thread(async move || {

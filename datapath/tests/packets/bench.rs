@@ -15,8 +15,8 @@ use datapath_common::punt::{PuntKey, PuntRule};
 use datapath_common::{
     Address, Bucket, Connection, ConnectionKey, Count, DOMAIN_ALLOW, Domain, DropKey, FloodTarget, FragmentKey,
     FragmentState, Hop, KERNEL_DECAP_L3, KERNEL_TRACE, LimitKey, MemberKey, Neighbour, NeighbourKey, PEER_RESOLVED,
-    Peer, Port, PrefixKey, Route, RouteKey, Rule, SLOT_PROGRAMS, SLOTS, Segment, Settings, Station, StationKey, Trace,
-    mapped, slot,
+    Peer, Port, PrefixKey, Route, RouteKey, Rule, SLOT_PROGRAMS, Segment, Settings, Station, StationKey, Trace, mapped,
+    program_array, slot,
 };
 
 use crate::book::{self, Workload};
@@ -172,8 +172,8 @@ impl Drop for Bench {
         for key in keys {
             drops.remove(&key).expect("it was there");
         }
-        let mut programs = ProgramArray::try_from(self.map("PROGRAMS")).expect("a program array");
-        for slot in 0..SLOTS {
+        for (slot, _) in SLOT_PROGRAMS {
+            let mut programs = ProgramArray::try_from(self.map(program_array(slot))).expect("a program array");
             // An empty slot is an error, and what is wanted.
             let _ = programs.clear_index(&slot);
         }
@@ -398,7 +398,7 @@ impl Bench {
             .expect("it is loaded")
             .try_clone()
             .expect("descriptors are left");
-        let map = self.map("PROGRAMS");
+        let map = self.map(program_array(slot));
         ProgramArray::try_from(map)
             .expect("a program array")
             .set(slot, &fd, 0)
@@ -407,7 +407,7 @@ impl Bench {
 
     /// Takes the program out of a slot.
     pub(crate) fn clear_slot(&mut self, slot: u32) {
-        let mut map = ProgramArray::try_from(self.map("PROGRAMS")).expect("a program array");
+        let mut map = ProgramArray::try_from(self.map(program_array(slot))).expect("a program array");
         map.clear_index(&slot).expect("it was there");
     }
 

@@ -282,16 +282,18 @@ fn those_that_stay_are_counted() {
     let Some(mut bench) = Bench::new() else { return };
     rules(&mut bench, &[ALLOW], &[ALLOW]);
     let most = u64::from(ESTABLISHED_MAX);
-    let open = |bench: &Bench, port: u16| -> ConnectionKey {
+    let open = |bench: &mut Bench, port: u16| -> ConnectionKey {
         assert!(leaves(bench, "a question", &udp4_ports(&WEB, &DB, (port, 53), b"?")));
         let answer = udp4_ports(&DB, &WEB, (53, port), b"!");
         bench.table(
             "from_underlay",
             vec![("its answer", back(&answer), to_namespace(&answer))],
         );
-        key(17, &WEB, &DB, (port, 53))
+        let tuple = key(17, &WEB, &DB, (port, 53));
+        bench.continue_flow(tuple, "from_endpoint", &udp4_ports(&WEB, &DB, (port, 53), b"?"));
+        tuple
     };
-    let first = open(&bench, 1000);
+    let first = open(&mut bench, 1000);
     assert_eq!(
         bench.connection_in("CONNECTIONS", first).unwrap().endpoint,
         WEB.endpoint
@@ -307,7 +309,7 @@ fn those_that_stay_are_counted() {
     assert_eq!(bench.established(WEB.endpoint), 1, "they count where they were opened");
 
     bench.put("ESTABLISHED", WEB.endpoint, most);
-    let beyond = open(&bench, 1001);
+    let beyond = open(&mut bench, 1001);
     assert!(!bench.permanent(beyond), "no room, and not refused");
     bench.forget_flows();
     assert!(leaves(
@@ -323,7 +325,7 @@ fn those_that_stay_are_counted() {
     let full = (AUDIT_CONNECTIONS_FULL.set, AUDIT_CONNECTIONS_FULL.index);
     assert!(bench.audits()[&full] > 0);
     bench.put("ESTABLISHED", WEB.endpoint, most - 1);
-    let last = open(&bench, 1002);
+    let last = open(&mut bench, 1002);
     assert!(bench.permanent(last));
     assert_eq!(bench.established(WEB.endpoint), most);
     rules(&mut bench, &[DENY], &[ALLOW]);

@@ -29,17 +29,31 @@ fn arrives(bench: &Bench, what: &str, frame: &[u8]) {
 }
 
 /// A connection over UDP that another host's workload opens to `WEB`.
-fn opened_to_us(bench: &Bench, port: u16) -> ConnectionKey {
+fn opened_to_us(bench: &mut Bench, port: u16) -> ConnectionKey {
     arrives(bench, "a question", &udp4_ports(&DB, &WEB, (port, 8), b"?"));
     assert!(leaves(bench, "its answer", &udp4_ports(&WEB, &DB, (8, port), b"!")));
-    key(17, &DB, &WEB, (port, 8))
+    let tuple = key(17, &DB, &WEB, (port, 8));
+    bench.continue_flow(tuple, "from_endpoint", &udp4_ports(&WEB, &DB, (8, port), b"!"));
+    tuple
 }
 
 /// One that `WEB` opens.
-fn opened_by_us(bench: &Bench, port: u16) -> ConnectionKey {
+fn opened_by_us(bench: &mut Bench, port: u16) -> ConnectionKey {
+    let tuple = exchanged(bench, port);
+    bench.continue_flow(tuple, "from_endpoint", &udp4_ports(&WEB, &DB, (port, 53), b"?"));
+    tuple
+}
+
+/// A query of `WEB` with its answer.
+fn exchanged(bench: &Bench, port: u16) -> ConnectionKey {
     assert!(leaves(bench, "a question", &udp4_ports(&WEB, &DB, (port, 53), b"?")));
     arrives(bench, "its answer", &udp4_ports(&DB, &WEB, (53, port), b"!"));
     key(17, &WEB, &DB, (port, 53))
+}
+
+fn is_permanent(bench: &mut Bench, open: fn(&mut Bench, u16) -> ConnectionKey, port: u16) -> bool {
+    let tuple = open(bench, port);
+    bench.permanent(tuple)
 }
 
 fn refused(bench: &Bench) -> u64 {
@@ -51,23 +65,23 @@ fn refused(bench: &Bench) -> u64 {
 fn what_others_open_counts_for_whom_they_open_it_to() {
     let Some(mut bench) = Bench::new() else { return };
     let theirs = WEB.endpoint | LIMIT_REMOTE;
-    let first = opened_to_us(&bench, 1000);
+    let first = opened_to_us(&mut bench, 1000);
     assert_eq!(bench.connection_in("CONNECTIONS", first).unwrap().endpoint, theirs);
     assert_eq!((bench.established(theirs), bench.established(WEB.endpoint)), (1, 0));
 
     bench.put("ESTABLISHED", theirs, u64::from(ESTABLISHED_MAX));
     let before = refused(&bench);
-    let beyond = opened_to_us(&bench, 1001);
+    let beyond = opened_to_us(&mut bench, 1001);
     assert_eq!(
         bench.connection_in("HALF_OPEN", beyond).unwrap().state,
         State::TwoWay as u32,
         "it goes on, apart from those that stay"
     );
     assert!(!bench.permanent(beyond) && refused(&bench) > before);
-    assert!(bench.permanent(opened_by_us(&bench, 1002)), "its own share is another");
+    assert!(is_permanent(&mut bench, opened_by_us, 1002), "its own share is another");
 
     bench.put("ESTABLISHED", theirs, u64::from(ESTABLISHED_MAX - 1));
-    assert!(bench.permanent(opened_to_us(&bench, 1003)));
+    assert!(is_permanent(&mut bench, opened_to_us, 1003));
     assert_eq!(bench.established(theirs), u64::from(ESTABLISHED_MAX));
 }
 
@@ -101,6 +115,17 @@ fn what_others_opened_is_given_back_when_it_is_closed() {
 }
 
 #[test]
+fn finished_udp_exchanges_leave_the_quota_to_connections() {
+    let Some(mut bench) = Bench::new() else { return };
+    bench.put("ESTABLISHED", WEB.endpoint, u64::from(ESTABLISHED_MAX / 8 - 1));
+    assert!(bench.permanent(exchanged(&bench, 1000)));
+    assert!(!bench.permanent(exchanged(&bench, 1001)));
+    assert_eq!(refused(&bench), 0, "that is no pressure");
+    let lasting = opened_by_us(&mut bench, 1002);
+    assert!(bench.permanent(lasting));
+}
+
+#[test]
 fn a_domain_leaves_as_much_as_it_takes() {
     let Some(mut bench) = Bench::new() else { return };
     let (domain, all) = (ESTABLISHED_DOMAIN | RED_DOMAIN, ESTABLISHED_DOMAIN);
@@ -111,16 +136,16 @@ fn a_domain_leaves_as_much_as_it_takes() {
     let open = 5000 + CONNECTIONS_RESERVE;
     held(&mut bench, 5000, open);
     let before = refused(&bench);
-    assert!(!bench.permanent(opened_by_us(&bench, 1000)));
-    assert!(!bench.permanent(opened_to_us(&bench, 1001)));
+    assert!(!is_permanent(&mut bench, opened_by_us, 1000));
+    assert!(!is_permanent(&mut bench, opened_to_us, 1001));
     assert!(refused(&bench) > before);
     held(&mut bench, 4999, open);
-    assert!(bench.permanent(opened_by_us(&bench, 1002)));
+    assert!(is_permanent(&mut bench, opened_by_us, 1002));
     assert_eq!(
         (bench.established(domain), bench.established(all)),
         (5000, u64::from(CONNECTIONS_MAX - open + 1))
     );
-    assert!(!bench.permanent(opened_by_us(&bench, 1003)));
+    assert!(!is_permanent(&mut bench, opened_by_us, 1003));
 }
 
 #[test]
@@ -136,7 +161,7 @@ fn a_domain_with_few_has_room_whatever_others_take() {
     ] {
         bench.put("ESTABLISHED", domain, u64::from(of_domain));
         bench.put("ESTABLISHED", all, u64::from(CONNECTIONS_MAX - free));
-        let opened = opened_by_us(&bench, port);
+        let opened = opened_by_us(&mut bench, port);
         assert_eq!(bench.permanent(opened), fits, "{of_domain} of it, {free} free");
     }
 }

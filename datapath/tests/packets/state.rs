@@ -12,7 +12,7 @@ use datapath_common::{
     ROUTE_CONNECTED, Route, RouteKey, Segment, Settings, Station, StationKey, mapped, remote_station, slot,
 };
 
-use crate::bench::{Bench, PEERS_USED};
+use crate::bench::{Bench, Context, PEERS_USED};
 use crate::book::{self, Workload};
 
 impl Bench {
@@ -152,6 +152,21 @@ impl Bench {
             endpoint: 0,
         };
         self.put("CONNECTIONS", tuple, connection);
+    }
+
+    /// Sends a UDP flow's next packet a second after its last one, which makes it more than a single exchange.
+    pub(crate) fn continue_flow(&mut self, tuple: ConnectionKey, hook: &str, frame: &[u8]) {
+        if let Some(connection) = self.connection_in("HALF_OPEN", tuple) {
+            self.put_half_open(
+                tuple,
+                Connection {
+                    seen: connection.seen - 1,
+                    ..connection
+                },
+            );
+            self.change_flows(|flow| flow.told -= 1);
+            self.run(hook, frame, Context::default()).expect("it runs");
+        }
     }
 
     /// Makes a connection that is half open.

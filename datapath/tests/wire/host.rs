@@ -8,6 +8,7 @@ use aya::{Ebpf, EbpfLoader};
 use datapath::object::{self, OBJECT};
 use datapath_common::{
     Count, DropKey, FloodTarget, KERNEL_DECAP_L3, PORT_NAMESPACE, Reason, SLOT_PROGRAMS, Segment, Settings, mapped,
+    program_array,
 };
 
 use crate::identity::Identity;
@@ -74,7 +75,7 @@ impl Host {
             .expect("it is loaded")
             .try_clone()
             .expect("descriptors are left");
-        let map = self.ebpf.map_mut("PROGRAMS").expect("the map exists");
+        let map = self.ebpf.map_mut(program_array(slot)).expect("the map exists");
         ProgramArray::try_from(map)
             .expect("a program array")
             .set(slot, &fd, 0)

@@ -23,7 +23,7 @@ const KEYS: &[(&str, &[&str])] = &[
     ("wire", &["max"]),
     ("underlay", &["ipv4", "ipv6", "port", "geneve_port", "strict_vxlan"]),
     ("api", &["socket", "group", "https"]),
-    ("datapath", &["bpffs"]),
+    ("datapath", &["bpffs", "connections"]),
     ("log", &["format", "level"]),
     ("flow_log", &["path", "max_size"]),
 ];

@@ -156,6 +156,9 @@ pub struct Api {
 pub struct Datapath {
     /// A mounted bpf file system.
     pub bpffs: PathBuf,
+    /// The number of established connections that conntrack holds.
+    #[serde(deserialize_with = "spelling::connections")]
+    pub connections: u32,
 }
 
 /// `[log]`.
@@ -235,6 +238,7 @@ impl Default for Datapath {
     fn default() -> Self {
         Self {
             bpffs: PathBuf::from("/sys/fs/bpf"),
+            connections: datapath::CONNECTIONS_MAX,
         }
     }
 }

@@ -38,6 +38,13 @@ pub(super) fn level<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String
         .fold(String::deserialize(deserializer)?, |text, it| text.replace(it, "warn")))
 }
 
+pub(super) fn connections<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
+    match scalar::<_, i64>(deserializer)? {
+        count @ 16_384..=4_194_304 => Ok(count as u32),
+        _ => Err(Error::custom("connections must be from 16384 to 4194304")),
+    }
+}
+
 /// A number or a boolean, also in quotes.
 pub(super) fn scalar<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
     let value = match toml::Value::deserialize(deserializer)? {

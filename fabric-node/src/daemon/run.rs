@@ -141,6 +141,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         port: config.underlay.port,
         geneve_port: config.underlay.geneve_port,
         strict_vxlan: config.underlay.strict_vxlan,
+        connections: config.datapath.connections,
     };
     let mut datapath = Datapath::open(kernel.clone()).await.map_err(Failure::datapath)?;
     let packages = Packages::in_data_directory(&config.node.data);
@@ -172,7 +173,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         port,
         (work.clone(), quarantine.clone()),
     );
-    tokio::spawn(reconcile.clone().follow_paths(paths.clone()));
+    tokio::spawn(reconcile.clone().follow_paths(paths.clone(), membership.clone()));
     let refusals: Arc<Refusals> = Arc::default();
     let discovery = discover(etcd, &membership, &addresses, stop_reconciler.clone());
     let waiter = waiter.get_or_init(|| Waiter {
@@ -244,16 +245,19 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         async move { containers::run(&node.objects, stop).await }
     });
     let claims = tokio::spawn(address_release::run(node.endpoints.clone(), stop_reconciler.clone()));
+    let (hold, held) = gateway::held::channel(sender.clone());
     let services = tokio::spawn(services::run(
         node.endpoints.clone(),
         punts,
         sender,
+        hold,
         stop_reconciler.clone(),
     ));
     let gateways = tokio::spawn(gateway::run(
         node.endpoints.clone(),
         monitor,
         nat,
+        held,
         stop_reconciler.clone(),
     ));
     let changes = TaskTracker::new();

@@ -80,6 +80,19 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
     {
         tracing::warn!(%domain, endpoint = %name, error, "cannot import translations");
     }
+    if let Some((host, (_, blocks))) = translator.zip(view.edge.blocks.get(name))
+        && let Ok(Response::Closed(closed)) = local
+            .waiter
+            .call(host, Request::Closed(blocks.0.clone()), CALL_MAX)
+            .await
+        && let Err(error) = local
+            .waiter
+            .reconcile
+            .with_datapath(move |it| it.import_closed(&closed))
+            .await
+    {
+        tracing::warn!(%domain, endpoint = %name, %error, "cannot import closed connections");
+    }
     if let Some(host) = chained
         && let Err(error) = step_flows(local, host, domain, seen).await
     {

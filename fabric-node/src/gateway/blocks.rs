@@ -5,28 +5,36 @@ use std::net::SocketAddr;
 
 use overlay::view::edge::PortBlock;
 
+/// The ports up to which an endpoint grows only to avoid reusing them early.
+const COMFORTABLE: usize = 4096;
+
 /// An endpoint's need for ports of one address family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Demand<'a> {
-    /// Ports have not been scarce for a while, and these are in use.
-    Idle(&'a BTreeSet<SocketAddr>),
+    /// Ports have not been scarce for a while.
+    Idle {
+        used: &'a BTreeSet<SocketAddr>,
+        /// The most ports that were in use during that time.
+        peak: usize,
+    },
     Steady,
     Scarce,
-    Exhausted,
+    /// This many packets wait for a port.
+    Exhausted(usize),
 }
 
 /// Adjusts the blocks of one family and returns how many to add. A block retires for a whole idle period before it is removed, so
 /// that no connection takes one of its ports unnoticed.
-pub(super) fn resize(blocks: &mut Vec<PortBlock>, demand: Demand<'_>, most: usize) -> usize {
-    let usable = blocks.iter().filter(|it| !it.retiring).count();
+pub(super) fn resize(blocks: &mut Vec<PortBlock>, demand: Demand<'_>, size: usize, most: usize) -> usize {
+    let usable = usable(blocks);
     let wanted = match demand {
-        Demand::Idle(used) => {
+        Demand::Idle { used, peak } => {
             blocks.retain(|it| !it.retiring || used.range(it.ports()).next().is_some());
-            usable.min(blocks.first().map_or(0, |it| (4 * used.len()).div_ceil(it.size.into())))
+            usable.min((4 * peak).div_ceil(size))
         }
         Demand::Steady => usable,
-        Demand::Scarce => 2 * usable,
-        Demand::Exhausted => 16 * usable,
+        Demand::Scarce => (2 * usable).min(COMFORTABLE.div_ceil(size)).max(usable),
+        Demand::Exhausted(waiting) => usable + usable.max((4 * waiting).div_ceil(size)),
     };
     let wanted = wanted.clamp(1, most);
     blocks
@@ -34,6 +42,10 @@ pub(super) fn resize(blocks: &mut Vec<PortBlock>, demand: Demand<'_>, most: usiz
         .enumerate()
         .for_each(|(position, it)| it.retiring = position >= wanted);
     wanted.saturating_sub(blocks.len())
+}
+
+pub(super) fn usable(blocks: &[PortBlock]) -> usize {
+    blocks.iter().filter(|it| !it.retiring).count()
 }
 
 #[cfg(test)]
@@ -57,10 +69,13 @@ mod tests {
             (0, Demand::Steady, 1),
             (2, Demand::Steady, 0),
             (2, Demand::Scarce, 2),
-            (1, Demand::Exhausted, 15),
-            (20, Demand::Exhausted, 12),
+            (20, Demand::Scarce, 12),
+            (40, Demand::Scarce, 0),
+            (0, Demand::Exhausted(1), 1),
+            (1, Demand::Exhausted(320), 10),
+            (40, Demand::Exhausted(1), 24),
         ] {
-            assert_eq!(resize(&mut blocks(held), demand, 32), added, "{held} {demand:?}");
+            assert_eq!(resize(&mut blocks(held), demand, 128, 64), added, "{held} {demand:?}");
         }
     }
 
@@ -68,11 +83,17 @@ mod tests {
     fn spare_blocks_retire_and_go_when_they_are_empty() {
         let (mut held, used) = (blocks(3), ["203.0.113.10:1407".parse().unwrap()].into());
         let mut step = |demand| {
-            assert_eq!(resize(&mut held, demand, 32), 0);
+            assert_eq!(resize(&mut held, demand, 128, 64), 0);
             Vec::from_iter(held.iter().map(|it| (it.first, it.retiring)))
         };
-        assert_eq!(step(Demand::Idle(&used)), [(1024, false), (1152, true), (1280, true)]);
-        assert_eq!(step(Demand::Idle(&used)), [(1024, false), (1280, true)]);
+        assert_eq!(
+            step(Demand::Idle { used: &used, peak: 1 }),
+            [(1024, false), (1152, true), (1280, true)]
+        );
+        assert_eq!(
+            step(Demand::Idle { used: &used, peak: 1 }),
+            [(1024, false), (1280, true)]
+        );
         assert_eq!(step(Demand::Scarce), [(1024, false), (1280, false)]);
     }
 }

@@ -2,26 +2,34 @@
 
 mod blocks;
 pub(crate) mod failover;
+pub(crate) mod held;
 mod ports;
 pub(crate) mod status;
+mod sweep;
 mod user;
 
 use std::sync::Arc;
 
-use datapath::{GatewayMonitor, NatTables};
+use datapath::{GatewayMonitor, NatTables, PortUse};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use self::held::Held;
+use self::ports::Allocator;
 use crate::endpoint::local::LocalEndpoints;
 
 pub(crate) async fn run(
     local: Arc<LocalEndpoints>,
     monitor: GatewayMonitor,
     tables: NatTables,
+    held: Held,
     stop: CancellationToken,
 ) {
+    let (tables, (measured, used)) = (Arc::new(tables), watch::channel(PortUse::new()));
     tokio::select! {
         () = stop.cancelled() => {}
         () = failover::run(&local, monitor) => {}
-        () = ports::run(&local, tables.into()) => {}
+        () = sweep::run(&local, tables.clone(), measured) => {}
+        () = Allocator::new(&local, &tables, held, used).run() => {}
     }
 }

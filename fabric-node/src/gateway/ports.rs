@@ -2,77 +2,45 @@
 //! that no endpoint lists.
 
 use std::collections::{BTreeMap, BTreeSet};
-
-use std::sync::Arc;
 use std::time::Duration;
 
 use datapath::{GATEWAY_INTERVAL, NatTables, PortUse};
-
-use membership::id::Scope;
+use membership::id::{NodeId, Scope};
 use membership::record::{BATCH_RECORDS_MAX, Key};
-use membership::service::FactWrite;
+use membership::service::{FactWrite, Mark};
 use overlay::fact::Content as _;
-use overlay::name::DomainName;
+use overlay::forwarding::Place;
+use overlay::name::{DomainName, EndpointName};
 use overlay::object::Kind;
-use overlay::view::edge::{PORT_BLOCKS_KIND, PortBlocks, SeenEdge};
+use overlay::view::edge::{PORT_BLOCKS_KIND, PortBlock, PortBlocks, SeenEdge};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
+use super::blocks::Demand;
+use super::held::Held;
 use super::user::{Claims, User, place};
 use crate::api::types::error::ApiError;
 use crate::endpoint::local::LocalEndpoints;
 
-/// The least time between sweeps, and between passes without a cause.
+/// The least time between passes without a cause, and between attempts to grow that fail.
 const REST: Duration = Duration::from_secs(2);
-/// Sweeps take at most this fraction of a core.
-const SWEEP_SHARE: u32 = 20;
-
+/// For how long after the allocator's last sign of life the datapath holds packets. It is also the pause after a failed attempt.
+const HOLD: Duration = Duration::from_secs(4);
 /// How long a detached endpoint keeps its blocks.
 const GRACE: Duration = Duration::from_secs(60);
 
-pub(super) async fn run(local: &LocalEndpoints, tables: Arc<NatTables>) {
-    let (measured, used) = watch::channel(PortUse::new());
-    let allocator = Allocator {
-        local,
-        used,
-        pressure: BTreeMap::new(),
-        users: BTreeMap::new(),
-        departed: BTreeMap::new(),
-        members: 0,
-    };
-    tokio::select! {
-        () = sweep(local, tables.clone(), measured) => {}
-        () = allocator.run(&tables) => {}
-    }
-}
+/// An endpoint's number, and whether the family is IPv4.
+type Family = (u32, bool);
 
-async fn sweep(local: &LocalEndpoints, tables: Arc<NatTables>, measured: watch::Sender<PortUse>) {
-    let reconcile = &local.waiter.reconcile;
-    loop {
-        let (tables, started) = (tables.clone(), Instant::now());
-        if reconcile
-            .directory
-            .read()
-            .domains
-            .values()
-            .any(|it| !it.edge.is_empty())
-        {
-            // After an upgrade, a domain's services are missing until it is applied.
-            let rebalance = reconcile.force().borrow().unapplied.is_empty();
-            match tokio::task::spawn_blocking(move || tables.sweep(rebalance)).await {
-                Ok(Ok(used)) => drop(measured.send_replace(used)),
-                Ok(Err(error)) => tracing::warn!(%error, "cannot remove expired translations"),
-                Err(_) => return,
-            }
-        }
-        sleep(REST.max(started.elapsed() * SWEEP_SHARE)).await;
-    }
-}
-
-struct Allocator<'a> {
+pub(super) struct Allocator<'a> {
     local: &'a LocalEndpoints,
+    tables: &'a NatTables,
+    held: Held,
     used: watch::Receiver<PortUse>,
-    pressure: BTreeMap<(u32, bool), bool>,
+    /// The families that are short of ports and have not grown yet, and whether they ran out.
+    pressure: BTreeMap<Family, bool>,
+    /// When such pressure last had no effect.
+    stalled: BTreeMap<(Family, bool), Instant>,
     users: BTreeMap<u32, User>,
     /// Since when this host's facts have had no local endpoint.
     departed: BTreeMap<(DomainName, Key), Instant>,
@@ -80,42 +48,92 @@ struct Allocator<'a> {
     members: usize,
 }
 
-impl Allocator<'_> {
-    async fn run(mut self, tables: &NatTables) {
+impl<'a> Allocator<'a> {
+    pub(super) fn new(
+        local: &'a LocalEndpoints,
+        tables: &'a NatTables,
+        held: Held,
+        used: watch::Receiver<PortUse>,
+    ) -> Self {
+        Self {
+            local,
+            tables,
+            held,
+            used,
+            pressure: BTreeMap::new(),
+            stalled: BTreeMap::new(),
+            users: BTreeMap::new(),
+            departed: BTreeMap::new(),
+            members: 0,
+        }
+    }
+
+    pub(super) async fn run(mut self) {
         let (mut force, mut passed) = (self.local.waiter.reconcile.force(), Instant::now());
         force.mark_changed();
         loop {
-            let changed = match timeout(
-                if self.users.is_empty() { REST } else { GATEWAY_INTERVAL },
-                force.changed(),
-            )
-            .await
-            {
-                Ok(Err(_)) => return,
-                applied => applied.is_ok() && self.follow_users(),
+            // If this fails, packets are dropped instead of held.
+            let _ = self.tables.permit_holding(HOLD);
+            let changed = tokio::select! {
+                biased;
+                applied = force.changed() => match applied {
+                    Ok(()) => self.follow_users(),
+                    Err(_) => return,
+                },
+                () = self.held.receive() => false,
+                () = sleep(if self.users.is_empty() { REST } else { GATEWAY_INTERVAL }) => false,
             };
-            self.pressure = tables.take_pressure().unwrap_or_default();
-            if !changed && self.pressure.is_empty() && passed.elapsed() < REST {
-                continue;
-            }
-            let members = self.local.membership.members().len();
-            let shrunk = members < std::mem::replace(&mut self.members, members);
-            let domains = self
-                .local
-                .sight
-                .domains()
-                .into_iter()
-                .filter(|it| !force.borrow().failures.contains_key(it));
-            for domain in Vec::from_iter(domains) {
-                if let Err(error) = self.pass(&domain, shrunk).await {
-                    tracing::warn!(%domain, error = error.message, "cannot publish port blocks");
+            self.relieve().await;
+            if changed || passed.elapsed() >= REST {
+                let members = self.local.membership.members().len();
+                let shrunk = members < std::mem::replace(&mut self.members, members);
+                for domain in self.local.sight.domains() {
+                    self.try_pass(&domain, shrunk).await;
                 }
+                passed = Instant::now();
             }
-            // This pressure predates the new blocks.
-            if !self.pressure.is_empty() {
-                let _ = tables.take_pressure();
+        }
+    }
+
+    /// Gives more blocks to the endpoints that are short of ports, and replays the packets that waited.
+    async fn relieve(&mut self) {
+        self.stalled.retain(|_, since| since.elapsed() < REST);
+        self.pressure = self.tables.take_pressure().unwrap_or_default();
+        self.pressure.retain(|family, exhausted| {
+            self.users.contains_key(&family.0) && !self.stalled.contains_key(&(*family, *exhausted))
+        });
+        let domains: BTreeSet<_> = self
+            .pressure
+            .keys()
+            .map(|(endpoint, _)| self.users[endpoint].workload.domain.clone())
+            .collect();
+        for domain in &domains {
+            self.try_pass(domain, false).await;
+        }
+        for (family @ (endpoint, v4), exhausted) in std::mem::take(&mut self.pressure) {
+            self.stalled.insert((family, exhausted), Instant::now());
+            if let Some(user) = self.users.get_mut(&endpoint).filter(|_| exhausted) {
+                user.exhausted = Some(Instant::now());
+                // If this fails, the rate limit of held packets ends their replays.
+                let _ = self.tables.forbid_holding(user.workload.id, v4, HOLD);
             }
-            passed = Instant::now();
+        }
+        self.held
+            .replay(|endpoint| Some(self.users.get(&endpoint)?.workload.id));
+    }
+
+    async fn try_pass(&mut self, domain: &DomainName, reclaim: bool) {
+        if !self
+            .local
+            .waiter
+            .reconcile
+            .force()
+            .borrow()
+            .failures
+            .contains_key(domain)
+            && let Err(error) = self.pass(domain, reclaim).await
+        {
+            tracing::warn!(%domain, error = error.message, "cannot publish port blocks");
         }
     }
 
@@ -139,6 +157,7 @@ impl Allocator<'_> {
                 workload: workload.clone(),
                 gateway: gateway.spec.clone(),
                 busy: Instant::now(),
+                peak: 0,
                 exhausted: None,
             };
             self.users.insert(*number, known.unwrap_or_else(new));
@@ -176,7 +195,8 @@ impl Allocator<'_> {
             },
             self.withdrawals(domain),
         );
-        for user in self.users.values_mut().filter(|it| it.workload.domain == *domain) {
+        let (mut staged, mut grown) = (Vec::new(), BTreeSet::new());
+        for (&endpoint, user) in self.users.iter_mut().filter(|(_, it)| it.workload.domain == *domain) {
             let (name, here) = (user.workload.name.clone(), local.membership.id());
             let (author, held) = seen
                 .blocks
@@ -186,7 +206,25 @@ impl Allocator<'_> {
                 claims.claim(held).await;
             }
             let used = user.ports_in_use(&self.used.borrow(), held);
-            let blocks = user.adjust(held, &used, &self.pressure, &mut claims).await;
+            let pressure = [false, true].map(|v4| match self.pressure.get(&(endpoint, v4))? {
+                true => Some(Demand::Exhausted(self.held.count(endpoint))),
+                false => Some(Demand::Scarce),
+            });
+            let blocks = user.adjust(held, &used, pressure, &mut claims).await;
+            let is_new = |block: &PortBlock| !block.retiring && !held.contains(block);
+            grown.extend(
+                blocks
+                    .iter()
+                    .filter(|it| is_new(it))
+                    .map(|it| (endpoint, it.address.is_ipv4())),
+            );
+            if blocks.iter().any(is_new) {
+                let unused = blocks.iter().map(|it| PortBlock {
+                    retiring: it.retiring || is_new(it),
+                    ..*it
+                });
+                staged.push(fact(&name, unused.collect())?);
+            }
             local
                 .waiter
                 .reconcile
@@ -195,17 +233,70 @@ impl Allocator<'_> {
                 .ports
                 .insert(user.workload.id.endpoint, user.status(&blocks, &used));
             if author != here || blocks != held {
-                writes.push(FactWrite {
-                    key: PortBlocks::key(&name),
-                    body: Some(PortBlocks(blocks).encode()?),
-                });
+                writes.push(fact(&name, blocks)?);
             }
         }
-        for batch in writes.chunks(BATCH_RECORDS_MAX) {
-            let mark = local.membership.write_facts(scope.clone(), batch.to_vec()).await?;
-            local.waiter.here(&[mark], Instant::now() + REST).await;
+        if !self.announce(domain, &staged).await? {
+            return Ok(());
         }
+        let marks = self.publish(domain, &writes).await?;
+        local.waiter.here(&marks, Instant::now() + REST).await;
+        if !grown.is_empty() {
+            // This pressure predates the new blocks. Packets that still find no port raise it again.
+            let _ = self.tables.take_pressure();
+        }
+        self.pressure.retain(|family, _| !grown.contains(family));
         Ok(())
+    }
+
+    /// Publishes new blocks as unused, and returns whether the active gateway nodes steer their ports by now. A reply to a port
+    /// would be lost before that.
+    async fn announce(&self, domain: &DomainName, staged: &[FactWrite]) -> Result<bool, ApiError> {
+        if staged.is_empty() {
+            return Ok(true);
+        }
+        let nodes = self.active_nodes(domain);
+        if nodes.is_empty() {
+            return Ok(true);
+        }
+        let marks = self.publish(domain, staged).await?;
+        let confirmed = self
+            .local
+            .waiter
+            .everywhere(&marks, &nodes, Instant::now() + REST)
+            .await;
+        Ok(confirmed.hosts.len() == nodes.len())
+    }
+
+    /// The other hosts that are the active nodes of the domain's gateways.
+    fn active_nodes(&self, domain: &DomainName) -> BTreeSet<NodeId> {
+        let content = self.local.waiter.reconcile.directory.read();
+        let gateways = content
+            .domains
+            .get(domain)
+            .into_iter()
+            .flat_map(|it| it.edge.gateways.values());
+        let active = gateways.filter_map(|gateway| {
+            let position = content.uplinks.get(&gateway.uplink()).map_or(0, |it| it.uplink.active);
+            match gateway.nodes.get(position as usize)? {
+                Some(Place::Host(host)) => Some(*host),
+                _ => None,
+            }
+        });
+        active.collect()
+    }
+
+    async fn publish(&self, domain: &DomainName, writes: &[FactWrite]) -> Result<Vec<Mark>, ApiError> {
+        let mut marks = Vec::new();
+        for batch in writes.chunks(BATCH_RECORDS_MAX) {
+            marks.push(
+                self.local
+                    .membership
+                    .write_facts(Scope::Domain(domain.clone()), batch.to_vec())
+                    .await?,
+            );
+        }
+        Ok(marks)
     }
 
     /// Withdraws this host's facts for endpoints that are deleted, or have been gone long enough for another host to copy them.
@@ -243,4 +334,11 @@ impl Allocator<'_> {
         });
         due.map(|(key, _)| FactWrite { key, body: None }).collect()
     }
+}
+
+fn fact(endpoint: &EndpointName, blocks: Vec<PortBlock>) -> Result<FactWrite, ApiError> {
+    Ok(FactWrite {
+        key: PortBlocks::key(endpoint),
+        body: Some(PortBlocks(blocks).encode()?),
+    })
 }

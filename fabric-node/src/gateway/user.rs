@@ -21,7 +21,9 @@ use crate::reconcile::directory::Workload;
 const IDLE: Duration = Duration::from_secs(150);
 const EXHAUSTION_SHOWN: Duration = Duration::from_secs(60);
 /// Most blocks that one pass tries to claim for an endpoint and family.
-const CLAIMS_MAX: usize = 256;
+const CLAIMS_MAX: usize = 512;
+/// The ports of an SNAT address.
+const PORTS: usize = 64_512;
 
 /// A local endpoint behind a gateway.
 pub(super) struct User {
@@ -29,6 +31,8 @@ pub(super) struct User {
     pub(super) gateway: GatewaySpec,
     /// When its blocks last grew or were reviewed.
     pub(super) busy: Instant,
+    /// The most ports in use since then.
+    pub(super) peak: usize,
     pub(super) exhausted: Option<Instant>,
 }
 
@@ -41,20 +45,21 @@ pub(super) struct Claims<'a> {
 }
 
 impl User {
-    /// The blocks that it holds from now on.
+    /// The blocks that it holds from now on. `pressure` is that of IPv6 and of IPv4.
     pub(super) async fn adjust(
         &mut self,
         held: &[PortBlock],
         used: &BTreeSet<SocketAddr>,
-        pressure: &BTreeMap<(u32, bool), bool>,
+        pressure: [Option<Demand<'_>>; 2],
         claims: &mut Claims<'_>,
     ) -> Vec<PortBlock> {
         let (workload, idle, mut all) = (&self.workload, self.busy.elapsed() >= IDLE, Vec::new());
+        let peak = self.peak.max(used.len());
+        self.peak = if idle { 0 } else { peak };
         for v4 in BTreeSet::from_iter(workload.port.addresses.keys().map(IpAddr::is_ipv4)) {
-            let demand = match pressure.get(&(workload.id.endpoint, v4)) {
-                Some(true) => Demand::Exhausted,
-                Some(false) => Demand::Scarce,
-                None if idle => Demand::Idle(used),
+            let demand = match pressure[usize::from(v4)] {
+                Some(demand) => demand,
+                None if idle => Demand::Idle { used, peak },
                 None => Demand::Steady,
             };
             let is_own =
@@ -64,7 +69,8 @@ impl User {
                 .copied()
                 .filter(|it| it.address.is_ipv4() == v4 && is_own(it))
                 .collect();
-            let missing = resize(&mut blocks, demand, self.gateway.max_blocks());
+            let most = self.most_blocks(blocks.len(), v4, claims);
+            let missing = resize(&mut blocks, demand, self.gateway.block_size().into(), most);
             blocks.extend(
                 claims
                     .take(
@@ -77,14 +83,29 @@ impl User {
             if demand != Demand::Steady {
                 self.busy = Instant::now();
             }
-            if demand == Demand::Exhausted
-                || blocks.is_empty() && self.gateway.snat_addresses.iter().any(|it| it.is_ipv4() == v4)
-            {
+            if blocks.is_empty() && self.gateway.snat_addresses.iter().any(|it| it.is_ipv4() == v4) {
                 self.exhausted = Some(Instant::now());
             }
             all.extend(blocks);
         }
         all
+    }
+
+    /// Unless the gateway sets a limit, an endpoint leaves as many blocks free as it holds.
+    fn most_blocks(&self, held: usize, v4: bool, claims: &Claims<'_>) -> usize {
+        let gateway = &self.gateway;
+        if gateway.max_port_blocks.is_some() {
+            return gateway.max_blocks();
+        }
+        let addresses = gateway.snat_addresses.iter().filter(|it| it.is_ipv4() == v4);
+        let free = addresses.map(|it| {
+            let taken = claims.holders.range((*it, 0, 0)..=(*it, u16::MAX, u16::MAX)).count();
+            (PORTS / usize::from(gateway.block_size())).saturating_sub(taken)
+        });
+        (held + free.sum::<usize>())
+            .div_ceil(2)
+            .max(held)
+            .clamp(1, gateway.max_blocks())
     }
 
     /// The ports of its own addresses, and those in its blocks that its allowed addresses use.

@@ -158,6 +158,10 @@ impl Said {
         let states = [("established", counts.established), ("half_open", counts.half_open)];
         let states = states.map(|(state, count)| ([("state", state)], count as f64));
         page.gauges("connections", "Connections in the datapath, up to 10 s old", states)?;
+        let help = "Established connections that conntrack holds";
+        page.gauge("connections_capacity", help, counts.capacity.into())?;
+        let help = "Use of the fullest conntrack quota of any domain or endpoint";
+        page.gauge("connections_quota_ratio", help, f64::from(counts.quota_percent) / 100.0)?;
         let flows = counts.flows as f64;
         page.gauge("flows", "Flow cache entries", flows)?;
         let help = "Connections that found the table of established ones full";

@@ -55,6 +55,11 @@ impl Waiter {
                     .await?;
                 Response::StepFlows(page(all, after.map(|it| *it), STEP_FLOWS_PAGE, |it| it.key))
             }
+            Request::Closed(blocks) => {
+                let mut closed = reconcile.with_datapath(move |it| it.export_closed(&blocks)).await?;
+                closed.truncate(2 * CONNECTIONS_PAGE);
+                Response::Closed(closed)
+            }
             Request::Observe(_) => return Err(ApiError::try_again("the node is starting")),
             Request::Gateways => Response::Gateways(gateways::reports(&reconcile.directory)),
             Request::Drain(drained) => {

@@ -6,20 +6,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use datapath::PathVerdict;
 use datapath::{Datapath, FailMode, FunctionError, FunctionHook, LoadedFunction};
+use datapath::{PathState, PathVerdict};
 use membership::id::Label;
 use membership::id::NodeId;
+use membership::service::{Liveness, Membership};
 use overlay::fact::Binding;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::applied::Force;
 use super::directory::Directory;
+use super::health::Unreachable;
 use super::paths::Paths;
 use crate::api::types::error::ApiError;
 
 /// Longest time that an answer of the task is waited for: it may be in the midst of an apply.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+const LIVENESS_POLL: Duration = Duration::from_millis(500);
 
 /// What others ask the task.
 pub(super) enum Question {
@@ -29,7 +33,7 @@ pub(super) enum Question {
     Functions(oneshot::Sender<Result<Vec<LoadedFunction>, FunctionError>>),
     LoadFunction(FunctionFile, oneshot::Sender<Result<LoadedFunction, FunctionError>>),
     RemoveFunction(Label, Label, oneshot::Sender<Result<(), FunctionError>>),
-    Unreachable(BTreeSet<NodeId>),
+    Unreachable(Unreachable),
 }
 
 /// A function to be loaded.
@@ -141,18 +145,25 @@ impl Handle {
         }
     }
 
-    /// Tells the task whenever the set of hosts whose path is down changes.
-    pub(crate) async fn follow_paths(self, mut paths: Paths) {
-        let mut told = BTreeSet::new();
-        while paths.changed().await.is_ok() {
-            let down: BTreeSet<_> = paths
-                .borrow()
-                .iter()
-                .filter(|(_, it)| it.verdict == PathVerdict::Down)
-                .map(|(host, _)| *host)
-                .collect();
-            if down != told && self.questions.send(Question::Unreachable(down.clone())).await.is_ok() {
-                told = down;
+    /// Tells the task whenever the set of unreachable hosts changes.
+    pub(crate) async fn follow_paths(self, mut paths: Paths, membership: Membership) {
+        let mut told = Unreachable::default();
+        // A host whose path is down may be declared dead at any time.
+        while !matches!(tokio::time::timeout(LIVENESS_POLL, paths.changed()).await, Ok(Err(_))) {
+            let is_down = |(host, path): (&NodeId, &PathState)| (path.verdict == PathVerdict::Down).then_some(*host);
+            let mut now = Unreachable {
+                down: paths.borrow().iter().filter_map(is_down).collect(),
+                lost: BTreeSet::new(),
+            };
+            if !now.down.is_empty() && membership.may_act_on_liveness() {
+                let dead = membership
+                    .members()
+                    .into_iter()
+                    .filter(|it| it.liveness == Liveness::Dead);
+                now.lost = dead.map(|it| it.id).filter(|it| now.down.contains(it)).collect();
+            }
+            if now != told && self.questions.send(Question::Unreachable(now.clone())).await.is_ok() {
+                told = now;
             }
         }
     }

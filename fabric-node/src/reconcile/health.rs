@@ -11,6 +11,15 @@ use overlay::name::DomainName;
 use super::incremental::Order;
 use super::{Reconciler, is_waiting};
 
+/// The hosts that this one cannot reach.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Unreachable {
+    /// Their path is down.
+    pub(super) down: BTreeSet<NodeId>,
+    /// Gossip has lost them too.
+    pub(super) lost: BTreeSet<NodeId>,
+}
+
 impl Reconciler {
     /// Adds the current health to compiled forwarding.
     pub(super) fn add_health(&self, order: &mut Order) {
@@ -39,7 +48,7 @@ impl Reconciler {
         Some(())
     }
 
-    pub(super) fn set_unreachable(&mut self, hosts: BTreeSet<NodeId>) {
+    pub(super) fn set_unreachable(&mut self, hosts: Unreachable) {
         self.unreachable = hosts;
         let domains: Vec<_> = self.directory.read().domains.keys().cloned().collect();
         if domains
@@ -71,7 +80,12 @@ impl Reconciler {
     }
 
     fn health(&self, domain: &DomainName, edge: &Edge) -> Health {
-        self.membership
-            .read(|replica| Health::read(replica, domain, edge, self.unreachable.clone()))
+        let Unreachable { down, lost } = self.unreachable.clone();
+        Health {
+            lost,
+            ..self
+                .membership
+                .read(|replica| Health::read(replica, domain, edge, down))
+        }
     }
 }

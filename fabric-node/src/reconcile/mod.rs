@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use datapath::{Datapath, PortState};
-use membership::id::{NodeId, Scope};
+use membership::id::Scope;
 use membership::service::Membership;
 use overlay::cluster::Cluster;
 use overlay::name::{DomainName, EndpointName};
@@ -113,7 +113,7 @@ pub(crate) struct Reconciler {
     directory: Directory,
     announcer: Announcer,
     /// Hosts whose path is down.
-    unreachable: BTreeSet<NodeId>,
+    unreachable: health::Unreachable,
 }
 
 impl Reconciler {
@@ -156,7 +156,7 @@ impl Reconciler {
                 directory: handle.directory.clone(),
                 announcer,
                 quarantine,
-                unreachable: BTreeSet::new(),
+                unreachable: health::Unreachable::default(),
             },
             handle,
         )

@@ -125,6 +125,7 @@ async fn reconciler() -> Reconciler {
         port: 4789,
         geneve_port: 6081,
         strict_vxlan: false,
+        connections: datapath::CONNECTIONS_MAX,
     };
     let datapath = Datapath::open(kernel.clone()).await.unwrap();
     let (wish, _) = paths::start(datapath::Prober::open(&kernel).unwrap(), CancellationToken::new());

@@ -7,8 +7,9 @@ use membership::id::Label;
 use membership::service::Mark;
 use overlay::forwarding::TrackedConnection;
 use overlay::forwarding::chain::TrackedStep;
-use overlay::forwarding::edge::TrackedTranslation;
+use overlay::forwarding::edge::{ClosedConnection, TrackedTranslation};
 use overlay::function::Digest;
+use overlay::view::edge::PortBlock;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -62,6 +63,8 @@ pub(crate) enum Request {
     },
     /// An encoded call to the observer, whose answer is not a [`Response`].
     Observe(Bytes),
+    /// The newest closed SNAT connections in these blocks. Releases up to 0.2 refuse it.
+    Closed(Vec<PortBlock>),
 }
 
 /// An answer.
@@ -78,6 +81,7 @@ pub(crate) enum Response {
     Package(Option<Vec<u8>>),
     Steps(Vec<StepReport>),
     StepFlows(Vec<TrackedStep>),
+    Closed(Vec<ClosedConnection>),
 }
 
 /// Why bytes are no question or answer.

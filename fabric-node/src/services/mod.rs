@@ -20,8 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use datapath::{
-    KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_NEW_MAC, KIND_STANDBY, KIND_UNRESOLVED, PortId, Punted,
-    Reason, ServiceReceiver, ServiceSender,
+    KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_NEW_MAC, KIND_STANDBY, KIND_UNRESOLVED,
+    PortId, Punted, Reason, ServiceReceiver, ServiceSender,
 };
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -32,6 +32,7 @@ use self::frame::{Payload, Request};
 use self::queue::FairQueue;
 use crate::endpoint::local::LocalEndpoints;
 use crate::endpoint::standby;
+use crate::gateway::held::Hold;
 use crate::reconcile::directory::{Directory, Workload};
 
 /// How often due router advertisements are sent and finished tasks are forgotten.
@@ -44,6 +45,7 @@ struct Server {
     directory: Directory,
     sender: Arc<ServiceSender>,
     queue: FairQueue<Punted>,
+    hold: Hold,
     resolver: dns::Resolver,
     learners: learning::Learners,
     advertiser: ra::Advertiser,
@@ -57,9 +59,10 @@ pub(crate) async fn run(
     local: Arc<LocalEndpoints>,
     mut receiver: ServiceReceiver,
     sender: Arc<ServiceSender>,
+    hold: Hold,
     stop: CancellationToken,
 ) {
-    let mut server = Server::new(local.clone(), sender.clone());
+    let mut server = Server::new(local.clone(), sender.clone(), hold);
     let mut checks = AbortOnDropHandle::new(tokio::spawn(health::run(local, sender, server.health.clone())));
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -90,7 +93,7 @@ pub(crate) async fn run(
 }
 
 impl Server {
-    fn new(local: Arc<LocalEndpoints>, sender: Arc<ServiceSender>) -> Self {
+    fn new(local: Arc<LocalEndpoints>, sender: Arc<ServiceSender>, hold: Hold) -> Self {
         let directory = local.waiter.reconcile.directory.clone();
         Self {
             resolver: dns::Resolver::new(directory.clone(), sender.clone()),
@@ -102,11 +105,14 @@ impl Server {
             local,
             directory,
             sender,
+            hold,
         }
     }
 
     fn enqueue(&mut self, punted: Punted) {
-        if let Err(punted) = self.queue.push(punted.endpoint, punted) {
+        if punted.kind == KIND_HELD {
+            self.hold.push(punted);
+        } else if let Err(punted) = self.queue.push(punted.endpoint, punted) {
             self.count_drop(&punted, Reason::ServiceBusy);
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use datapath::{AuditCount, Counts, PathState, PathVerdict};
+use datapath::{AuditCount, Counts, PathState, PathVerdict, QuotaUse};
 use membership::id::{NodeId, Scope};
 use membership::service::Member;
 use overlay::cluster::Cluster;
@@ -28,6 +28,9 @@ use crate::wallclock;
 /// How long a build may take to take over from one with other tables before that is an alarm.
 const TAKE_OVER_MAX: Duration = Duration::from_secs(30);
 
+/// The use of a conntrack quota from which it is an alarm.
+const PRESSURE_PERCENT: u8 = 80;
+
 /// All of `GET /v1/status`.
 pub(crate) fn status(sources: &StatusSources, datapath: datapath::Status, audits: Vec<AuditCount>) -> Status {
     let force = sources.reconcile.force().borrow().clone();
@@ -39,7 +42,10 @@ pub(crate) fn status(sources: &StatusSources, datapath: datapath::Status, audits
         .into_iter()
         .filter_map(|name| domain(&sources.sight, &force, &name));
     let peers = all_peers(sources);
-    let waits = datapath.waits;
+    let (waits, pressure) = (
+        datapath.waits,
+        datapath.fullest_quota.as_ref().and_then(conntrack_pressure),
+    );
     let unknown = membership.read(Unknown::of);
     Status {
         node: node_status(sources),
@@ -61,6 +67,7 @@ pub(crate) fn status(sources: &StatusSources, datapath: datapath::Status, audits
             .into_iter()
             .map(of_membership)
             .chain(alarms(&force))
+            .chain(pressure)
             .chain(waits.and_then(|waits| succession(waits, &force)))
             .chain(clashes(&sources.sight.cluster()))
             .chain(unknown.alarm())
@@ -223,6 +230,8 @@ fn datapath_status(status: datapath::Status) -> DatapathStatus {
             half_open,
             flows,
             full: connections_full,
+            capacity: status.capacity,
+            quota_percent: status.fullest_quota.as_ref().map_or(0, QuotaUse::percent),
         },
         vxlan_reserved,
         devices: status.devices.into_iter().map(device).collect(),
@@ -282,6 +291,25 @@ fn alarms(force: &Force) -> Vec<Alarm> {
         message: format!("domain {domain} could not be programmed here and will be retried: {why}"),
     });
     vtep.chain(domains).collect()
+}
+
+fn conntrack_pressure(quota: &QuotaUse) -> Option<Alarm> {
+    let QuotaUse {
+        domain,
+        endpoint,
+        used,
+        limit,
+    } = quota;
+    let owner = endpoint
+        .as_ref()
+        .map_or_else(|| format!("domain {domain}"), |it| format!("endpoint {domain}/{it}"));
+    (quota.percent() >= PRESSURE_PERCENT).then(|| Alarm {
+        name: "conntrack-pressure".to_owned(),
+        message: format!(
+            "{owner} has {used} of {limit} connections on this host; further ones may be evicted while idle: raise \
+             `connections` under [datapath]"
+        ),
+    })
 }
 
 /// A build that came to take over and does not.

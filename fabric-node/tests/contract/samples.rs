@@ -156,6 +156,8 @@ pub(super) fn datapath() -> DatapathStatus {
             half_open: 2,
             flows: 11,
             full: 0,
+            capacity: 262_144,
+            quota_percent: 1,
         },
         vxlan_reserved: 3,
     }

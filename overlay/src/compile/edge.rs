@@ -224,12 +224,13 @@ impl<'a> Index<'a> {
             host: endpoint.attachment?.0,
             network: endpoint.network.clone(),
             station: (endpoint.vni, endpoint.mac),
+            addresses: endpoint.own().chain(endpoint.single_prefixes()).collect(),
             floating: BTreeMap::new(),
             blocks: Vec::new(),
             serves: self.serves(endpoint),
         };
         let Some((gateway, Gateway { spec, .. })) = self.edge.gateway_of(endpoint.network) else {
-            return (!member.serves.is_empty()).then(|| member.into());
+            return Some(member.into());
         };
         let floating = self
             .floating

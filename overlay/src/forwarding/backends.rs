@@ -23,6 +23,8 @@ pub struct Health {
     pub checks: BTreeMap<Label, BTreeMap<NodeId, Checks>>,
     /// Hosts whose path is down.
     pub unreachable: BTreeSet<NodeId>,
+    /// Those of them that gossip has lost too. Connections to their backends are reset.
+    pub lost: BTreeSet<NodeId>,
 }
 
 /// A backend's state.
@@ -90,6 +92,7 @@ impl Health {
         Self {
             checks: checks.collect(),
             unreachable,
+            lost: BTreeSet::new(),
         }
     }
 

@@ -20,7 +20,7 @@ pub struct Edge {
     pub gateways: BTreeMap<Label, Gateway>,
     /// Load balancers.
     pub balancers: BTreeMap<Label, Balancer>,
-    /// The attached endpoints that use either.
+    /// The attached endpoints.
     pub members: BTreeMap<EndpointName, Arc<Member>>,
     /// Addresses that no gateway sends to.
     pub node_addresses: Arc<BTreeSet<IpAddr>>,
@@ -68,6 +68,8 @@ pub struct Member {
     pub station: (Vni, Mac),
     /// Its host.
     pub host: NodeId,
+    /// Its own addresses, and the single ones that it holds besides.
+    pub addresses: Vec<IpAddr>,
     /// Floating IPs by inner address.
     pub floating: BTreeMap<IpAddr, IpAddr>,
     /// Its SNAT ports.
@@ -87,6 +89,21 @@ pub struct TrackedTranslation {
     pub real_ports: u32,
     /// The datapath's flags.
     pub flags: u32,
+}
+
+/// A closed SNAT connection that its server may hold in TIME-WAIT, as it moves with its endpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ClosedConnection {
+    /// Milliseconds since the client's FIN.
+    pub age: u32,
+    /// The datapath's hash of both addresses.
+    pub addresses: u32,
+    /// Source port << 16 | destination port.
+    pub ports: u32,
+    /// The FIN's sequence number.
+    pub sequence: u32,
+    /// Its timestamp, or 0.
+    pub timestamp: u32,
 }
 
 impl Edge {

@@ -1,7 +1,7 @@
 //! Persistent HTTP connections, which show whether an event resets or stalls any of them.
 
 use std::collections::BTreeSet;
-use std::io::{Read as _, Write as _};
+use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
@@ -52,6 +52,14 @@ impl Connections {
             .iter()
             .map(|stream| body(stream).with_context(|| format!("{stream:?}")))
             .collect()
+    }
+
+    /// Waits, without sending anything, until every connection is reset.
+    pub(super) fn are_reset(&self) -> Result<()> {
+        self.0.iter().try_for_each(|mut stream| match stream.read(&mut [0]) {
+            Err(error) if error.kind() == ErrorKind::ConnectionReset => Ok(()),
+            other => Err(anyhow!("{stream:?} was not reset: {other:?}")),
+        })
     }
 
     /// Keeps all connections busy during an action, and checks them after it.

@@ -1,18 +1,23 @@
 //! Gateways, floating IPs and load balancers, tested with curl and nginx.
 //!
-//! The topics share three labs. Every step creates its own domains, so it can also run alone.
+//! The topics share four labs. Every step creates its own domains, so it can also run alone.
 
 mod backends;
 mod balancers;
+mod capacity;
 mod connections;
+mod endings;
 mod failover;
 mod floating;
+mod masquerade;
 mod modes;
 mod observe;
 mod path;
 mod related;
 mod safety;
+mod segment;
 mod site;
+mod supply;
 mod survival;
 mod web;
 mod world;
@@ -43,6 +48,21 @@ pub(crate) fn continuity() -> ExitCode {
     on(
         "continuity",
         || World::up("continuity"),
+        topics.into_iter().flatten().collect(),
+    )
+}
+
+pub(crate) fn translation() -> ExitCode {
+    let topics = [
+        supply::steps(),
+        endings::steps(),
+        segment::steps(),
+        masquerade::steps(),
+        capacity::steps(),
+    ];
+    on(
+        "translation",
+        || World::up("translation"),
         topics.into_iter().flatten().collect(),
     )
 }

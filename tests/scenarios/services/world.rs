@@ -100,7 +100,7 @@ fn wire(upstream: &Netns, remote: &Netns) -> Result<()> {
     Ok(())
 }
 
-fn assign(netns: &str, interface: &str, [ipv4, ipv6]: Dual) -> Result<()> {
+pub(super) fn assign(netns: &str, interface: &str, [ipv4, ipv6]: Dual) -> Result<()> {
     output(netns, &format!("ip address replace {ipv4}/24 dev {interface}"))?;
     output(netns, &format!("ip address replace {ipv6}/64 dev {interface} nodad")).map(drop)
 }

@@ -9,8 +9,10 @@
 //! Copies lie in a map of each CPU, one of a kind, and stand until the next of the kind is asked for.
 
 use core::ptr::{self, NonNull};
-use datapath_common::gateway::{Gateway, Uplink};
-use datapath_common::nat::{BlockKey, Choice, NatKey, PortBlock, Service};
+use datapath_common::gateway::{Gateway, OnLink, Uplink};
+use datapath_common::nat::{
+    BlockKey, Choice, HostShare, NatKey, PortBlock, Service, StationChoice, TcpMark, TimeWaitKey,
+};
 use datapath_common::step::Binding;
 
 use aya_ebpf::maps::{HashMap, LruHashMap};
@@ -21,8 +23,9 @@ use datapath_common::{
 };
 
 use super::maps::{
-    BACKENDS, CHOICES, COPIES, DOMAINS, FLOATING, FLOODS, GATEWAYS, HOPS, NEIGHBOURS, PORT_BLOCKS, PORT_OWNERS, PORTS,
-    PUNT_RULES, SEGMENTS, SERVICES, STATIONS, STEP_BINDINGS, UPLINKS, VTEPS,
+    BACKENDS, CHOICES, COPIES, DOMAINS, FLOATING, FLOODS, GATEWAYS, HOPS, HOST_SHARES, NEIGHBOURS, ON_LINK,
+    PORT_BLOCKS, PORT_OWNERS, PORTS, PUNT_RULES, SEARCH_HOSTS, SEGMENTS, SERVICES, STATION_CHOICES, STATIONS,
+    STEP_BINDINGS, TIME_WAIT, UPLINKS, VTEPS,
 };
 
 /// How often a value that is replaced meanwhile is copied; then it counts as not there.
@@ -50,6 +53,11 @@ pub struct Copies {
     port_owner: StationKey,
     service: Service,
     choice: Choice,
+    station_choice: StationChoice,
+    time_wait: TcpMark,
+    share: HostShare,
+    on_link: OnLink,
+    searched: u32,
     binding: Binding,
 }
 
@@ -147,6 +155,16 @@ copies! {
     service(key: &NatKey => *key) in SERVICES: service, Service;
     /// An earlier choice of a backend or port.
     choice(key: &ConnectionKey => *key) in CHOICES: choice, Choice;
+    /// The station of a connection that passes this gateway node.
+    station_choice(key: &ConnectionKey => *key) in STATION_CHOICES: station_choice, StationChoice;
+    /// A peer in the search for a backend.
+    search_host(key: &NatKey => *key) in SEARCH_HOSTS: searched, u32;
+    /// The FIN of a closed SNAT connection.
+    time_wait(key: &TimeWaitKey => *key) in TIME_WAIT: time_wait, TcpMark;
+    /// A domain's ports in mode `host`.
+    host_share(domain: u32 => domain) in HOST_SHARES: share, HostShare;
+    /// A neighbour on an external segment.
+    on_link(key: &NeighbourKey => *key) in ON_LINK: on_link, OnLink;
     /// The steps of an endpoint.
     binding(endpoint: u32 => endpoint) in STEP_BINDINGS: binding, Binding;
 }

@@ -49,6 +49,8 @@ pub struct Tracked {
     pub state: u32,
     /// The endpoint whose quota the entry counts against.
     pub endpoint: u32,
+    /// When the connection's previous packet was seen.
+    pub seen: u32,
     /// The packet goes from the responder to the initiator.
     pub reply: bool,
     /// The packet is a SYN from the responder of a closed connection.

@@ -7,8 +7,11 @@ use aya_ebpf::macros::map;
 use aya_ebpf::maps::lpm_trie::LpmTrie;
 use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray, PerCpuHashMap, ProgramArray, RingBuf};
 use datapath_common::abi::Context;
-use datapath_common::gateway::{External, Gateway, HostRoute, ReadinessKey, Uplink};
-use datapath_common::nat::{BlockKey, Choice, Chunk, NatKey, PoolKey, PortBlock, Service, Translation};
+use datapath_common::gateway::{External, Gateway, HostRoute, OnLink, ReadinessKey, Uplink};
+use datapath_common::nat::{
+    BlockKey, Choice, Chunk, HostShare, NatKey, PoolKey, PortBlock, Service, StationChoice, TcpMark, TimeWaitKey,
+    Translation,
+};
 use datapath_common::observe::{Sample, SampleKey};
 use datapath_common::probe::{PROBES_MAX, Probed};
 use datapath_common::punt::{PUNT_BYTES, PUNTS_BYTES, PuntHeader, PuntKey, PuntRule};
@@ -16,8 +19,8 @@ use datapath_common::step::{Binding, STEP_SLOTS, Steered, Step, StepCounts, Step
 use datapath_common::{
     Address, Bucket, CHAIN_SLOTS, CONNECTIONS_MAX, Connection, ConnectionKey, Count, DOMAIN_SLOTS, Domain, DropKey,
     Factors, FloodTarget, Flow, FlowKey, FragmentKey, FragmentState, Function, Hop, LimitKey, MemberKey, Neighbour,
-    NeighbourKey, Peer, Port, PrefixKey, Route, RouteKey, Rule, SLOTS, STATION_SLOTS, Segment, Settings, Station,
-    StationKey, Trace,
+    NeighbourKey, Peer, Port, PrefixKey, Route, RouteKey, Rule, SLOTS, STAGE_SLOTS, STATION_SLOTS, Segment, Settings,
+    Station, StationKey, Trace,
 };
 
 use super::entry::Copies;
@@ -98,9 +101,15 @@ pub static SERVICES: HashMap<NatKey, Service> = HashMap::with_max_entries(32_768
 /// Their Maglev tables and backends.
 #[map]
 pub static POOLS: HashMap<PoolKey, Chunk> = HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC);
-/// Addresses of local backends.
+/// Addresses of local endpoints behind a gateway.
 #[map]
-pub static BACKENDS: HashMap<NatKey, Address> = HashMap::with_max_entries(32_768, BPF_F_NO_PREALLOC);
+pub static BACKENDS: HashMap<NatKey, Address> = HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
+/// On gateway nodes: the peers that may know a connection to a load balancer, in the order in which they are asked.
+#[map]
+pub static SEARCH_HOSTS: HashMap<NatKey, u32> = HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
+/// Domain → its ports in mode `host`. `HOST_DOMAIN` has an entry while any domain has one.
+#[map]
+pub static HOST_SHARES: HashMap<u32, HostShare> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
 /// How often what hashes to a slot has changed: of stations, then of domains.
 #[map]
 pub static GENERATIONS: Array<u32> = Array::with_max_entries(STATION_SLOTS + DOMAIN_SLOTS, 0);
@@ -109,9 +118,12 @@ pub static GENERATIONS: Array<u32> = Array::with_max_entries(STATION_SLOTS + DOM
 #[map]
 pub static SETTINGS: Array<Settings> = Array::with_max_entries(1, 0);
 
-/// What stubs and programs call: two banks of slots, of which the programs of one load use one.
+/// The programs that the stubs call.
 #[map]
 pub static PROGRAMS: ProgramArray = ProgramArray::with_max_entries(2 * SLOTS, 0);
+/// The pipeline stages of this load.
+#[map]
+pub static STAGES: ProgramArray = ProgramArray::with_max_entries(STAGE_SLOTS, 0);
 
 /// Third-party functions, chain by chain; user space fills it.
 #[map]
@@ -177,6 +189,18 @@ pub static CHOICES: LruHashMap<ConnectionKey, Choice> = LruHashMap::with_max_ent
 /// Endpoints that need more SNAT ports.
 #[map]
 pub static PORT_PRESSURE: LruHashMap<BlockKey, u32> = LruHashMap::with_max_entries(4096, 0);
+/// Until which second packets wait for ports: the zero key permits that for all endpoints, and another key forbids it for one.
+#[map]
+pub static PORT_HOLD: LruHashMap<BlockKey, u32> = LruHashMap::with_max_entries(4096, 0);
+/// Closed SNAT connections.
+#[map]
+pub static TIME_WAIT: LruHashMap<TimeWaitKey, TcpMark> = LruHashMap::with_max_entries(131_072, 0);
+/// On gateway nodes: the stations of connections to load balancers and floating IPs.
+#[map]
+pub static STATION_CHOICES: LruHashMap<ConnectionKey, StationChoice> = LruHashMap::with_max_entries(65_536, 0);
+/// Neighbours on external segments. The key has an interface in place of a VNI.
+#[map]
+pub static ON_LINK: LruHashMap<NeighbourKey, OnLink> = LruHashMap::with_max_entries(4096, 0);
 /// Replies to readiness probes.
 #[map]
 pub static READINESS: LruHashMap<ReadinessKey, u32> = LruHashMap::with_max_entries(4096, 0);

@@ -1,22 +1,20 @@
 //! The part of the packet context that translation uses.
 
-use datapath_common::nat::{BlockKey, Choice, NatKey, Translation};
-use datapath_common::{ConnectionKey, FlowKey};
+use datapath_common::nat::{BlockKey, Choice, NatKey, StationChoice, TcpMark, TimeWaitKey, Translation};
+use datapath_common::{ConnectionKey, FlowKey, NeighbourKey};
 
 use super::words::copy;
 
-/// `Nat::phase`: the program `translate` has not seen the packet.
-pub const UNSEEN: u32 = 0;
-/// `Nat::phase`: it came from an external interface or on a transit VNI.
-pub const STEER: u32 = 1;
-/// `Nat::phase`: its destination is translated.
-pub const DESTINATION: u32 = 2;
-/// `Nat::phase`: its source is translated.
-pub const SOURCE: u32 = 3;
-
 #[repr(C)]
 pub struct Nat {
-    pub phase: u32,
+    /// The packet has passed the program `steer` or `dnat`.
+    pub looked_up: bool,
+    /// It uses a floating IP.
+    pub floating: bool,
+    /// It answers a connection that the outside opened.
+    pub answers: bool,
+    /// It waits in the daemon for more SNAT ports.
+    pub held: bool,
     /// The packet comes from outside.
     pub inbound: bool,
     /// It is routed to the gateway.
@@ -43,6 +41,12 @@ pub struct Nat {
     pub key: ConnectionKey,
     pub table_key: NatKey,
     pub choice: Choice,
+    pub station_choice: StationChoice,
+    pub neighbour: NeighbourKey,
+    pub time_wait: TimeWaitKey,
+    /// The numbers of this TCP segment, and its options.
+    pub mark: TcpMark,
+    pub options: [u8; 64],
 }
 
 /// The search for a free source port.
@@ -53,6 +57,11 @@ pub struct Search {
     pub block_size: u32,
     pub first: u32,
     pub ports: u32,
+    /// In mode `host`: the common ports, and the distance from their end to the domain's own slice.
+    pub common: u32,
+    pub gap: u32,
+    /// No port is safe to use, so any will do whose connection has ended.
+    pub last_resort: bool,
     /// Position of the port being tried.
     pub position: u32,
     pub attempts: u32,

@@ -20,6 +20,9 @@ pub struct Packet {
     skb: *mut __sk_buff,
 }
 
+/// The traffic control index of packets that `emit` sends to the outside.
+const EMITTED: u32 = 0xfab1;
+
 impl Packet {
     /// The packet of a context.
     #[inline(always)]
@@ -80,6 +83,25 @@ impl Packet {
     #[inline(always)]
     pub fn tagged(&self) -> bool {
         self.context().vlan_present != 0
+    }
+
+    /// Whether it belongs to a VLAN. A tag with ID 0 only carries a priority.
+    #[inline(always)]
+    pub fn in_vlan(&self) -> bool {
+        self.tagged() && self.context().vlan_tci & 0xfff != 0
+    }
+
+    /// Whether `emit` has sent it to an external interface.
+    #[inline(always)]
+    pub fn is_emitted(&self) -> bool {
+        self.context().tc_index == EMITTED
+    }
+
+    /// Makes [`Self::is_emitted`] true. A mark would affect the host's policy routing.
+    #[inline(always)]
+    pub fn set_emitted(&mut self) {
+        // SAFETY: as in `context`; the field is writable for classifiers.
+        unsafe { (*self.skb).tc_index = EMITTED };
     }
 
     /// `PACKET_*`: for whom the kernel takes the frame to be.

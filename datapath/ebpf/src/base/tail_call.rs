@@ -1,15 +1,11 @@
-//! Tail calls through `PROGRAMS`.
+//! Tail calls through `PROGRAMS` and `STAGES`.
 
 use aya_ebpf::programs::TcContext;
-use datapath_common::{Reason, banked};
+use datapath_common::Reason;
 
-use super::maps::PROGRAMS;
+use super::maps::{PROGRAMS, STAGES};
 use super::packet::Packet;
 use super::verdict::Verdict;
-
-/// First slot of the bank of this load's programs; the loader sets it.
-#[unsafe(no_mangle)]
-static BANK: u32 = 0;
 
 /// Calls the first program of a hook. Returns only if the slot is empty.
 #[inline(always)]
@@ -21,9 +17,8 @@ pub fn enter(ctx: &TcContext, slot: u32) {
 /// Calls another program of the same load. Returns only if the slot is empty.
 #[inline(always)]
 pub fn call(ctx: &TcContext, slot: u32) {
-    // SAFETY: it is set before the programs are loaded and never after.
-    let bank = unsafe { core::ptr::read_volatile(&raw const BANK) };
-    enter(ctx, banked(bank, slot));
+    // SAFETY: as in `enter`.
+    unsafe { STAGES.tail_call(ctx, slot) };
 }
 
 /// Continues in another pipeline stage. `slot` must be a constant, so that the kernel emits a direct jump.

@@ -1,11 +1,12 @@
 //! The outcome of a program, and the TC actions.
 
-/// What becomes of a packet that is not dropped.
+/// What becomes of a packet that is not dropped. No variant has a field: the compiler may read it for the others too, and the
+/// verifier refuses an uninitialised register.
 pub enum Verdict {
     /// Goes on to the next program, then to where it was going.
     Pass,
-    /// Somewhere else; what the redirect helper returned.
-    Redirect(i32),
+    /// Somewhere else, as a redirect helper was told.
+    Redirect,
     /// Nowhere: what it had to say is noted.
     Taken,
     /// The router answers it, as the walk says.

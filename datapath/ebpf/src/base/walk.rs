@@ -13,7 +13,7 @@ use super::fields::{Arrival, Evaluation, Owner, Pending, Tracked};
 use super::headers::{Ipv4, Ipv6, MacWords, protocol};
 use super::leg::{self, Detour, Leg};
 use super::maps::{GENERATIONS, SCRATCH};
-use super::nat::{self, Nat};
+use super::nat::Nat;
 use super::words;
 
 /// All of it.
@@ -118,6 +118,8 @@ pub const QUOTE: usize = 512;
 pub const ANSWER_NONE: u32 = 0;
 /// `Walk::answer`: an echo reply.
 pub const ANSWER_ECHO: u32 = 1 << 16;
+/// `Walk::answer`: a TCP reset.
+pub const ANSWER_RESET: u32 = 2 << 16;
 
 /// What is known of an IP packet. Offsets count from the start of the frame.
 #[derive(Clone, Copy)]
@@ -197,7 +199,7 @@ impl Walk {
         walk.answer = ANSWER_NONE;
         walk.cache = true;
         walk.moved = false;
-        walk.nat.phase = nat::UNSEEN;
+        (walk.nat.looked_up, walk.nat.floating, walk.nat.held) = (false, false, false);
         (
             walk.nat.inbound,
             walk.nat.outbound,
@@ -252,6 +254,12 @@ impl Walk {
             (0, size_of::<Ipv6>())
         };
         (self.ip.flags, self.ip.start, self.ip.upper, self.ip.icmp) = (flags, 0, header as u32, NO_ICMP);
+    }
+
+    /// Milliseconds of the coarse monotonic clock. They wrap.
+    #[inline(always)]
+    pub fn milliseconds(&self) -> u32 {
+        (self.nanoseconds / 1_000_000) as u32
     }
 
     /// Whether it is a TCP packet that opens a connection.

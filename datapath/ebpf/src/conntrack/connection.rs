@@ -6,7 +6,7 @@ use aya_ebpf::bindings::{BPF_EXIST, BPF_NOEXIST};
 use aya_ebpf::helpers::generated::bpf_ktime_get_coarse_ns;
 use aya_ebpf::maps::LruHashMap;
 use datapath_common::connection::State;
-use datapath_common::{CROWD, Connection, ConnectionKey, FLOW_REPLY};
+use datapath_common::{CROWD, Connection, ConnectionKey, EXCHANGE_FRACTION, FLOW_REPLY};
 
 use super::quota;
 use crate::base::headers::protocol;
@@ -173,7 +173,9 @@ pub fn keep(walk: &mut Walk, begins: bool, next: State, share: &Share) {
     if next.permanent() {
         connection.endpoint = share.opener;
         let domain = walk.tuple.domain;
-        let entered = quota::has_room(domain, share.opener)
+        // A UDP flow has proved to be more than one exchange once a packet follows in a later second.
+        let exchange = next == State::TwoWay && (walk.tracked.state != next as u32 || walk.tracked.seen == walk.now);
+        let entered = quota::has_room(domain, share.opener, if exchange { EXCHANGE_FRACTION } else { 1 })
             && match CONNECTIONS.insert(&walk.tuple, connection, BPF_NOEXIST.into()) {
                 Ok(()) => {
                     quota::enter(domain, share.opener);
@@ -192,7 +194,9 @@ pub fn keep(walk: &mut Walk, begins: bool, next: State, share: &Share) {
             };
             return;
         }
-        audit::count_full(walk.ip.end.saturating_sub(walk.ip.start));
+        if !exchange {
+            audit::count_full(walk.ip.end.saturating_sub(walk.ip.start));
+        }
     } else if share.stays {
         release(&walk.tuple, share.counts_for);
     }
@@ -242,7 +246,13 @@ pub fn tell(walk: &mut Walk, v4: bool, flags: u32) -> bool {
     };
     let flags = if key.protocol == protocol::TCP.into() { flags } else { 0 };
     let next = state.step(flags, reply);
+    // Where there is no room for it, it stands with those that count for nobody.
+    let counts = said.endpoint != 0 && said.endpoint != CROWD;
     if next == state {
+        // The slow path moves an established connection out of the LRU maps.
+        if state.permanent() && !counts && said.seen != now {
+            return false;
+        }
         see(open, now);
         return true;
     }
@@ -251,7 +261,5 @@ pub fn tell(walk: &mut Walk, v4: bool, flags: u32) -> bool {
         state: next as u32,
         endpoint: said.endpoint,
     };
-    // Where there is no room for it, it stands with those that count for nobody.
-    let counts = said.endpoint != 0 && said.endpoint != CROWD;
     counts && state.permanent() && next.permanent() && CONNECTIONS.insert(&*tuple, connection, BPF_EXIST.into()).is_ok()
 }

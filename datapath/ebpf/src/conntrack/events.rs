@@ -3,6 +3,7 @@
 use aya_ebpf::bindings::{BPF_NOEXIST, BPF_RB_NO_WAKEUP};
 use datapath_common::connection::State;
 use datapath_common::gateway::TRANSIT_IN;
+use datapath_common::nat::HOST_DOMAIN;
 use datapath_common::observe::{FlowEvent, OBSERVE_FLOWS};
 use datapath_common::{FLOW_TUNNEL, LIMIT_SAMPLES, Reason};
 
@@ -60,7 +61,7 @@ extern "C" fn log_transition(next: u32) -> u32 {
     let before = walk.tracked.state;
     let closes = is_closed(next) && !is_closed(before);
     let opens = next != before && (walk.tracked.tftp || next == State::first(walk.tuple.protocol) as u32);
-    if !closes && !opens {
+    if !closes && !opens || walk.tuple.domain == HOST_DOMAIN {
         return 0;
     }
     let Some(mut record) = FLOW_EVENTS.reserve::<FlowEvent>(0) else {

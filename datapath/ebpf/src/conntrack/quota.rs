@@ -1,7 +1,7 @@
 //! An endpoint's share of the connections: who opens many only crowds his own. Nobody is refused.
 //!
 //! Connections that begin faster than `LIMIT_CONNECTIONS` allows stand in `CROWDED`, where they push out each other, and
-//! their packets are decided one by one. Those that both ends took part in leave it, up to `ESTABLISHED_MAX` that an
+//! their packets are decided one by one. Those that both ends took part in leave it, up to a quarter of the table that an
 //! endpoint of this host opened, as many that others opened to it, and no more of a domain than the map has room for
 //! besides a reserve: whoever holds many leaves as much again to all others, and the reserve to domains that have few.
 //! What is gone unseen, user space sets right when it sweeps. One that is closed goes to `CROWDED` without a token: who
@@ -13,13 +13,16 @@ use core::ptr;
 
 use aya_ebpf::bindings::BPF_NOEXIST;
 use datapath_common::{
-    CONNECTIONS_MAX, ESTABLISHED_DOMAIN, ESTABLISHED_MAX, FLOW_TUNNEL, LIMIT_CONNECTIONS, LIMIT_FLOWS, LIMIT_REMOTE,
-    shares,
+    CONNECTIONS_MAX, Capacity, ESTABLISHED_DOMAIN, FLOW_TUNNEL, LIMIT_CONNECTIONS, LIMIT_FLOWS, LIMIT_REMOTE,
 };
 
 use super::{limit, seal};
 use crate::base::maps::ESTABLISHED;
 use crate::base::walk::Walk;
+
+/// The configured number of connections; the loader sets it.
+#[unsafe(no_mangle)]
+static CAPACITY: u32 = CONNECTIONS_MAX;
 
 /// Whom what a packet causes counts for in `LIMITS`: its sender, another host's by his station.
 #[inline(always)]
@@ -55,11 +58,14 @@ pub fn opener(walk: &Walk, tunnel: bool, reply: bool, here: bool) -> u32 {
     }
 }
 
-/// Whether there is room for one more that stays.
+/// Whether the endpoint and the domain are below this fraction of their quotas.
 #[inline(never)]
-pub fn has_room(domain: u32, counts_for: u32) -> bool {
-    let free = u64::from(CONNECTIONS_MAX).saturating_sub(counted(ESTABLISHED_DOMAIN));
-    counted(counts_for) < ESTABLISHED_MAX.into() && shares(counted(ESTABLISHED_DOMAIN | domain), free)
+pub fn has_room(domain: u32, counts_for: u32, fraction: u64) -> bool {
+    // SAFETY: it is set before the programs are loaded and never after.
+    let capacity = Capacity(unsafe { ptr::read_volatile(&raw const CAPACITY) });
+    let free = u64::from(capacity.0).saturating_sub(counted(ESTABLISHED_DOMAIN));
+    counted(counts_for) * fraction < capacity.per_endpoint()
+        && capacity.admits(counted(ESTABLISHED_DOMAIN | domain) * fraction, free)
 }
 
 /// One more.

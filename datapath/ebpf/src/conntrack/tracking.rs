@@ -66,6 +66,7 @@ fn found(walk: &mut Walk) -> bool {
     };
     walk.tracked.state = entry.state;
     walk.tracked.endpoint = entry.endpoint;
+    walk.tracked.seen = entry.seen;
     true
 }
 

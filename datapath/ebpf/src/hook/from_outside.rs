@@ -2,7 +2,7 @@
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use datapath_common::gateway::{TRANSIT_IN, Uplink};
+use datapath_common::gateway::TRANSIT_IN;
 use datapath_common::{FLOW_TUNNEL, HERE, Reason, SLOT_TRANSLATE};
 
 use crate::base::fields::{Inner, Owner};
@@ -12,7 +12,7 @@ use crate::base::owner::mac_words;
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_UNSPEC, Verdict};
 use crate::base::walk::Walk;
-use crate::base::{address, nat, tail_call};
+use crate::base::{address, tail_call};
 use crate::conntrack::flow;
 use crate::local::{arp, nd};
 use crate::nat::transit;
@@ -27,7 +27,7 @@ pub fn from_outside(ctx: TcContext) -> i32 {
     let Some(settings) = SETTINGS.get(0) else {
         return TC_ACT_UNSPEC;
     };
-    if packet.tagged() || outer::ours(&mut packet, settings).is_some() {
+    if packet.in_vlan() || outer::ours(&mut packet, settings).is_some() {
         return TC_ACT_UNSPEC;
     }
     match fast(&mut packet).or_else(|| slow(&mut packet)) {
@@ -93,7 +93,6 @@ fn slow(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
         walk.arrival.start,
         walk.arrival.ecn,
     ) = (TRANSIT_IN, HERE, 0, 0);
-    walk.nat.phase = nat::STEER;
     tail_call::next(packet, SLOT_TRANSLATE).ok().map(Ok)
 }
 
@@ -102,14 +101,14 @@ fn answer_arp(packet: &mut Packet, walk: &mut Walk) -> Option<()> {
     packet.linear(ETHERNET + size_of::<Arp>()).ok()?;
     let request = *packet.at::<Arp>(ETHERNET).ok()?;
     walk.gateway = address::mapped(arp::requested(&request)?);
-    let uplink = announced(packet, walk, true)?;
+    let uplink = transit::announcer(packet.ifindex(), &walk.gateway, true)?;
     arp::write(packet, &request, mac_words(&uplink.mac)).ok()
 }
 
 #[inline(never)]
 fn answer_nd(packet: &mut Packet, walk: &mut Walk) -> Option<()> {
     walk.gateway = address::address(nd::target(packet, walk, ETHERNET).ok()?);
-    let own = mac_words(&announced(packet, walk, false)?.mac);
+    let own = mac_words(&transit::announcer(packet.ifindex(), &walk.gateway, false)?.mac);
     let to = Ethernet::with(walk.flow.frame, 0).source;
     nd::write(
         packet,
@@ -120,11 +119,4 @@ fn answer_nd(packet: &mut Packet, walk: &mut Walk) -> Option<()> {
         true,
     )
     .ok()
-}
-
-/// The uplink that announces `Walk::gateway` on the packet's interface.
-#[inline(always)]
-fn announced(packet: &Packet, walk: &Walk, v4: bool) -> Option<&'static Uplink> {
-    let external = transit::external(&walk.gateway, v4).filter(|_| !transit::is_node(&walk.gateway, v4))?;
-    transit::uplink_on(packet.ifindex(), external).filter(|uplink| uplink.announces != 0)
 }

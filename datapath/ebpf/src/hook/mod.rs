@@ -8,3 +8,4 @@ pub(crate) mod from_underlay;
 pub(crate) mod stub;
 pub(crate) mod to_device;
 pub(crate) mod to_endpoint;
+pub(crate) mod to_outside;

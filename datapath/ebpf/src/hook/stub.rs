@@ -1,12 +1,12 @@
 //! The permanent programs of the hooks: each calls its slot of `PROGRAMS`, so that one map update swaps the programs under
-//! traffic on every kernel. Those call others of the same load, in the bank of slots that the loader gave them. Where the
+//! traffic on every kernel. Those call others of the same load, in `STAGES`. Where the
 //! slot is empty, packets of workloads and tunnels are dropped and the underlay's pass.
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::{
     Reason, SLOT_FROM_DEVICE, SLOT_FROM_ENDPOINT, SLOT_FROM_OUTSIDE, SLOT_FROM_UNDERLAY, SLOT_TO_DEVICE,
-    SLOT_TO_ENDPOINT,
+    SLOT_TO_ENDPOINT, SLOT_TO_OUTSIDE,
 };
 
 use crate::base::fields::Owner;
@@ -41,6 +41,13 @@ pub fn stub_from_underlay(ctx: TcContext) -> i32 {
 #[classifier]
 pub fn stub_from_outside(ctx: TcContext) -> i32 {
     enter(&ctx, SLOT_FROM_OUTSIDE);
+    TC_ACT_UNSPEC
+}
+
+/// At the egress of an external interface.
+#[classifier]
+pub fn stub_to_outside(ctx: TcContext) -> i32 {
+    enter(&ctx, SLOT_TO_OUTSIDE);
     TC_ACT_UNSPEC
 }
 

@@ -17,7 +17,7 @@ use crate::base::headers::{ETHERNET, Ethernet, Header, Ipv4, Ipv6, TUNNEL, Udp, 
 use crate::base::maps::{PROBERS, PROBES, READINESS};
 use crate::base::owner::group;
 use crate::base::packet::Packet;
-use crate::base::verdict::{TC_ACT_REDIRECT, Verdict};
+use crate::base::verdict::Verdict;
 use crate::output::encap::{DONT_FRAGMENT, TTL};
 use crate::output::{device, kernel, trace};
 use crate::parse::outer::Outer;
@@ -57,7 +57,7 @@ pub fn by_device(packet: &mut Packet, outer: &Outer, host: u32, local: &Address)
             trace::back(packet, Owner::NOBODY, 0);
             let device = packet.ifindex();
             device::through(packet, local, &outer.source, PROBE_VNI, device)?;
-            Ok(Verdict::Redirect(TC_ACT_REDIRECT))
+            Ok(Verdict::Redirect)
         }
         PROBE_REPLY => note(outer, &header),
         PROBE_READINESS_REPLY => {

@@ -19,10 +19,10 @@ pub fn service(walk: &mut Walk) -> Option<&'static Service> {
     entry::service(&nat.table_key)
 }
 
-/// Chooses from a pool by Maglev.
+/// Chooses by Maglev.
 #[inline(never)]
-pub fn choose(walk: &mut Walk, service: &Service, pool: u64) -> Result<(), Reason> {
-    let nat = &mut walk.nat;
+pub fn choose(walk: &mut Walk, service: &Service) -> Result<(), Reason> {
+    let (nat, pool) = (&mut walk.nat, service.pool);
     let port = if service.affinity != 0 {
         0
     } else {
@@ -36,20 +36,20 @@ pub fn choose(walk: &mut Walk, service: &Service, pool: u64) -> Result<(), Reaso
     Ok(())
 }
 
-/// Chooses for an external connection and remembers the choice. With `reuse`, an earlier choice takes precedence.
+/// Chooses for an external connection. A UDP flow keeps its backend. Releases up to 0.2 also left choices for TCP.
 #[inline(never)]
-pub fn choose_sticky(walk: &mut Walk, service: &Service, pool: u64, reuse: bool) -> Result<(), Reason> {
+pub fn choose_sticky(walk: &mut Walk, service: &Service) -> Result<(), Reason> {
     let tcp = walk.nat.subject.protocol == protocol::TCP.into();
-    if reuse
+    if !walk.is_syn()
         && let Some(choice) = entry::choice(&walk.nat.subject)
         && (tcp || elapsed(choice.seen, walk.now) < State::TwoWay.timeout())
     {
         copy(&mut walk.nat.leaves.destination, &choice.backend);
-        if tcp {
-            return Ok(());
-        }
     } else {
-        choose(walk, service, pool)?;
+        choose(walk, service)?;
+    }
+    if tcp {
+        return Ok(());
     }
     copy(&mut walk.nat.choice.backend, &walk.nat.leaves.destination);
     walk.nat.choice.seen = walk.now;

@@ -1,10 +1,12 @@
 //! The stage before routing: looks up a packet's translation and translates its destination.
 
 use datapath_common::Reason;
-use datapath_common::nat::{Service, TRANSLATION_REPLY, TRANSLATION_SERVICE};
+use datapath_common::nat::{
+    Service, TRANSLATION_DEAD, TRANSLATION_FLOATING, TRANSLATION_REPLY, TRANSLATION_SERVICE, TRANSLATION_SNAT,
+};
 
 use super::entries::{self, Found};
-use super::{balance, ports};
+use super::{balance, ports, stale};
 use crate::base::headers::{Ethernet, protocol};
 use crate::base::nat::reverse_into;
 use crate::base::owner::{self, mac_words, same};
@@ -20,6 +22,10 @@ use crate::stage::{answer, related};
 #[inline(never)]
 pub fn internal(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
     lookup(packet, walk)?;
+    // A RST passes if it can, so that it ends the connection at the other end too.
+    if stale::is_dead(walk) && !walk.tunnelled() && stale::is_midstream(walk) {
+        return Err(stale::end(walk));
+    }
     if !walk.nat.stateful && !walk.tunnelled() && may_open(walk) {
         let to = Ethernet::with(walk.flow.frame, 0).destination;
         match balance::service(walk) {
@@ -34,7 +40,10 @@ pub fn internal(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
 
 #[inline(always)]
 fn open_service(walk: &mut Walk, service: &Service) -> Result<(), Reason> {
-    if let Err(reason) = balance::choose(walk, service, service.pool) {
+    if let Err(reason) = balance::choose(walk, service) {
+        if stale::is_midstream(walk) {
+            return Err(stale::end(walk));
+        }
         copy(&mut walk.gateway, &walk.key.destination);
         answer::no_host(walk);
         return Err(reason);
@@ -60,6 +69,7 @@ pub fn set_target_port(walk: &mut Walk, service: &Service) {
 /// Fills in `Nat::subject`, and `Nat::leaves` from the connection's translation if it has one.
 #[inline(never)]
 pub fn lookup(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
+    walk.nat.looked_up = true;
     if icmp::kind(&walk.ip) == Kind::Error {
         related::parse(packet, walk)?;
         reverse_into(&mut walk.nat.subject, &walk.tuple);
@@ -83,6 +93,9 @@ pub fn lookup(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
         Found::Missing => {}
         Found::Stale => entries::remove(&walk.nat.key),
         Found::Closed if walk.is_syn() => entries::remove(&walk.nat.key),
+        Found::Open if walk.is_syn() && walk.nat.entry.flags & TRANSLATION_DEAD != 0 => entries::remove(&walk.nat.key),
+        // The connection of a packet from outside is unknown here from now on.
+        Found::Closed | Found::Open if walk.nat.inbound && walk.nat.entry.flags & TRANSLATION_DEAD != 0 => {}
         Found::Closed | Found::Open if applies(walk) => {
             let nat = &mut walk.nat;
             reverse_into(&mut nat.leaves, &nat.entry.opposite);
@@ -118,6 +131,15 @@ pub fn clashes(walk: &mut Walk) -> bool {
     reverse_into(&mut walk.nat.key, &walk.nat.leaves);
     match entries::find(walk) {
         Found::Missing => false,
+        // The endpoint's own UDP flow to this peer moves to its floating IP.
+        Found::Open
+            if walk.nat.floating
+                && walk.key.protocol == protocol::UDP.into()
+                && walk.nat.entry.flags & (TRANSLATION_SNAT | TRANSLATION_FLOATING) != 0 =>
+        {
+            entries::retire(walk);
+            false
+        }
         Found::Open => true,
         Found::Stale | Found::Closed => {
             entries::remove(&walk.nat.key);

@@ -2,8 +2,8 @@
 
 use aya_ebpf::bindings::BPF_NOEXIST;
 use datapath_common::ConnectionKey;
-use datapath_common::connection::{State, TFTP_PORT};
-use datapath_common::nat::{TRANSLATION_REPLY, Translation};
+use datapath_common::connection::{State, TFTP_PORT, elapsed};
+use datapath_common::nat::{TRANSLATION_GRACE, TRANSLATION_ORPHAN, TRANSLATION_REPLY, TRANSLATION_TFTP, Translation};
 
 use crate::base::entry;
 use crate::base::maps::{CONNECTIONS, NAT_HALF_OPEN, TRANSLATIONS};
@@ -29,7 +29,11 @@ pub fn find(walk: &mut Walk) -> Found {
         return Found::Missing;
     };
     nat.permanent = permanent;
-    if read(&nat.entry.opposite, &mut nat.opposite).is_none() || !equal(&nat.opposite.opposite, &nat.key) {
+    let valid = match nat.entry.flags & TRANSLATION_ORPHAN {
+        0 => read(&nat.entry.opposite, &mut nat.opposite).is_some() && equal(&nat.opposite.opposite, &nat.key),
+        _ => elapsed(nat.entry.created, walk.now) < TRANSLATION_GRACE,
+    };
+    if !valid {
         return Found::Stale;
     }
     (tuple.domain, tuple.protocol, tuple.ports) = (nat.entry.domain, nat.key.protocol, nat.entry.real_ports);
@@ -38,7 +42,11 @@ pub fn find(walk: &mut Walk) -> Found {
     if nat.entry.flags & TRANSLATION_REPLY != 0 {
         connection::reverse(tuple);
     }
-    state(tuple, walk.now)
+    match state(tuple, walk.now) {
+        // Another CPU may have moved the connection to a map that was searched already.
+        Found::Stale => state(tuple, walk.now),
+        found => found,
+    }
 }
 
 /// Gives a TFTP server's first packet from its new port the translation of the request, if there is one.
@@ -49,12 +57,13 @@ pub fn derive_tftp(walk: &mut Walk) -> Found {
     let found = find(walk);
     let nat = &mut walk.nat;
     nat.key.ports = ports;
-    if found != Found::Open || nat.entry.flags & TRANSLATION_REPLY == 0 {
+    if found != Found::Open || nat.entry.flags & (TRANSLATION_REPLY | TRANSLATION_ORPHAN) != TRANSLATION_REPLY {
         return Found::Missing;
     }
     nat.entry.opposite.ports = nat.entry.opposite.ports & !0xffff | port;
     nat.entry.real_ports = port << 16 | nat.entry.real_ports & 0xffff;
     (nat.opposite.opposite.ports, nat.opposite.real_ports) = (ports, nat.entry.real_ports.rotate_left(16));
+    nat.opposite.flags |= TRANSLATION_TFTP;
     nat.permanent = false;
     // The client's socket may have another connection to that port.
     if NAT_HALF_OPEN
@@ -94,6 +103,16 @@ pub fn remove(key: &ConnectionKey) {
     let _ = NAT_HALF_OPEN.remove(key);
 }
 
+/// Removes the entry that [`find`] found, and leaves its opposite for the packets that are under way.
+#[inline(never)]
+pub fn retire(walk: &mut Walk) {
+    let nat = &mut walk.nat;
+    (nat.opposite.flags, nat.opposite.created) = (nat.opposite.flags | TRANSLATION_ORPHAN, walk.now);
+    let _ = NAT_HALF_OPEN.insert(&nat.entry.opposite, &nat.opposite, 0);
+    let _ = TRANSLATIONS.remove(&nat.entry.opposite);
+    remove(&nat.key);
+}
+
 /// Creates both entries, unless another CPU has taken the reply tuple `Nat::key`.
 #[inline(never)]
 pub fn reserve(walk: &mut Walk) -> bool {
@@ -101,7 +120,7 @@ pub fn reserve(walk: &mut Walk) -> bool {
     let (entry, opposite) = (&mut nat.entry, &mut nat.opposite);
     (entry.domain, entry.vni, entry.created) = (walk.owner.domain, walk.source_vni, walk.now);
     (opposite.domain, opposite.vni, opposite.created) = (entry.domain, entry.vni, entry.created);
-    (entry.flags, opposite.flags) = (nat.search.flags, nat.search.flags | TRANSLATION_REPLY);
+    (entry.flags, opposite.flags) = (nat.search.flags, nat.search.flags ^ TRANSLATION_REPLY);
     (entry.real_ports, opposite.real_ports) = (nat.real_ports, nat.real_ports.rotate_left(16));
     copy(&mut entry.opposite, &nat.key);
     copy(&mut opposite.opposite, &nat.subject);
@@ -118,6 +137,9 @@ pub fn reserve(walk: &mut Walk) -> bool {
 #[inline(never)]
 pub fn follow_connection(walk: &Walk) {
     let (entry, opposite) = (&walk.nat.entry, &walk.nat.opposite);
+    if entry.flags & TRANSLATION_ORPHAN != 0 {
+        return;
+    }
     match (walk.nat.permanent, CONNECTIONS.get_ptr(&walk.tuple).is_some()) {
         (false, true) => {
             let _ = TRANSLATIONS.insert(&opposite.opposite, entry, 0);

@@ -1,17 +1,18 @@
 //! Packets from the outside: a gateway node steers them to the workload's host, which translates them.
 
 use datapath_common::gateway::{
-    EXIT_LINK, EXTERNAL_FLOATING, EXTERNAL_ROUTED, EXTERNAL_SERVICE, EXTERNAL_SNAT, External, NODES_MAX, TRANSIT_IN,
+    EXTERNAL_FLOATING, EXTERNAL_ROUTED, EXTERNAL_SERVICE, EXTERNAL_SNAT, External, FRAME_DIRECT, FRAME_FORWARDED,
+    FRAME_RETURNED, FRAME_SEARCH, TRANSIT_IN,
 };
-use datapath_common::nat::{FIRST_PORT, TRANSLATION_INBOUND, TRANSLATION_SERVICE, backend_id};
-use datapath_common::{FLOW_ROUTED, HERE, ROUTE_GATEWAY, Reason, Segment, slot};
+use datapath_common::nat::{FIRST_PORT, TRANSLATION_FLOATING, TRANSLATION_INBOUND, TRANSLATION_SERVICE, backend_id};
+use datapath_common::{Address, FLOW_ROUTED, HERE, ROUTE_GATEWAY, Reason, Segment};
 
 use super::transit::{self, external, is_node};
-use super::{balance, dnat, outbound, ports};
+use super::{balance, dnat, on_link, outbound, ports, search};
 use crate::base::headers::{Ethernet, protocol};
-use crate::base::owner::{mac_bytes, mac_words, same, station};
+use crate::base::owner::{mac_bytes, mac_words, station};
 use crate::base::packet::Packet;
-use crate::base::walk::{ANSWER_ECHO, IP_EXTENDED, IP_FRAGMENT, On, Walk};
+use crate::base::walk::{ANSWER_ECHO, ANSWER_NONE, IP_EXTENDED, IP_FRAGMENT, Walk};
 use crate::base::words::{self, copy};
 use crate::base::{address, entry};
 use crate::parse::icmp::{self, Kind};
@@ -22,6 +23,16 @@ use crate::stage::{route, sanity};
 #[inline(always)]
 pub fn is_direct(walk: &Walk) -> bool {
     walk.arrival.host == HERE
+}
+
+/// The `FRAME_*` of the transit frame that arrived.
+#[inline(always)]
+fn frame_kind(walk: &Walk) -> u8 {
+    if is_direct(walk) {
+        FRAME_DIRECT
+    } else {
+        transit::header(walk).0
+    }
 }
 
 /// Finds the packet's domain and translation. Leaves `Nat::inbound` unset if the packet is for the host's own stack.
@@ -36,6 +47,9 @@ pub fn classify(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
             return Ok(());
         }
         transit::enter(walk, external.domain, external.vni).ok_or(Reason::NoTranslation)?;
+        if is_direct(walk) {
+            on_link::learn(walk, packet.ifindex());
+        }
     }
     walk.nat.inbound = true;
     let found = sanity::check(walk, false).and_then(|()| dnat::lookup(packet, walk));
@@ -66,7 +80,8 @@ pub fn steer(walk: &mut Walk) -> Result<(), Reason> {
         return Ok(());
     }
     if !walk.nat.stateful && dnat::may_open(walk) && (walk.nat.search.flags != 0 || dnat::clashes(walk)) {
-        ports::keep_source(walk, walk.nat.search.flags | TRANSLATION_INBOUND)?;
+        let floating = if walk.nat.floating { TRANSLATION_FLOATING } else { 0 };
+        ports::keep_source(walk, walk.nat.search.flags | floating | TRANSLATION_INBOUND)?;
     }
     walk.nat.translated = true;
     dnat::apply(walk);
@@ -74,7 +89,7 @@ pub fn steer(walk: &mut Walk) -> Result<(), Reason> {
 }
 
 /// The source must be routed to the gateway; for an ICMP error that is the quoted peer, because a router on the path may have any
-/// address. Only gateway nodes may send packets that have no translation here.
+/// address. Only gateway nodes may send packets that have no translation here, and only they take returned ones.
 #[inline(never)]
 fn check_source(walk: &Walk, segment: &Segment) -> Result<(), Reason> {
     let (source, v4) = (&walk.nat.subject.source, walk.ip.v4());
@@ -82,13 +97,18 @@ fn check_source(walk: &Walk, segment: &Segment) -> Result<(), Reason> {
     if !outside || route::link_local(source, v4) {
         return Err(Reason::GatewaySource);
     }
+    let gateway_node = if frame_kind(walk) == FRAME_RETURNED {
+        HERE
+    } else {
+        walk.arrival.host
+    };
     if is_direct(walk)
         || walk.nat.stateful
-        || entry::gateway(walk.source_vni).is_some_and(|it| it.nodes.iter().any(|node| *node == walk.arrival.host))
+        || entry::gateway(walk.source_vni).is_some_and(|it| it.nodes.iter().any(|node| *node == gateway_node))
     {
         return Ok(());
     }
-    Err(if transit::header(walk).0 == 0 {
+    Err(if frame_kind(walk) == FRAME_DIRECT {
         Reason::WrongVtep
     } else {
         Reason::NoTranslation
@@ -101,12 +121,11 @@ fn without_state(walk: &mut Walk, segment: &Segment) -> Result<(), Reason> {
     let external = external(&walk.key.destination, walk.ip.v4()).filter(|it| it.domain == walk.owner.domain);
     let external = external.ok_or(Reason::NoTranslation)?;
     match external.kind {
-        EXTERNAL_ROUTED => {}
-        EXTERNAL_FLOATING => {
-            copy(&mut walk.nat.leaves.destination, &external.inner);
-            if outbound::is_routed(walk, &external.inner) {
-                walk.nat.search.flags = TRANSLATION_INBOUND;
-            }
+        EXTERNAL_ROUTED if frame_kind(walk) != FRAME_RETURNED => {}
+        EXTERNAL_FLOATING if frame_kind(walk) == FRAME_SEARCH => return search::give_back(walk),
+        EXTERNAL_FLOATING if is_direct(walk) && search::to_former_holder(walk, external) => return Ok(()),
+        EXTERNAL_FLOATING if frame_kind(walk) != FRAME_RETURNED || search::forget_holder(walk) => {
+            to_holder(walk, external)
         }
         _ if icmp::kind(&walk.ip) == Kind::EchoRequest && is_direct(walk) && !walk.ip.is(IP_FRAGMENT | IP_EXTENDED) => {
             walk.answer = ANSWER_ECHO;
@@ -117,6 +136,28 @@ fn without_state(walk: &mut Walk, segment: &Segment) -> Result<(), Reason> {
         _ => return Err(Reason::NoTranslation),
     }
     locate(walk, segment)
+}
+
+/// While a floating IP moves, the gateway node's choice counts.
+#[inline(never)]
+fn to_holder(walk: &mut Walk, external: &External) {
+    let chosen = if !is_direct(walk) && frame_kind(walk) == FRAME_DIRECT {
+        chosen_address(walk)
+    } else {
+        None
+    };
+    copy(&mut walk.nat.leaves.destination, chosen.unwrap_or(&external.inner));
+    walk.nat.floating = true;
+    if outbound::is_routed(walk, &walk.nat.leaves.destination) {
+        walk.nat.search.flags = TRANSLATION_INBOUND;
+    }
+}
+
+/// The local address that the gateway node has named in the transit frame.
+#[inline(always)]
+fn chosen_address(walk: &mut Walk) -> Option<&'static Address> {
+    (walk.nat.table_key.number, walk.nat.table_key.address) = (transit::header(walk).1, [0; 16]);
+    entry::backend(&walk.nat.table_key)
 }
 
 #[inline(always)]
@@ -134,31 +175,44 @@ fn to_port_owner(walk: &mut Walk, external: &External) -> Result<(), Reason> {
 
 #[inline(always)]
 fn to_backend(walk: &mut Walk, segment: &Segment) -> Result<(), Reason> {
+    if walk.nat.subject.protocol == protocol::TCP.into() && !walk.is_syn() {
+        return to_open_connection(walk, segment);
+    }
     let service = balance::service(walk).ok_or(Reason::NoTranslation)?;
     if is_direct(walk) {
-        balance::choose_sticky(walk, service, service.pool, !walk.is_syn())?;
-        locate(walk, segment)?;
-        if walk.flow.endpoint == 0 {
-            return Ok(());
-        }
+        balance::choose_sticky(walk, service)?;
+    } else if frame_kind(walk) == FRAME_DIRECT {
+        let chosen = chosen_address(walk).ok_or(Reason::NoBackend)?;
+        copy(&mut walk.nat.leaves.destination, chosen);
+    } else {
+        return Err(Reason::NoTranslation);
     }
-    if !dnat::may_open(walk) || walk.key.protocol == protocol::TCP.into() && !walk.is_syn() {
-        // The connection may be older than the last change of backends.
-        balance::choose_sticky(walk, service, service.previous, !is_direct(walk)).map_err(|_| Reason::NoTranslation)?;
-        locate(walk, segment)?;
-        return (walk.flow.endpoint == 0).then_some(()).ok_or(Reason::NoTranslation);
-    }
+    locate(walk, segment)?;
     walk.nat.search.flags = TRANSLATION_SERVICE;
     dnat::set_target_port(walk, service);
-    if is_direct(walk) {
+    (walk.flow.endpoint == 0 || dnat::may_open(walk))
+        .then_some(())
+        .ok_or(Reason::NoTranslation)
+}
+
+/// A TCP connection to a load balancer that has no translation on this host.
+#[inline(always)]
+fn to_open_connection(walk: &mut Walk, segment: &Segment) -> Result<(), Reason> {
+    match frame_kind(walk) {
+        _ if is_direct(walk) => {}
+        FRAME_RETURNED => return search::ask(walk, transit::header(walk).1),
+        FRAME_FORWARDED => return Err(Reason::NoTranslation),
+        _ => return search::give_back(walk),
+    }
+    if search::to_known_backend(walk)?
+        || balance::service(walk).is_some_and(|service| balance::choose_sticky(walk, service).is_ok())
+            && locate(walk, segment).is_ok()
+            && walk.flow.endpoint == 0
+    {
         return Ok(());
     }
-    (walk.nat.table_key.number, walk.nat.table_key.address) = (transit::header(walk).1, [0; 16]);
-    copy(
-        &mut walk.nat.leaves.destination,
-        entry::backend(&walk.nat.table_key).ok_or(Reason::NoBackend)?,
-    );
-    locate(walk, segment)
+    walk.answer = ANSWER_NONE;
+    search::ask(walk, 0)
 }
 
 /// Routes the packet to its inner destination.
@@ -193,10 +247,7 @@ unsafe extern "C" fn route_inbound(walk: *mut Walk, router: u32) -> u32 {
 /// Delivers to the station in `source_vni` and `source_mac`, or sends to its host.
 #[inline(never)]
 fn to_station(walk: &mut Walk) -> Result<(), Reason> {
-    walk.depends(
-        On::Destination,
-        slot::station(walk.source_vni, mac_bytes(walk.source_mac)),
-    );
+    transit::depend_on_station(walk);
     let station = station(walk.source_vni, walk.source_mac).ok_or(Reason::UnknownNeighbour)?;
     if station.peer == HERE {
         let (_, segment) = entry::source().ok_or(Reason::NoProgram)?;
@@ -206,33 +257,19 @@ fn to_station(walk: &mut Walk) -> Result<(), Reason> {
         deliver_to(walk, station);
         return Ok(());
     }
-    let hops = match is_direct(walk) {
+    let kind = match is_direct(walk) {
         // Connections in mode `host` end when their workload migrates.
         true if walk.nat.subject.domain == 0 => return Err(Reason::NotHere),
-        true if relay(walk, station.peer).is_some() => return Ok(()),
-        true => 0,
-        false if transit::header(walk).0 == 0 => 1,
+        true if transit::relay(walk, station.peer).is_some() => return Ok(()),
+        true => FRAME_DIRECT,
+        false if frame_kind(walk) == FRAME_RETURNED && !walk.nat.stateful => FRAME_DIRECT,
+        false if frame_kind(walk) != FRAME_FORWARDED => FRAME_FORWARDED,
         false => return Err(Reason::NotHere),
     };
     transit::tunnel(
         walk,
         station.peer,
         TRANSIT_IN,
-        (hops, backend_id(address::aligned(&walk.nat.leaves.destination))),
+        (kind, backend_id(address::aligned(&walk.nat.leaves.destination))),
     )
-}
-
-/// Uses the external segment to reach a gateway node that is unreachable on the underlay.
-#[inline(never)]
-fn relay(walk: &mut Walk, peer: u32) -> Option<()> {
-    let gateway = entry::gateway(walk.source_vni)?;
-    let position = gateway.nodes.iter().position(|node| *node == peer)?;
-    let uplink = entry::uplink(gateway.uplink)?;
-    let mac = uplink.relays[position % NODES_MAX];
-    if same(mac_words(&mac), [0; 3]) {
-        return None;
-    }
-    transit::leave(walk, EXIT_LINK, uplink.ifindex);
-    transit::set_macs(walk, mac, uplink.mac);
-    Some(())
 }

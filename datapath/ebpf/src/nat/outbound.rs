@@ -1,13 +1,13 @@
 //! Packets to the outside: SNAT on the workload's host, and the way out of the gateway node.
 
 use datapath_common::gateway::{
-    EXIT_ROUTE, EXTERNAL_ROUTED, GATEWAY_HOST, GATEWAY_SNAT4, GATEWAY_SNAT6, Gateway, HOST_ROUTE_NODE, NODES_MAX,
-    TRANSIT_OUT,
+    EXIT_NEXT_HOP, EXIT_ROUTE, EXTERNAL_ROUTED, FRAME_DIRECT, FRAME_REPLY, GATEWAY_HOST, GATEWAY_SNAT4, GATEWAY_SNAT6,
+    Gateway, HOST_ROUTE_MULTIPATH, HOST_ROUTE_NODE, NODES_MAX, TRANSIT_OUT,
 };
 use datapath_common::{Address, HERE, Reason, slot};
 
 use super::transit::{self, external, host_route, is_node};
-use super::{dnat, entries, ports};
+use super::{dnat, ports, search, stale};
 use crate::base::entry;
 use crate::base::headers::{Ethernet, protocol};
 use crate::base::maps::SETTINGS;
@@ -15,6 +15,7 @@ use crate::base::owner::{mac_bytes, station};
 use crate::base::walk::{On, Walk};
 use crate::base::words::{copy, equal};
 use crate::conntrack::connection;
+use crate::parse::icmp::{self, Kind};
 use crate::parse::transport::is_icmp;
 use crate::stage::answer;
 
@@ -27,27 +28,36 @@ pub fn from_workload(walk: &mut Walk) -> Result<(), Reason> {
     if gateway.flags & GATEWAY_HOST != 0 {
         return masquerade(walk, gateway);
     }
-    if is_node(&walk.key.destination, walk.ip.v4()) {
+    walk.nat.answers = answers(walk);
+    if !walk.nat.answers && is_node(&walk.key.destination, walk.ip.v4()) {
         return Err(Reason::GatewayDestination);
     }
     if !walk.nat.stateful {
         choose_source(walk, gateway)?;
     }
     if external(&walk.nat.leaves.source, walk.ip.v4()).is_none_or(|it| it.domain != walk.owner.domain) {
-        return Err(revoke(walk));
+        return Err(stale::end(walk));
     }
     let uplink = entry::uplink(gateway.uplink).ok_or(Reason::NoGateway)?;
     walk.flow.mtu = walk.flow.mtu.min(uplink.active_mtu);
     match gateway.nodes[uplink.active as usize % NODES_MAX] {
         HERE => transit::exit(walk, uplink),
-        peer => transit::tunnel(walk, peer, TRANSIT_OUT, (0, walk.source_vni)),
+        peer => transit::tunnel(
+            walk,
+            peer,
+            TRANSIT_OUT,
+            (
+                if walk.nat.answers { FRAME_REPLY } else { FRAME_DIRECT },
+                walk.source_vni,
+            ),
+        ),
     }
 }
 
 /// On a gateway node: checks a transit frame from a workload's host and sends it out.
 #[inline(never)]
 pub fn from_host(walk: &mut Walk) -> Result<(), Reason> {
-    let ((_, vni), mac) = (transit::header(walk), Ethernet::with(walk.flow.frame, 0).source);
+    let ((kind, vni), mac) = (transit::header(walk), Ethernet::with(walk.flow.frame, 0).source);
     let source = external(&walk.key.source, walk.ip.v4()).ok_or(Reason::GatewaySource)?;
     transit::enter(walk, source.domain, vni).ok_or(Reason::GatewaySource)?;
     walk.source_mac = mac;
@@ -55,8 +65,30 @@ pub fn from_host(walk: &mut Walk) -> Result<(), Reason> {
     if station(vni, mac).is_none_or(|sender| sender.peer != walk.arrival.host) {
         return Err(Reason::WrongVtep);
     }
+    search::learn(walk, source);
+    walk.nat.answers = kind == FRAME_REPLY;
+    copy(&mut walk.nat.leaves.source, &walk.key.source);
     let uplink = entry::gateway(source.vni).and_then(|gateway| entry::uplink(gateway.uplink));
     transit::exit(walk, uplink.ok_or(Reason::NoGateway)?)
+}
+
+/// Whether the packet belongs to a connection that its destination opened, and could not open one to it.
+#[inline(always)]
+fn answers(walk: &Walk) -> bool {
+    (icmp::kind(&walk.ip) == Kind::Error || walk.tracked.reply)
+        && equal(&walk.tuple.source, &walk.key.destination)
+        && !walk.is_syn()
+        && !is_for_tunnel(walk)
+}
+
+/// Tunnel endpoints trust a host's address.
+#[inline(always)]
+fn is_for_tunnel(walk: &Walk) -> bool {
+    let port = walk.key.ports & 0xffff;
+    walk.key.protocol == protocol::UDP.into()
+        && SETTINGS
+            .get(0)
+            .is_none_or(|it| port == it.port || port == it.geneve_port)
 }
 
 /// Whether an inner address leaves untranslated.
@@ -74,8 +106,12 @@ fn choose_source(walk: &mut Walk, gateway: &Gateway) -> Result<(), Reason> {
     copy(&mut walk.nat.table_key.address, &walk.nat.subject.source);
     if let Some(floating) = entry::floating(&walk.nat.table_key) {
         copy(&mut walk.nat.leaves.source, floating);
-        walk.nat.translated = true;
+        (walk.nat.translated, walk.nat.floating) = (true, true);
         return Ok(());
+    }
+    // The endpoint has lost its floating IP.
+    if dnat::may_open(walk) && walk.tracked.reply {
+        return Err(stale::end(walk));
     }
     if gateway.flags & if walk.ip.v4() { GATEWAY_SNAT4 } else { GATEWAY_SNAT6 } == 0 {
         answer::no_route(walk);
@@ -86,9 +122,7 @@ fn choose_source(walk: &mut Walk, gateway: &Gateway) -> Result<(), Reason> {
 
 #[inline(always)]
 fn masquerade(walk: &mut Walk, gateway: &Gateway) -> Result<(), Reason> {
-    let (settings, port) = (SETTINGS.get(0).ok_or(Reason::NoProgram)?, walk.key.ports & 0xffff);
-    // Tunnel endpoints trust the host's address.
-    if walk.key.protocol == protocol::UDP.into() && (port == settings.port || port == settings.geneve_port) {
+    if is_for_tunnel(walk) {
         return Err(Reason::GatewayDestination);
     }
     let route = match host_route(&walk.key.destination, walk.ip.v4()) {
@@ -102,12 +136,24 @@ fn masquerade(walk: &mut Walk, gateway: &Gateway) -> Result<(), Reason> {
     if !walk.nat.stateful {
         copy(&mut walk.nat.leaves.source, &route.source);
         snat(walk, route.first_port)?;
-    } else if !equal(&walk.nat.leaves.source, &route.source) && !is_node(&walk.nat.leaves.source, walk.ip.v4()) {
-        return Err(revoke(walk));
+    } else if !equal(&walk.nat.leaves.source, &route.source) && !is_source_on(walk, route.ifindex) {
+        return Err(stale::end(walk));
     }
     walk.flow.mtu = walk.flow.mtu.min(route.mtu);
-    transit::leave(walk, EXIT_ROUTE, route.ifindex);
+    let exit = if route.flags & HOST_ROUTE_MULTIPATH != 0 {
+        EXIT_NEXT_HOP
+    } else {
+        EXIT_ROUTE
+    };
+    transit::leave(walk, exit, route.ifindex);
     Ok(())
+}
+
+/// Whether the translated source is still an address of the interface. Replies to another uplink's address may never arrive.
+#[inline(always)]
+fn is_source_on(walk: &Walk, ifindex: u32) -> bool {
+    host_route(&walk.nat.leaves.source, walk.ip.v4())
+        .is_some_and(|it| it.flags & HOST_ROUTE_NODE != 0 && it.ifindex == ifindex)
 }
 
 #[inline(always)]
@@ -117,15 +163,12 @@ fn snat(walk: &mut Walk, first_host_port: u32) -> Result<(), Reason> {
     if !has_port || !dnat::may_open(walk) || walk.tracked.reply {
         return Err(Reason::GatewaySource);
     }
+    // A migrated endpoint whose translations were lost may get the same port again.
+    if walk.key.protocol == protocol::TCP.into() && !walk.is_syn() && !(walk.moved && first_host_port == 0) {
+        return Err(stale::end(walk));
+    }
     ports::allocate(walk, first_host_port)?;
     // The search has overwritten the tuple.
     connection::name(walk);
     Ok(())
-}
-
-/// Removes a translation to an address that the gateway does not have, so that the next packet gets another.
-#[inline(always)]
-fn revoke(walk: &Walk) -> Reason {
-    entries::remove(&walk.nat.subject);
-    Reason::GatewaySource
 }

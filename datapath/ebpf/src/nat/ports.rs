@@ -1,63 +1,57 @@
-//! Finds a source port whose reply tuple is free: a preferred one, then a few by hash, then all in turn.
+//! Finds a source port whose reply tuple is free: a preferred one, then some by hash, and as a last resort all in turn.
 
 use core::ffi::c_void;
 
-use aya_ebpf::bindings::BPF_NOEXIST;
 use aya_ebpf::helpers::bpf_loop;
 use datapath_common::connection::elapsed;
 use datapath_common::entropy::Entropy;
-use datapath_common::nat::{BlockKey, FIRST_PORT, PORTS_EXHAUSTED, PORTS_SCARCE, TRANSLATION_GRACE, TRANSLATION_SNAT};
-use datapath_common::{LIMIT_PORTS, Reason};
+use datapath_common::nat::{BlockKey, FIRST_PORT, PORTS_EXHAUSTED, PORTS_SCARCE, TRANSLATION_SNAT};
+use datapath_common::punt::PUNT_BYTES;
+use datapath_common::{LIMIT_HELD, LIMIT_PORTS, Reason};
 
-use super::entries::{self, Found};
+use super::entries;
+use super::reuse::{FRESH_ATTEMPTS, is_free};
 use crate::base::headers::protocol;
-use crate::base::maps::{CHOICES, PORT_PRESSURE};
+use crate::base::maps::{CHOICES, PORT_HOLD, PORT_PRESSURE};
 use crate::base::nat::reverse_into;
-use crate::base::walk::Walk;
-use crate::base::words::{copy, equal};
+use crate::base::walk::{IP_EXTENDED, IP_FRAGMENT, Walk};
+use crate::base::words::copy;
 use crate::base::{address, entry};
 use crate::conntrack::{connection, limit};
 use crate::parse::transport::is_icmp;
 
 const PORTS: u32 = 1 << 16;
+/// A quarter of the ports in TIME-WAIT suit a SYN, so these attempts miss them all once in 10^8 times.
+const SAFE_ATTEMPTS: u32 = FRESH_ATTEMPTS + 64;
 const HASHED_ATTEMPTS: u32 = 8;
-/// From this attempt on, ports of finished connections are reused.
-const REUSE_ATTEMPT: u32 = 4;
-/// Seconds for which a port is avoided, because the server may hold its last connection in TIME-WAIT.
-const TIME_WAIT: u32 = 70;
-const DNS_PORT: u32 = 53;
-/// Seconds after which a DNS exchange counts as finished (RFC 4787 REQ-5a).
-const DNS_IDLE: u32 = 10;
 
 /// Reserves the reply tuple of a connection whose source address stays. Its port changes only if the tuple is in use.
 #[inline(always)]
 pub fn keep_source(walk: &mut Walk, flags: u32) -> Result<(), Reason> {
-    let search = &mut walk.nat.search;
-    (search.block_size, search.first, search.ports) = (0, FIRST_PORT, PORTS - FIRST_PORT);
-    (search.flags, search.reply_domain) = (flags, walk.owner.domain);
-    search.position = (walk.nat.subject.ports >> 16).wrapping_sub(FIRST_PORT);
-    run(walk)
+    keep(walk, flags, FIRST_PORT, walk.owner.domain)
 }
 
-/// Allocates an SNAT port: from `first_host_port` up, or from the endpoint's blocks if that is 0.
+/// The same for a connection of the host's own stack, among the ports of mode `host`.
+#[inline(always)]
+pub fn keep_host_port(walk: &mut Walk, first: u32) -> Result<(), Reason> {
+    keep(walk, TRANSLATION_SNAT, first, 0)
+}
+
+#[inline(always)]
+fn keep(walk: &mut Walk, flags: u32, first: u32, reply_domain: u32) -> Result<(), Reason> {
+    let search = &mut walk.nat.search;
+    (search.block_size, search.first, search.ports) = (0, first, PORTS - first);
+    (search.common, search.gap) = (0, 0);
+    (search.flags, search.reply_domain) = (flags, reply_domain);
+    search.position = (walk.nat.subject.ports >> 16).wrapping_sub(first);
+    run(walk, true)
+}
+
+/// Allocates an SNAT port: from `first_host_port` up, or from the endpoint's blocks if that is 0. Sets `Nat::held` if the packet
+/// should wait for more blocks.
 #[inline(never)]
 pub fn allocate(walk: &mut Walk, first_host_port: u32) -> Result<(), Reason> {
-    let search = &mut walk.nat.search;
-    search.flags = TRANSLATION_SNAT;
-    search.block = BlockKey {
-        domain: walk.owner.domain,
-        endpoint: walk.owner.endpoint,
-        v4: walk.ip.v4().into(),
-        index: 0,
-    };
-    if first_host_port == 0 {
-        let block = entry::block(&search.block).ok_or(Reason::PortsExhausted)?;
-        (search.block_size, search.ports, search.reply_domain) =
-            (block.size, block.size * block.blocks, walk.owner.domain);
-    } else {
-        (search.block_size, search.ports, search.reply_domain) = (0, PORTS - first_host_port, 0);
-        search.first = first_host_port;
-    }
+    choose_range(walk, first_host_port);
     walk.nat.search.position = hashed(walk, 0);
     // RFC 4787 REQ-1: a socket keeps its port for all destinations.
     if socket_key(walk)
@@ -66,18 +60,64 @@ pub fn allocate(walk: &mut Walk, first_host_port: u32) -> Result<(), Reason> {
     {
         walk.nat.search.position = choice.port;
     }
-    let result = run(walk);
+    let mut result = run(walk, false);
+    let scarce = result.is_err() || walk.nat.search.attempts >= FRESH_ATTEMPTS;
+    if result.is_err() {
+        walk.nat.held = first_host_port == 0 && may_wait(walk);
+        if !walk.nat.held {
+            result = run(walk, true);
+        }
+    }
     walk.nat.search.block.index = 0;
     if result.is_err() {
         let _ = PORT_PRESSURE.insert(&walk.nat.search.block, PORTS_EXHAUSTED, 0);
-    } else if walk.nat.search.attempts >= HASHED_ATTEMPTS {
-        let _ = PORT_PRESSURE.insert(&walk.nat.search.block, PORTS_SCARCE, BPF_NOEXIST.into());
+    } else if scarce && PORT_PRESSURE.get_ptr(&walk.nat.search.block).is_none() {
+        let _ = PORT_PRESSURE.insert(&walk.nat.search.block, PORTS_SCARCE, 0);
     }
     if result.is_ok() && socket_key(walk) {
         walk.nat.choice.port = walk.nat.search.position;
         let _ = CHOICES.insert(&walk.nat.key, &walk.nat.choice, 0);
     }
     result
+}
+
+#[inline(never)]
+fn choose_range(walk: &mut Walk, first_host_port: u32) {
+    let search = &mut walk.nat.search;
+    (search.flags, search.block_size, search.ports, search.gap) = (TRANSLATION_SNAT, 0, 0, 0);
+    search.block = BlockKey {
+        domain: walk.owner.domain,
+        endpoint: walk.owner.endpoint,
+        v4: walk.ip.v4().into(),
+        index: 0,
+    };
+    if first_host_port != 0 {
+        (search.first, search.ports, search.reply_domain) = (first_host_port, PORTS - first_host_port, 0);
+    } else if let Some(block) = entry::block(&search.block) {
+        (search.block_size, search.ports, search.reply_domain) =
+            (block.size, block.size * block.blocks, walk.owner.domain);
+    }
+    search.common = search.ports;
+    if first_host_port != 0
+        && let Some(share) = entry::host_share(walk.owner.domain)
+    {
+        let size = share.slice_size();
+        (search.first, search.common) = (share.first_port, PORTS - share.first_port - size * share.slices);
+        (search.ports, search.gap) = (search.common + size, size * (share.slices - 1 - share.slice));
+    }
+}
+
+/// Whether the daemon runs, can expect more blocks for the endpoint, and can replay the packet.
+#[inline(never)]
+fn may_wait(walk: &mut Walk) -> bool {
+    walk.nat.search.block.index = 0;
+    // SAFETY: one word of the kernel's entry.
+    let lasts = |key: &BlockKey| unsafe { PORT_HOLD.get(key) }.is_some_and(|end| elapsed(walk.now, *end) > 0);
+    !walk.ip.is(IP_FRAGMENT | IP_EXTENDED)
+        && walk.ip.end <= PUNT_BYTES as u32
+        && lasts(&BlockKey::ZERO)
+        && !lasts(&walk.nat.search.block)
+        && limit::take(walk.owner.endpoint, LIMIT_HELD, walk.nanoseconds)
 }
 
 /// Writes the sending socket's key of `CHOICES`; false for TCP.
@@ -91,7 +131,14 @@ fn socket_key(walk: &mut Walk) -> bool {
 
 #[inline(always)]
 fn hashed(walk: &Walk, attempt: u32) -> u32 {
-    let (port, ports) = (walk.nat.subject.ports >> 16, walk.nat.search.ports.max(1));
+    let (port, search) = (walk.nat.subject.ports >> 16, &walk.nat.search);
+    // In mode `host`, every other attempt is in the domain's own slice.
+    let first = if attempt % 2 == 1 && search.common < search.ports {
+        search.common
+    } else {
+        0
+    };
+    let ports = (search.ports - first).max(1);
     // The first attempt adds the port instead of hashing it, so that consecutive inner ports do not collide.
     let offset = Entropy::of(
         false,
@@ -99,12 +146,17 @@ fn hashed(walk: &Walk, attempt: u32) -> u32 {
         [attempt; 4],
         (port * attempt).into(),
     );
-    (offset.hop(ports) + port) % ports
+    first + (offset.hop(ports) + port) % ports
 }
 
 #[inline(always)]
-fn run(walk: &mut Walk) -> Result<(), Reason> {
-    let attempts = walk.nat.search.ports + HASHED_ATTEMPTS;
+fn run(walk: &mut Walk, last_resort: bool) -> Result<(), Reason> {
+    walk.nat.search.last_resort = last_resort;
+    let attempts = match walk.nat.search.ports {
+        0 => 0,
+        ports if last_resort => ports + HASHED_ATTEMPTS,
+        _ => SAFE_ATTEMPTS,
+    };
     // Passing the context tells the compiler that the search changes it.
     let mut context: *mut Walk = walk;
     let callback = step as unsafe extern "C" fn(u32, *mut *mut Walk) -> i64;
@@ -128,7 +180,7 @@ extern "C" fn try_port(attempt: u32) -> u32 {
         return 1;
     };
     walk.nat.search.attempts = attempt;
-    if attempt >= HASHED_ATTEMPTS {
+    if attempt >= HASHED_ATTEMPTS && walk.nat.search.last_resort {
         if !limit::take(walk.owner.endpoint, LIMIT_PORTS, walk.nanoseconds) {
             return 1;
         }
@@ -148,7 +200,8 @@ extern "C" fn try_port(attempt: u32) -> u32 {
 fn select(walk: &mut Walk) -> Option<()> {
     let nat = &mut walk.nat;
     let port = match nat.search.block_size {
-        0 => nat.search.first.wrapping_add(nat.search.position),
+        0 if nat.search.position < nat.search.common => nat.search.first + nat.search.position,
+        0 => nat.search.first.wrapping_add(nat.search.position) + nat.search.gap,
         size => {
             nat.search.block.index = nat.search.position / size;
             let block = entry::block(&nat.search.block)?;
@@ -166,37 +219,4 @@ fn select(walk: &mut Walk) -> Option<()> {
     reverse_into(&mut nat.key, &nat.leaves);
     nat.key.domain = nat.search.reply_domain;
     Some(())
-}
-
-/// Whether the reply tuple is unused. Removes an outdated entry for it.
-#[inline(always)]
-fn is_free(walk: &mut Walk) -> bool {
-    let snat = walk.nat.search.flags & TRANSLATION_SNAT != 0;
-    let midstream = walk.key.protocol == protocol::TCP.into() && !walk.is_syn();
-    // An untranslated connection may have the tuple.
-    if !snat && !midstream && entries::state(&walk.nat.leaves, walk.now) == Found::Open {
-        return false;
-    }
-    let scarce = walk.nat.search.attempts >= REUSE_ATTEMPT;
-    let free = match entries::find(walk) {
-        Found::Missing => return true,
-        Found::Stale if !snat || equal(&walk.nat.entry.opposite, &walk.nat.subject) => true,
-        Found::Stale if !scarce && walk.key.protocol == protocol::TCP.into() => {
-            elapsed(walk.nat.entry.created, walk.now) >= TIME_WAIT
-        }
-        Found::Stale => elapsed(walk.nat.entry.created, walk.now) >= TRANSLATION_GRACE,
-        Found::Closed => !snat || scarce,
-        Found::Open => scarce && is_finished_dns(walk),
-    };
-    if free {
-        entries::remove(&walk.nat.key);
-    }
-    free
-}
-
-#[inline(always)]
-fn is_finished_dns(walk: &Walk) -> bool {
-    walk.tuple.protocol == protocol::UDP.into()
-        && walk.tuple.ports & 0xffff == DNS_PORT
-        && entry::said().is_some_and(|it| elapsed(it.seen, walk.now) >= DNS_IDLE)
 }

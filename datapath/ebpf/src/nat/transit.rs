@@ -2,10 +2,11 @@
 
 use aya_ebpf::maps::lpm_trie::Key;
 use datapath_common::gateway::{
-    EXIT_HAIRPIN, EXIT_LINK, EXIT_ROUTE, External, HOST_ROUTE_NODE, HOST_ROUTE_ON_LINK, HostRoute, Uplink,
+    EXIT_HAIRPIN, EXIT_LINK, EXIT_ROUTE, External, HOST_ROUTE_NODE, HOST_ROUTE_ON_LINK, HostRoute, NODES_MAX, Uplink,
 };
 use datapath_common::{Address, FLOW_ENCAPSULATE, Reason, RouteKey, Segment, slot};
 
+use super::on_link;
 use crate::base::address::{self, aligned};
 use crate::base::entry;
 use crate::base::maps::{EXTERNALS, HOST_ROUTES};
@@ -49,6 +50,13 @@ pub fn uplink_on(ifindex: u32, external: &External) -> Option<&'static Uplink> {
     entry::uplink(entry::gateway(external.vni)?.uplink).filter(|uplink| uplink.ifindex == ifindex)
 }
 
+/// The uplink that announces an address on this interface.
+#[inline(always)]
+pub fn announcer(ifindex: u32, address: &Address, v4: bool) -> Option<&'static Uplink> {
+    let external = external(address, v4).filter(|_| !is_node(address, v4))?;
+    uplink_on(ifindex, external).filter(|uplink| uplink.announces != 0)
+}
+
 /// Assigns the packet to a domain and one of its segments.
 #[inline(never)]
 pub fn enter(walk: &mut Walk, domain: u32, vni: u32) -> Option<&'static Segment> {
@@ -60,19 +68,28 @@ pub fn enter(walk: &mut Walk, domain: u32, vni: u32) -> Option<&'static Segment>
     Some(segment)
 }
 
-/// The hop count and number of the transit frame that arrived.
+/// Makes the flow depend on the station in `source_vni` and `source_mac`.
+#[inline(always)]
+pub fn depend_on_station(walk: &mut Walk) {
+    walk.depends(
+        On::Destination,
+        slot::station(walk.source_vni, mac_bytes(walk.source_mac)),
+    );
+}
+
+/// The `FRAME_*` and number of the transit frame that arrived.
 #[inline(always)]
 pub fn header(walk: &Walk) -> (u8, u32) {
-    let [_, hops, a, b, c, d, ..] = walk.flow.frame;
-    (hops, u32::from_be_bytes([a, b, c, d]))
+    let [_, kind, a, b, c, d, ..] = walk.flow.frame;
+    (kind, u32::from_be_bytes([a, b, c, d]))
 }
 
 /// Sends the packet to a peer in a transit frame.
 #[inline(always)]
-pub fn tunnel(walk: &mut Walk, peer: u32, vni: u32, (hops, number): (u8, u32)) -> Result<(), Reason> {
+pub fn tunnel(walk: &mut Walk, peer: u32, vni: u32, (kind, number): (u8, u32)) -> Result<(), Reason> {
     let [a, b, c, d] = number.to_be_bytes();
     leave(walk, 0, peer);
-    set_macs(walk, [2, hops, a, b, c, d], mac_bytes(walk.source_mac));
+    set_macs(walk, [2, kind, a, b, c, d], mac_bytes(walk.source_mac));
     walk.flow.vni = vni;
     fit_tunnel(walk)
 }
@@ -85,7 +102,7 @@ pub fn fit_tunnel(walk: &mut Walk) -> Result<(), Reason> {
     Ok(())
 }
 
-/// Sends the packet out of this node's external interface.
+/// Sends the packet out of this node's external interface. `Nat::leaves` has its external source.
 #[inline(never)]
 pub fn exit(walk: &mut Walk, uplink: &Uplink) -> Result<(), Reason> {
     let (v4, ifindex) = (walk.ip.v4(), uplink.ifindex);
@@ -95,18 +112,33 @@ pub fn exit(walk: &mut Walk, uplink: &Uplink) -> Result<(), Reason> {
     }
     leave(walk, EXIT_LINK, ifindex);
     set_macs(walk, next_hop, uplink.mac);
-    match host_route(&walk.key.destination, v4) {
-        Some(route) if route.flags & HOST_ROUTE_NODE != 0 => return Err(Reason::GatewayDestination),
-        Some(route) if route.flags & HOST_ROUTE_ON_LINK != 0 && route.ifindex == ifindex => {
-            walk.flow.actions.exit = EXIT_ROUTE
-        }
-        _ => {}
+    let route = host_route(&walk.key.destination, v4);
+    let (flags, here) = route.map_or((0, false), |it| (it.flags, it.ifindex == ifindex));
+    if flags & HOST_ROUTE_NODE != 0 && !walk.nat.answers {
+        return Err(Reason::GatewayDestination);
     }
-    if let Some(own) = external(&walk.key.destination, v4).and_then(|it| uplink_on(ifindex, it)) {
+    if flags & HOST_ROUTE_ON_LINK != 0 && here {
+        walk.flow.actions.exit = EXIT_ROUTE;
+    }
+    if flags & HOST_ROUTE_NODE != 0 && here
+        || external(&walk.key.destination, v4).is_some_and(|it| uplink_on(ifindex, it).is_some())
+    {
         walk.flow.actions.exit = EXIT_HAIRPIN;
-        set_macs(walk, own.mac, own.mac);
+        let [.., a, b, c, d, e, f] = walk.flow.leaves;
+        set_destination(walk, [a, b, c, d, e, f]);
+    } else if walk.flow.actions.exit == EXIT_LINK
+        && on_link::is_near(&walk.key.destination, &walk.nat.leaves.source, v4)
+        && let Some(neighbour) = on_link::resolve(walk, ifindex)
+    {
+        set_destination(walk, neighbour.mac);
     }
     Ok(())
+}
+
+#[inline(always)]
+fn set_destination(walk: &mut Walk, mac: [u8; 6]) {
+    let [.., a, b, c, d, e, f] = walk.flow.leaves;
+    set_macs(walk, mac, [a, b, c, d, e, f]);
 }
 
 /// Records that the destination is no local workload.
@@ -119,4 +151,19 @@ pub fn leave(walk: &mut Walk, exit: u32, target: u32) {
 #[inline(always)]
 pub fn set_macs(walk: &mut Walk, [a, b, c, d, e, f]: [u8; 6], [g, h, i, j, k, l]: [u8; 6]) {
     walk.flow.leaves = [a, b, c, d, e, f, g, h, i, j, k, l];
+}
+
+/// Uses the external segment to reach a gateway node that is unreachable on the underlay.
+#[inline(never)]
+pub fn relay(walk: &mut Walk, peer: u32) -> Option<()> {
+    let gateway = entry::gateway(walk.source_vni)?;
+    let position = gateway.nodes.iter().position(|node| *node == peer)?;
+    let uplink = entry::uplink(gateway.uplink)?;
+    let mac = uplink.relays[position % NODES_MAX];
+    if same(mac_words(&mac), [0; 3]) {
+        return None;
+    }
+    leave(walk, EXIT_LINK, uplink.ifindex);
+    set_macs(walk, mac, uplink.mac);
+    Some(())
 }

@@ -6,7 +6,7 @@ use datapath_common::{Count, DropKey, Reason};
 use super::trace;
 use crate::base::fields::Owner;
 use crate::base::maps::DROPS;
-use crate::base::verdict::{TC_ACT_SHOT, TC_ACT_UNSPEC, Verdict};
+use crate::base::verdict::{TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC, Verdict};
 
 /// Counts one packet of `length` bytes. Where the map is full, the packet counts for nobody.
 #[inline(never)]
@@ -59,7 +59,7 @@ pub fn action(result: Result<Verdict, Reason>, owner: Owner, length: u32) -> i32
             trace::end(owner, TC_ACT_UNSPEC, 0);
             TC_ACT_UNSPEC
         }
-        Ok(Verdict::Redirect(action)) => action,
+        Ok(Verdict::Redirect) => TC_ACT_REDIRECT,
         Ok(Verdict::Taken) => {
             trace::end(owner, TC_ACT_SHOT, 0);
             TC_ACT_SHOT

@@ -18,7 +18,7 @@ use crate::base::headers::{
 use crate::base::maps::PEERS;
 use crate::base::owner::mac_words;
 use crate::base::packet::{BY_FRAGMENTS, Packet};
-use crate::base::verdict::{TC_ACT_REDIRECT, Verdict};
+use crate::base::verdict::Verdict;
 
 pub const TTL: u8 = 64;
 pub const DONT_FRAGMENT: u16 = 0x4000_u16.to_be();
@@ -128,7 +128,7 @@ pub fn send(
         Ok(agrees) => agrees,
         Err(EALREADY) => {
             device::send(packet, peer, frame, tunnel.vni, device)?;
-            return Ok(Verdict::Redirect(TC_ACT_REDIRECT));
+            return Ok(Verdict::Redirect);
         }
         // The kernel opens no room in a super-packet of SCTP.
         Err(_) if packet.segment() == BY_FRAGMENTS => return Err(Reason::Unsegmentable),

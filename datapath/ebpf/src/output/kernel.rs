@@ -118,7 +118,7 @@ pub fn redirect_peer(packet: &mut Packet, ifindex: u32) -> Result<Verdict, Reaso
 #[inline(always)]
 fn redirected(action: i64) -> Result<Verdict, Reason> {
     match action as i32 {
-        TC_ACT_REDIRECT => Ok(Verdict::Redirect(TC_ACT_REDIRECT)),
+        TC_ACT_REDIRECT => Ok(Verdict::Redirect),
         _ => Err(Reason::Kernel),
     }
 }

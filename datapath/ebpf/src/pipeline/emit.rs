@@ -1,8 +1,9 @@
 //! Outputs flows with `FLOW_EDGE` or `FLOW_STEPS`, cached or not: removes the tunnel, rewrites the packet and sends it on.
 
+use aya_ebpf::helpers::bpf_skb_vlan_pop;
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use datapath_common::gateway::{EXIT_HAIRPIN, EXIT_ROUTE};
+use datapath_common::gateway::{EXIT_HAIRPIN, EXIT_NEXT_HOP, EXIT_ROUTE};
 use datapath_common::step::{LEG_NEEDS_DEVICE, LEG_PENDING};
 use datapath_common::{
     FLOW_EDGE, FLOW_ENCAPSULATE, FLOW_STEPS, KERNEL_DECAP_L3, KERNEL_DECAP_L4, Reason, Settings, ecn,
@@ -10,19 +11,20 @@ use datapath_common::{
 
 use crate::base::fields::{FRAME_OFFSET_MAX, Inner, Load};
 use crate::base::headers::{ETHERNET, Ethernet, ether, protocol};
-use crate::base::leg;
 use crate::base::maps::SETTINGS;
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::Walk;
+use crate::base::{address, leg};
 use crate::conntrack::{events, flow};
 use crate::function::legs;
+use crate::nat::transit;
 use crate::output::drop::action;
 use crate::output::encap::{self, Tunnel};
 use crate::output::{decap, deliver, device, kernel, rewrite, trace, translate};
 use crate::parse::transport;
 
-/// Called by the fast path, `commit` and `translate`.
+/// Called by the fast path, `commit` and `steer`.
 #[classifier]
 pub fn emit(ctx: TcContext) -> i32 {
     let mut packet = Packet::new(&ctx);
@@ -44,6 +46,10 @@ fn try_emit(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Result
             ..walk.pending.inner
         };
 
+        if packet.tagged() {
+            // SAFETY: the context is the program's own. Only a priority tag from an external interface gets here.
+            kernel::checked(unsafe { bpf_skb_vlan_pop(packet.skb()) })?;
+        }
         let congestion = ecn::decapsulated(inner.ecn, inner.outer_ecn).ok_or(Reason::Ecn)?;
         if congestion != inner.ecn {
             decap::mark(packet, inner.start + ETHERNET, inner.v4, congestion)?;
@@ -115,6 +121,9 @@ fn send(packet: &mut Packet, walk: &mut Walk, settings: &Settings, protocol_agre
     }
     *packet.at_mut::<Ethernet>(0)? = leaves;
     trace::delivers(settings, flow, fast);
+    if flow.actions.exit != 0 {
+        packet.set_emitted();
+    }
     match flow.actions.exit {
         0 if receiving_leg(walk) != 0 => {
             (walk.owner.endpoint, walk.leg.protocol_agrees) = (flow.endpoint, protocol_agrees);
@@ -123,6 +132,10 @@ fn send(packet: &mut Packet, walk: &mut Walk, settings: &Settings, protocol_agre
         0 => deliver::to(packet, flow, settings, protocol_agrees),
         EXIT_HAIRPIN => kernel::receive(flow.target),
         EXIT_ROUTE if protocol_agrees => kernel::redirect_routed(flow.target),
+        EXIT_NEXT_HOP => {
+            let route = transit::host_route(&flow.actions.destination, walk.ip.v4()).ok_or(Reason::Unroutable)?;
+            kernel::redirect_neighbour(flow.target, &route.next_hop, address::pretends(&route.next_hop))
+        }
         _ => kernel::redirect(flow.target),
     }
 }

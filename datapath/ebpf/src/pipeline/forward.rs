@@ -3,23 +3,23 @@
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::{
-    FLOW_ENCAPSULATE, Port, ROUTE_VIA, ROUTER, Reason, SEGMENT_FLOOD, SEGMENT_NAT, SLOT_CHAIN, SLOT_COMMIT,
-    SLOT_TRANSLATE, Segment, slot,
+    FLOW_ENCAPSULATE, Port, ROUTE_VIA, ROUTER, Reason, SEGMENT_FLOOD, SEGMENT_NAT, SLOT_CHAIN, SLOT_COMMIT, SLOT_DNAT,
+    SLOT_SNAT, Segment, slot,
 };
 
 use super::chain;
 use super::finish::finish;
 use crate::base::fields::Inner;
-use crate::base::headers::Ethernet;
+use crate::base::headers::{Ethernet, protocol};
 use crate::base::maps::SETTINGS;
-use crate::base::nat;
 use crate::base::owner::{group as is_group, mac_bytes, meant, meant_for_all, same, station};
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
-use crate::base::walk::{IP_EARLY, On, Walk};
+use crate::base::walk::{ANSWER_NONE, IP_EARLY, On, Walk};
 use crate::base::{address, entry, tail_call, words};
 use crate::conntrack::{connection, expectation, fragment, tracking};
 use crate::local::service;
+use crate::nat::stale;
 use crate::output::{device, send};
 use crate::parse::icmp::{self, Kind};
 use crate::stage::switch::{destination, routed, target};
@@ -34,7 +34,15 @@ pub fn forward(ctx: TcContext) -> i32 {
     let Some(walk) = Walk::resume() else {
         return TC_ACT_SHOT;
     };
-    let result = try_forward(&mut packet, walk);
+    let mut result = try_forward(&mut packet, walk);
+    if let Err(Reason::UnknownNeighbour | Reason::UnknownDestination | Reason::Unroutable) = result
+        && !walk.tunnelled()
+        && walk.key.protocol == protocol::TCP.into()
+        && (stale::is_dead(walk) || !walk.nat.looked_up && stale::was_translated(walk))
+    {
+        walk.answer = ANSWER_NONE;
+        result = Err(stale::end(walk));
+    }
     finish(&ctx, walk, result, length)
 }
 
@@ -42,11 +50,10 @@ pub fn forward(ctx: TcContext) -> i32 {
 fn try_forward(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     let (port, segment) = entry::source().ok_or(Reason::NoProgram)?;
     let multicast = is_group(frame(walk).destination);
-    if walk.nat.phase == nat::UNSEEN {
+    if !walk.nat.looked_up {
         sanity::check(walk, multicast)?;
         if segment.flags & SEGMENT_NAT != 0 && !multicast {
-            walk.nat.phase = nat::DESTINATION;
-            return tail_call::next(packet, SLOT_TRANSLATE);
+            return tail_call::next(packet, SLOT_DNAT);
         }
     }
     if !multicast && icmp::kind(&walk.ip) != Kind::Error {
@@ -87,8 +94,7 @@ fn try_forward(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> 
     }
     prepare_output(packet, walk)?;
     if walk.nat.translated || walk.nat.outbound {
-        walk.nat.phase = nat::SOURCE;
-        return tail_call::next(packet, SLOT_TRANSLATE);
+        return tail_call::next(packet, SLOT_SNAT);
     }
     chain_or_commit(packet, walk)
 }

@@ -12,7 +12,7 @@ use crate::base::headers::{ETHERNET, Ethernet, Icmp, Ipv4, Ipv6, protocol};
 use crate::base::maps::SETTINGS;
 use crate::base::owner::same;
 use crate::base::packet::Packet;
-use crate::base::verdict::{TC_ACT_SHOT, Verdict};
+use crate::base::verdict::{TC_ACT_REDIRECT, TC_ACT_SHOT, Verdict};
 use crate::base::walk::{ANSWER_ECHO, QUOTE, Walk};
 use crate::conntrack::limit;
 use crate::output::drop::action;
@@ -45,9 +45,9 @@ pub fn router(ctx: TcContext) -> i32 {
     }
     // The drop is counted; that it cannot be said is no other one.
     match error(&mut packet, walk, settings) {
-        Ok(Verdict::Redirect(action)) => {
+        Ok(Verdict::Redirect) => {
             trace::back(&packet, walk.owner, walk.reason);
-            action
+            TC_ACT_REDIRECT
         }
         _ => TC_ACT_SHOT,
     }

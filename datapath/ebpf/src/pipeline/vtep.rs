@@ -20,7 +20,7 @@ use crate::function::transit;
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::Walk;
-use crate::base::{address, entry, leg, nat, tail_call, words};
+use crate::base::{address, entry, leg, tail_call, words};
 use crate::local::probe;
 use crate::output::device;
 use crate::output::drop::action;
@@ -133,7 +133,6 @@ fn record(walk: &mut Walk, outer: &Outer) -> Result<u32, Reason> {
 #[inline(always)]
 fn inner_frame(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     if matches!(walk.arrival.vni, TRANSIT_IN | TRANSIT_OUT) {
-        walk.nat.phase = nat::STEER;
         return tail_call::next(packet, SLOT_TRANSLATE);
     }
     if walk.arrival.vni == TRANSIT_STEP {

@@ -11,7 +11,7 @@ impl Maps {
     /// Returns the number of operations. A pool is in `POOLS` as long as a service refers to it.
     pub(crate) fn write_edge(&mut self, edge: &LocalEdge, installed: &mut Installed) -> Result<usize, Error> {
         let own = installed.tables().edge_of(edge.numbers.domain);
-        let (wanted, pools) = edge.lower(&own);
+        let (wanted, pools) = edge.lower();
         let operations = diff(&own, &wanted, [edge.numbers.domain]);
         if operations.is_empty() {
             return Ok(0);

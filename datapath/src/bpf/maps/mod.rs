@@ -5,9 +5,9 @@ use std::fmt;
 use std::os::fd::AsFd as _;
 use std::path::PathBuf;
 
-use aya::maps::{HashMap, IterableMap as _, Map, MapData, MapError, MapInfo, PerCpuHashMap, ProgramArray};
+use aya::maps::{HashMap, IterableMap as _, Map, MapData, MapError, MapInfo, PerCpuHashMap};
 use aya::{Ebpf, Pod};
-use datapath_common::{self as abi, ACTION_AUDIT, Count, DropKey, MemberKey, Peer, Rule, SLOTS, Settings};
+use datapath_common::{self as abi, ACTION_AUDIT, Capacity, Count, DropKey, MemberKey, Peer, Rule, Settings};
 
 use super::bpffs::{Pins, outlives};
 use crate::error::Error;
@@ -27,9 +27,8 @@ pub(crate) const PROBES: &str = "PROBES";
 const NUMBERS: &str = "NUMBERS";
 /// The map of what one load leaves to the next; only user space knows it.
 const LOADS: &str = "LOADS";
-/// Keys of `LOADS`: the mark of packets that we redirect, and the first slot of the bank of programs in force.
+/// The key of `LOADS` for the mark of redirected packets. Releases up to 0.2 also use key 1.
 const MARK: u32 = 0;
-const BANK: u32 = 1;
 const LOADS_MAX: u32 = 2;
 /// How many names it holds.
 pub(crate) const NUMBERS_MAX: u32 = 65_536;
@@ -44,12 +43,25 @@ pub(crate) fn of_object(pins: &Pins) -> impl Iterator<Item = (&'static str, Path
         .map(|name| (name, pins.map(name)))
 }
 
-/// Sets aside what is pinned and has not the sizes that this build knows.
-pub(crate) fn set_others_aside(pins: &Pins) -> Result<(), Error> {
+/// The maps whose size follows the configured number of connections.
+pub(crate) fn sized_by(Capacity(connections): Capacity) -> [(&'static str, u32); 3] {
+    [
+        ("CONNECTIONS", connections),
+        ("STEP_FLOWS", connections),
+        ("TRANSLATIONS", 2 * connections),
+    ]
+}
+
+/// Sets aside the pinned maps that have other key or value sizes, or too few entries. One with too many stays, so that lowering
+/// the capacity loses no connection.
+pub(crate) fn set_others_aside(pins: &Pins, capacity: Capacity) -> Result<(), Error> {
     pins.adopt_state()?;
+    let entries = BTreeMap::from(sized_by(capacity));
     let other = PINNED.iter().filter(|map| {
-        MapInfo::from_pin(pins.map(map.name))
-            .is_ok_and(|info| info.key_size() as usize != map.key_size || info.value_size() as usize != map.value_size)
+        MapInfo::from_pin(pins.map(map.name)).is_ok_and(|info| {
+            (info.key_size() as usize, info.value_size() as usize) != (map.key_size, map.value_size)
+                || entries.get(map.name).is_some_and(|wanted| info.max_entries() < *wanted)
+        })
     });
     let (state, tables): (Vec<_>, Vec<_>) = other.map(|map| map.name).partition(|name| outlives(name));
     if !tables.is_empty() {
@@ -76,8 +88,6 @@ macro_rules! maps {
             drops: PerCpuHashMap<MapData, DropKey, Count>,
             numbers: Elements<u32, Encoded>,
             loads: Elements<u32, u32>,
-            /// `PROGRAMS` for writing; `entered` reads its program ids.
-            pub(crate) programs: ProgramArray<MapData>,
             pub(crate) programs_id: u32,
         }
 
@@ -92,7 +102,6 @@ macro_rules! maps {
                     drops: shared(ebpf, "DROPS")?,
                     numbers,
                     loads,
-                    programs: shared(ebpf, "PROGRAMS")?,
                     programs_id: id(ebpf, "PROGRAMS")?,
                 })
             }
@@ -183,11 +192,6 @@ impl Maps {
         }
     }
 
-    /// Says which bank of programs is in force.
-    pub(crate) fn set_bank(&self, bank: u32) -> Result<(), Error> {
-        self.loads.put(&[(BANK, bank)]).map_err(|stopped| stopped.error)
-    }
-
     pub(crate) fn set_settings(&mut self, settings: Settings) -> Result<(), Error> {
         self.settings.put(&[(0, settings)]).map_err(|stopped| stopped.error)?;
         self.told = Some(settings);
@@ -272,18 +276,10 @@ pub(crate) fn shared<T: TryFrom<Map, Error = MapError>>(ebpf: &Ebpf, name: &'sta
     T::try_from(map.map_err(Error::map("open", name))?).map_err(Error::map("open", name))
 }
 
-fn id(ebpf: &Ebpf, name: &'static str) -> Result<u32, Error> {
+pub(crate) fn id(ebpf: &Ebpf, name: &'static str) -> Result<u32, Error> {
     match ebpf.map(name) {
         Some(Map::ProgramArray(data)) => Ok(data.info().map_err(Error::map("look at", name))?.id()),
         _ => Err(Error::Part(name)),
-    }
-}
-
-/// The bank of programs that is not in force.
-pub(crate) fn spare_bank(pins: &Pins) -> Result<u32, Error> {
-    match open_loads(pins)?.get(&BANK)? {
-        Some(0) => Ok(SLOTS),
-        Some(_) | None => Ok(0),
     }
 }
 

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use super::{BANK, MARK, Maps};
+use super::{MARK, Maps};
 use crate::error::Error;
 use crate::table::ids::{Name, Numbers};
 
 impl Maps {
     /// Mends settings, generations, names and what a load leaves to the next; names of those maps that somebody else wrote
-    /// into. `bank`: that of the programs in force, if they are this load's.
-    pub(crate) fn mend(&mut self, numbers: &Numbers, bank: Option<u32>) -> Result<Vec<&'static str>, Error> {
+    /// into.
+    pub(crate) fn mend(&mut self, numbers: &Numbers) -> Result<Vec<&'static str>, Error> {
         let mut mended = Vec::new();
         if let Some(told) = self.told
             && self.settings.get(&0)? != Some(told)
@@ -25,11 +25,10 @@ impl Maps {
         if self.mend_numbers(numbers)? {
             mended.push("NUMBERS");
         }
-        let mark = self.told.map(|told| (MARK, told.mark));
-        let known: Vec<(u32, u32)> = mark.into_iter().chain(bank.map(|bank| (BANK, bank))).collect();
-        let found = self.loads.read()?;
-        if known.iter().any(|(key, value)| found.get(key) != Some(value)) {
-            self.loads.put(&known).map_err(|stopped| stopped.error)?;
+        if let Some(told) = self.told
+            && self.loads.get(&MARK)? != Some(told.mark)
+        {
+            self.loads.put(&[(MARK, told.mark)]).map_err(|stopped| stopped.error)?;
             mended.push("LOADS");
         }
         Ok(mended)

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use aya::Pod;
+use datapath_common::nat::HOST_DOMAIN;
 use datapath_common::{AUDIT_CONNECTIONS_FULL, AUDIT_VXLAN_RESERVED, MemberKey};
 
 use super::Maps;
@@ -17,6 +18,8 @@ const STEP: usize = 4096;
 impl Maps {
     /// Removes connections and fragments of domains. Flows of theirs are void with their generations.
     pub(crate) fn forget_traffic(&self, is_gone: impl Fn(u32) -> bool) -> Result<(), Error> {
+        let is_gone = |domain| domain != HOST_DOMAIN && is_gone(domain);
+        forget(&self.station_choices, |key, _| is_gone(key.domain))?;
         forget(&self.translations, |_, entry| is_gone(entry.domain))?;
         forget(&self.nat_half_open, |_, entry| is_gone(entry.domain))?;
         forget(&self.step_flows, |key, _| is_gone(key.tuple.domain))?;

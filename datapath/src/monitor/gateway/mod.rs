@@ -1,6 +1,8 @@
 //! Gateway failover. Every host probes the gateway nodes, whose datapaths reply with their readiness, and chooses for itself.
 
+mod announcer;
 mod election;
+mod neighbours;
 mod node;
 mod segment;
 mod uplink;
@@ -15,6 +17,7 @@ use datapath_common::probe::readiness_request;
 use overlay::fact::Vtep;
 
 use self::election::Readiness;
+use self::neighbours::OnLinkMap;
 use self::uplink::Watched;
 use super::probe::Request;
 use super::probe::sockets::Sockets;
@@ -64,6 +67,7 @@ pub struct GatewayMonitor {
     sockets: Sockets,
     replies: Elements<ReadinessKey, u32>,
     installed: Elements<u64, Uplink>,
+    on_link: OnLinkMap,
     watched: BTreeMap<u64, Watched>,
     rounds: u64,
 }
@@ -76,6 +80,7 @@ impl GatewayMonitor {
             sockets: Sockets::default(),
             replies: elements(ebpf, "READINESS")?,
             installed: elements(ebpf, "UPLINKS")?,
+            on_link: elements(ebpf, "ON_LINK")?,
             watched: BTreeMap::new(),
             rounds: 0,
         })
@@ -116,6 +121,7 @@ impl GatewayMonitor {
             let watched = self.watched.entry(id).or_insert_with(|| Watched::new(id, installed));
             watched.observe(&nodes, reply([0; 16]).is_some());
             statuses.insert(id, watched.decide(&self.netlink, wanted, drained).await);
+            watched.resolve_neighbours(&self.on_link)?;
         }
         Ok(statuses)
     }

@@ -6,30 +6,39 @@ use std::net::{IpAddr, Ipv4Addr};
 use overlay::name::Mac;
 
 use super::WantedUplink;
-use super::election::{Readiness, Recent};
+use super::announcer::Announcer;
+use super::election::{MISSES, Readiness, Recent};
+use super::neighbours::{Neighbours, OnLinkMap, Probe};
 use super::segment::Segment;
+use crate::error::Error;
 use crate::sys::links::is_ours;
 use crate::sys::netlink::Netlink;
 
-/// Rounds between periodic announcements.
+/// Rounds between readings of the host's addresses.
 const PERIOD: u32 = 50;
-/// Rounds with an announcement after a change. They outlast the former node's.
-const BURST: u32 = 6;
 
 #[derive(Debug, Default)]
 pub(super) struct GatewayNode {
     pub(super) segment: Option<Segment>,
     pub(super) problem: Option<String>,
     hops: BTreeMap<IpAddr, Recent<[u8; 6]>>,
+    /// The silent next hops that this node cannot ask safely.
+    unprobed: BTreeSet<IpAddr>,
     addresses: BTreeSet<IpAddr>,
     /// An external address that is configured on this host.
     configured: Option<IpAddr>,
-    /// Rounds since the last change.
-    quiet: u32,
+    /// The interface's own address.
+    ipv4: Option<Ipv4Addr>,
+    /// Rounds since the interface was opened.
+    rounds: u32,
+    /// The neighbours that sent ARP or answered ND in the last round.
+    heard: BTreeMap<IpAddr, [u8; 6]>,
+    announcer: Announcer,
+    neighbours: Neighbours,
 }
 
 impl GatewayNode {
-    /// Reads the last round's replies and probes the next hops again.
+    /// Reads the last round's replies of the next hops.
     pub(super) async fn check(&mut self, netlink: &Netlink, wanted: &WantedUplink, drained: bool) -> Readiness {
         let mtu = self.follow_link(netlink, wanted).await;
         self.problem = mtu
@@ -39,15 +48,18 @@ impl GatewayNode {
         let (Ok(mtu), Some(segment)) = (mtu, &self.segment) else {
             return Readiness::default();
         };
-        let (replies, mut families) = (segment.replies(), BTreeSet::new());
+        let mut families = BTreeSet::new();
+        let replies = segment.replies();
+        self.heard = segment.requesters();
+        self.heard.extend(&replies);
         for address in &wanted.next_hops {
             let hop = self.hops.entry(*address).or_default();
             hop.update(replies.get(address).copied());
-            segment.probe(*address, hop.get().filter(|_| !hop.missed()));
-            match hop.get() {
-                Some(_) => drop(families.insert(address.is_ipv4())),
-                None => self.problem = Some(format!("next hop {address} does not answer on {}", wanted.interface)),
-            }
+            families.extend(hop.get().map(|_| address.is_ipv4()));
+        }
+        let is_silent = |address: &&IpAddr| self.hops[*address].get().is_none() && !self.unprobed.contains(*address);
+        if let Some(address) = wanted.next_hops.iter().rfind(is_silent) {
+            self.problem = Some(format!("next hop {address} does not answer on {}", wanted.interface));
         }
         if let Some(address) = self.configured {
             self.problem = Some(format!(
@@ -55,6 +67,45 @@ impl GatewayNode {
             ));
         }
         Readiness::new(families.len() as u8, drained, mtu)
+    }
+
+    /// Probes the next hops. A router that is starting takes an ARP request from 0.0.0.0 for an address conflict (RFC 5227), so
+    /// a silent one is asked from an external address if this node `may_claim` those. Otherwise it is asked only if needed.
+    pub(super) fn probe_hops(&mut self, wanted: &WantedUplink, may_claim: bool) {
+        self.unprobed.clear();
+        let Some(segment) = &self.segment else { return };
+        for &address in &wanted.next_hops {
+            let hop = self.hops.get(&address).copied().unwrap_or_default();
+            let is_risky =
+                address.is_ipv4() && self.ipv4.is_none() && hop.get().is_none() && self.rounds > MISSES.into();
+            match is_risky {
+                false => segment.probe(address, hop.get().filter(|_| !hop.missed()), self.ipv4),
+                true if may_claim => segment.probe(address, None, self.nearest(address)),
+                true if self.next_hop(wanted, true).is_none() => segment.probe(address, None, None),
+                true => drop(self.unprobed.insert(address)),
+            }
+        }
+    }
+
+    pub(super) fn resolve_neighbours(&mut self, map: &OnLinkMap) -> Result<(), Error> {
+        let Some(segment) = &self.segment else { return Ok(()) };
+        for Probe { address, mac } in self.neighbours.round(map, segment.ifindex, &self.heard)? {
+            segment.probe(address, mac, self.ipv4.or_else(|| self.nearest(address)));
+        }
+        Ok(())
+    }
+
+    /// The external IPv4 address that is most likely in a neighbour's subnet.
+    fn nearest(&self, neighbour: IpAddr) -> Option<Ipv4Addr> {
+        let ipv4 = |address: &IpAddr| match address {
+            IpAddr::V4(v4) => Some(*v4),
+            IpAddr::V6(_) => None,
+        };
+        let neighbour = ipv4(&neighbour)?.to_bits();
+        self.addresses
+            .iter()
+            .filter_map(ipv4)
+            .min_by_key(|it| it.to_bits() ^ neighbour)
     }
 
     /// Returns the interface's MTU, or what is wrong with it.
@@ -72,25 +123,26 @@ impl GatewayNode {
         let segment = match known.filter(|it| (it.ifindex, it.mac) == (link.ifindex, mac)) {
             Some(segment) => self.segment.insert(segment),
             None => {
-                (self.quiet, self.addresses) = (0, BTreeSet::new());
+                (self.rounds, self.addresses, self.announcer) = Default::default();
                 self.segment
                     .insert(Segment::open(link.ifindex, mac).map_err(|error| format!("cannot be opened: {error}"))?)
             }
         };
-        if self.addresses != wanted.addresses {
-            (self.quiet, self.addresses) = (0, wanted.addresses.clone());
+        let changed = self.addresses != wanted.addresses;
+        if changed {
+            self.addresses.clone_from(&wanted.addresses);
             segment.listen_for(&self.addresses);
         }
-        if self.quiet.is_multiple_of(PERIOD)
+        if (changed || self.rounds.is_multiple_of(PERIOD))
             && let Ok(own) = netlink.addresses().await
         {
             self.configured = own.iter().map(|it| it.ip).find(|it| self.addresses.contains(it));
-            let on_link = own.iter().find_map(|it| match it.ip {
+            self.ipv4 = own.iter().find_map(|it| match it.ip {
                 IpAddr::V4(v4) if it.ifindex == link.ifindex => Some(v4),
                 _ => None,
             });
-            segment.ipv4 = on_link.unwrap_or(Ipv4Addr::UNSPECIFIED);
         }
+        self.rounds = self.rounds.wrapping_add(1);
         (link.up && link.carrier)
             .then(|| link.mtu.try_into().unwrap_or(u16::MAX))
             .ok_or_else(|| "is down".to_owned())
@@ -107,16 +159,9 @@ impl GatewayNode {
 
     /// Ends a round. `changed`: a node's state changed, so another one may have announced the addresses.
     pub(super) fn announce(&mut self, active: bool, changed: bool) {
-        if changed {
-            self.quiet = 0;
+        let due = self.announcer.round(&self.addresses, changed);
+        if let Some(segment) = self.segment.as_ref().filter(|_| active) {
+            due.into_iter().for_each(|address| segment.announce(address));
         }
-        if let Some(segment) = self
-            .segment
-            .as_ref()
-            .filter(|_| active && (self.quiet < BURST || self.quiet.is_multiple_of(PERIOD)))
-        {
-            self.addresses.iter().for_each(|address| segment.announce(*address));
-        }
-        self.quiet = self.quiet.wrapping_add(1);
     }
 }

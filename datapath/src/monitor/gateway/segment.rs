@@ -14,6 +14,8 @@ use crate::sys::packet_socket::PacketSocket;
 
 const BROADCAST: [u8; 6] = [0xff; 6];
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+/// Under Linux 6.1, `net.core.optmem_max` allows about 365.
+const GROUPS_PER_SOCKET: usize = 128;
 const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
 /// The Router and Override flags.
@@ -23,13 +25,13 @@ const UNSOLICITED: u8 = 0xa0;
 pub(super) struct Segment {
     pub(super) ifindex: u32,
     pub(super) mac: Mac,
-    /// The sender of ARP requests. Without an address they are probes (RFC 5227).
-    pub(super) ipv4: Ipv4Addr,
     arp: PacketSocket,
+    /// Separate, so that a busy segment's requests cannot displace the next hops' replies.
+    arp_requests: PacketSocket,
     nd: PacketSocket,
     heartbeats: PacketSocket,
-    /// Holds the multicast memberships.
-    groups: Option<UdpSocket>,
+    /// They hold the multicast memberships.
+    groups: Vec<UdpSocket>,
 }
 
 impl Segment {
@@ -37,33 +39,44 @@ impl Segment {
         Ok(Self {
             ifindex,
             mac,
-            ipv4: Ipv4Addr::UNSPECIFIED,
-            // Only ARP replies, and ICMPv6 of one type.
+            // Each takes one ARP operation or ICMPv6 type.
             arp: PacketSocket::open(ifindex, 0x0806, &[(21, 2)])?,
+            arp_requests: PacketSocket::open(ifindex, 0x0806, &[(21, 1)])?,
             nd: PacketSocket::open(ifindex, 0x86dd, &[(20, 58), (54, ADVERTISEMENT)])?,
             heartbeats: PacketSocket::open(ifindex, PROBE_ETHER_TYPE, &[])?,
-            groups: None,
+            groups: Vec::new(),
         })
     }
 
     /// Has the NIC and snooping switches pass neighbour solicitations for these addresses.
     pub(super) fn listen_for(&mut self, addresses: &BTreeSet<IpAddr>) {
-        let groups = socket(AddressFamily::Inet6, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)
-            .ok()
-            .map(UdpSocket::from);
-        for address in addresses {
-            if let (IpAddr::V6(address), Some(groups)) = (address, &groups) {
-                // Fails if another address has the same group.
-                let _ = groups.join_multicast_v6(&solicited_node(*address), self.ifindex);
-            }
+        let groups = addresses.iter().filter_map(|address| match address {
+            IpAddr::V6(v6) => Some(solicited_node(*v6)),
+            IpAddr::V4(_) => None,
+        });
+        let join = |groups: &[Ipv6Addr]| -> io::Result<UdpSocket> {
+            let socket = UdpSocket::from(socket(
+                AddressFamily::Inet6,
+                SockType::Datagram,
+                SockFlag::SOCK_CLOEXEC,
+                None,
+            )?);
+            groups
+                .iter()
+                .try_for_each(|group| socket.join_multicast_v6(group, self.ifindex))?;
+            Ok(socket)
+        };
+        let groups = Vec::from_iter(BTreeSet::from_iter(groups));
+        match groups.chunks(GROUPS_PER_SOCKET).map(join).collect() {
+            Ok(sockets) => self.groups = sockets,
+            Err(error) => tracing::warn!(%error, "cannot join the solicited-node groups of the external addresses"),
         }
-        self.groups = groups;
     }
 
-    /// Asks a next hop for its MAC address, by unicast if that is known.
-    pub(super) fn probe(&self, hop: IpAddr, known: Option<[u8; 6]>) {
+    /// Asks a neighbour for its MAC address, by unicast if that is known. ARP without a sender is a probe (RFC 5227).
+    pub(super) fn probe(&self, hop: IpAddr, known: Option<[u8; 6]>, sender: Option<Ipv4Addr>) {
         match hop {
-            IpAddr::V4(hop) => self.arp(known.unwrap_or(BROADCAST), self.ipv4, hop),
+            IpAddr::V4(hop) => self.arp(known.unwrap_or(BROADCAST), sender.unwrap_or(Ipv4Addr::UNSPECIFIED), hop),
             IpAddr::V6(hop) => self.nd(
                 known.map_or_else(|| group(solicited_node(hop)), |mac| (mac, hop)),
                 SOLICITATION,
@@ -74,10 +87,7 @@ impl Segment {
 
     /// The neighbours that replied since the last call.
     pub(super) fn replies(&self) -> BTreeMap<IpAddr, [u8; 6]> {
-        let arp = self
-            .arp
-            .receive()
-            .map(|frame| (field::<4>(&frame, 28).into(), field(&frame, 22)));
+        let arp = self.arp.receive().map(|frame| arp_sender(&frame));
         // A VRRP router's virtual MAC is in the option, which a reply to a unicast may lack.
         let nd = self.nd.receive().map(|frame| {
             (
@@ -86,6 +96,11 @@ impl Segment {
             )
         });
         arp.chain(nd).collect()
+    }
+
+    /// The senders of ARP requests since the last call, gratuitous ones included.
+    pub(super) fn requesters(&self) -> BTreeMap<IpAddr, [u8; 6]> {
+        self.arp_requests.receive().map(|frame| arp_sender(&frame)).collect()
     }
 
     /// Sends a gratuitous ARP request or an unsolicited neighbour advertisement.
@@ -156,6 +171,10 @@ impl Segment {
             .expect("the body has 24 bytes");
         self.nd.send(&frame);
     }
+}
+
+fn arp_sender(frame: &[u8]) -> (IpAddr, [u8; 6]) {
+    (field::<4>(frame, 28).into(), field(frame, 22))
 }
 
 fn solicited_node(address: Ipv6Addr) -> Ipv6Addr {

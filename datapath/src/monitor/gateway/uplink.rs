@@ -3,8 +3,10 @@
 use datapath_common::gateway::{NODES_MAX, Uplink};
 
 use super::election::{Election, Heartbeat, MISSES, Readiness, Recent};
+use super::neighbours::OnLinkMap;
 use super::node::GatewayNode;
 use super::{UplinkStatus, WantedUplink};
+use crate::error::Error;
 use crate::sys::netlink::Netlink;
 
 const UNKNOWN: Uplink = Uplink {
@@ -70,6 +72,13 @@ impl Watched {
     pub(super) async fn decide(&mut self, netlink: &Netlink, wanted: &WantedUplink, drained: bool) -> UplinkStatus {
         if let Some(own) = wanted.own {
             self.election.nodes[own].update(Some(self.node.check(netlink, wanted, drained).await));
+            let none_ready = self
+                .election
+                .nodes
+                .iter()
+                .all(|it| it.get().is_none_or(|it| it.level == 0));
+            self.node
+                .probe_hops(wanted, self.status.uplink.announces != 0 || none_ready);
         }
         if self.hold > 0 {
             self.hold -= 1;
@@ -99,6 +108,14 @@ impl Watched {
         );
         self.status.clone_from(&status);
         status
+    }
+
+    /// Ends a round of the node that announces the addresses.
+    pub(super) fn resolve_neighbours(&mut self, map: &OnLinkMap) -> Result<(), Error> {
+        match self.status.uplink.announces {
+            0 => Ok(()),
+            _ => self.node.resolve_neighbours(map),
+        }
     }
 
     /// The fields of a gateway node. Sends its heartbeat if another node is silent.

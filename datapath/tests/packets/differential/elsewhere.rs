@@ -8,7 +8,13 @@ use overlay::model;
 /// A reason, why the model and the facility have nothing to compare, the file of a test below `datapath`, and the test.
 type Row = (Reason, &'static str, &'static str, &'static str);
 
-const ELSEWHERE: [Row; 20] = [
+const ELSEWHERE: [Row; 21] = [
+    (
+        Reason::StaleConnection,
+        "the daemon ends connections",
+        include_str!("../../../../tests/scenarios/services/endings.rs"),
+        "deletions",
+    ),
     (
         Reason::ChainTransit,
         "chains are not modelled",

@@ -93,6 +93,7 @@ impl Kernel {
             port: VXLAN,
             geneve_port: GENEVE,
             strict_vxlan: false,
+            connections: datapath::CONNECTIONS_MAX,
         };
         let maps = Rehearsal::on(bench.loaded(), &config).expect("the maps are those of this build");
         Some(Self {

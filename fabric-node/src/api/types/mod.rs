@@ -233,6 +233,12 @@ pub struct Connections {
     /// Connections since the start of the datapath that found the table of established ones full, and went on without
     /// being in it.
     pub full: u64,
+    /// The configured number of established connections.
+    #[serde(default)]
+    pub capacity: u32,
+    /// The use of the fullest conntrack quota of any domain or endpoint, in percent.
+    #[serde(default)]
+    pub quota_percent: u8,
 }
 
 /// What an audit rule counted.

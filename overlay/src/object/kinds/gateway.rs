@@ -53,7 +53,7 @@ pub struct GatewaySpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u16>)]
     pub port_block_size: Option<Ranged<16, 64_512>>,
-    /// Blocks per endpoint and address family; 32 if unset.
+    /// Blocks per endpoint and address family. If unset, an endpoint may take as many as it leaves free, up to 256.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u16>)]
     pub max_port_blocks: Option<Ranged<1, 64>>,
@@ -115,7 +115,7 @@ impl GatewaySpec {
     /// Most blocks per endpoint and address family.
     #[must_use]
     pub fn max_blocks(&self) -> usize {
-        self.max_port_blocks.map_or(32, Ranged::get).into()
+        self.max_port_blocks.map_or(256, Ranged::get).into()
     }
 
     /// Whether the address is in its pool.

@@ -226,6 +226,7 @@ fn host(number: u8) -> Option<(Bench, Rehearsal)> {
             flags: 0,
             first_port: FIRST_HOST_PORT.into(),
             source: address(ip),
+            next_hop: [0; 16],
         };
         routes
             .insert(
@@ -249,6 +250,7 @@ fn host(number: u8) -> Option<(Bench, Rehearsal)> {
         port: VXLAN,
         geneve_port: GENEVE,
         strict_vxlan: false,
+        connections: datapath::CONNECTIONS_MAX,
     };
     let maps = Rehearsal::on(bench.loaded(), &config).unwrap();
     Some((bench, maps))

@@ -104,6 +104,7 @@ fn traffic(counts: &Connections) -> String {
         half_open,
         flows,
         full,
+        ..
     } = counts;
     let full = match full {
         0 => String::new(),

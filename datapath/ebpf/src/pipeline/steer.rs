@@ -1,48 +1,43 @@
-//! Pipeline stage for gateways, NAT and load balancers. A packet passes it before `forward` and again after the policy.
+//! Pipeline stage for packets that have their external addresses: from an external interface, or in a transit frame.
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::gateway::TRANSIT_OUT;
-use datapath_common::nat::TRANSLATION_REPLY;
-use datapath_common::{FLOW_EDGE, FLOW_ENCAPSULATE, FLOW_TUNNEL, Reason, SLOT_EMIT, SLOT_FORWARD};
+use datapath_common::nat::HOST_DOMAIN;
+use datapath_common::{FLOW_EDGE, FLOW_TUNNEL, Reason, SLOT_EMIT, SLOT_FORWARD, SLOT_HOST_NAT};
 
 use super::finish::finish;
 use super::forward;
-use crate::base::fields::{FRAME_OFFSET_MAX, NO_STATE};
-use crate::base::headers::{ETHERNET, Ethernet, protocol};
+use crate::base::fields::FRAME_OFFSET_MAX;
+use crate::base::headers::{ETHERNET, Ethernet};
 use crate::base::packet::Packet;
-use crate::base::verdict::{TC_ACT_REDIRECT, TC_ACT_SHOT, Verdict};
+use crate::base::tail_call;
+use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::{ANSWER_ECHO, ANSWER_NONE, IP_FRAGMENT, Walk};
-use crate::base::words::{copy, equal};
-use crate::base::{nat, tail_call};
+use crate::base::words::copy;
 use crate::conntrack::{flow, fragment};
 use crate::nat::inbound::{self, is_direct};
-use crate::nat::{dnat, outbound, transit};
+use crate::nat::outbound;
 use crate::output::{send, split};
 use crate::parse::icmp::{self, Kind};
 use crate::parse::{ip, transport};
 use crate::stage::answer;
 
-/// Called by `from_outside`, `vtep` and `forward`.
+/// Called by `from_outside` and `vtep`.
 #[classifier]
-pub fn translate(ctx: TcContext) -> i32 {
+pub fn steer(ctx: TcContext) -> i32 {
     let mut packet = Packet::new(&ctx);
     let length = packet.len();
     let Some(walk) = Walk::resume() else { return TC_ACT_SHOT };
-    let result = match walk.nat.phase {
-        nat::STEER => steer(&mut packet, walk),
-        nat::DESTINATION => dnat::internal(&mut packet, walk).and_then(|()| tail_call::next(&mut packet, SLOT_FORWARD)),
-        _ => source(walk).and_then(|()| forward::chain_or_commit(&mut packet, walk)),
-    };
-    if walk.tunnelled() && !is_direct(walk) {
+    let result = try_steer(&mut packet, walk);
+    if !is_direct(walk) {
         walk.answer = ANSWER_NONE;
     }
     finish(&ctx, walk, result, length)
 }
 
-/// Handles a packet that has its external addresses.
 #[inline(always)]
-fn steer(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
+fn try_steer(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     if !is_direct(walk) {
         parse_transit(packet, walk)?;
     }
@@ -51,6 +46,9 @@ fn steer(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     } else {
         inbound::classify(packet, walk)?;
         if !walk.nat.inbound {
+            if walk.nat.stateful && walk.nat.entry.domain == HOST_DOMAIN {
+                return tail_call::next(packet, SLOT_HOST_NAT);
+            }
             return Ok(Verdict::Pass);
         }
         to_workload(walk)?;
@@ -60,12 +58,12 @@ fn steer(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
         match check_limits(packet, walk) {
             Err(Reason::Mtu) if walk.answer == ANSWER_NONE && split::is_allowed(packet, walk) => {
                 split::complete_checksum(packet, walk)?;
-                return split::in_two(packet, walk.flow.mtu).map(|()| Verdict::Redirect(TC_ACT_REDIRECT));
+                return split::in_two(packet, walk.flow.mtu).map(|()| Verdict::Redirect);
             }
             result => result?,
         }
         if is_direct(walk) && split::requeue(packet, walk)? {
-            return Ok(Verdict::Redirect(TC_ACT_REDIRECT));
+            return Ok(Verdict::Redirect);
         }
         if walk.flow.endpoint != 0 {
             return tail_call::next(packet, SLOT_FORWARD);
@@ -127,32 +125,4 @@ fn pass_on(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
     walk.cache &= !walk.turns() && icmp::kind(&walk.ip) == Kind::Other;
     flow::remember(walk);
     forward::prepare_output(packet, walk)
-}
-
-/// Translates the source and records the actions.
-#[inline(never)]
-fn source(walk: &mut Walk) -> Result<(), Reason> {
-    walk.flow.actions.exit = 0;
-    if walk.nat.outbound {
-        outbound::from_workload(walk)?;
-    } else if walk.flow.flags & FLOW_ENCAPSULATE != 0 {
-        // The client has migrated, and its new host translates.
-        if walk.nat.entry.flags & TRANSLATION_REPLY != 0 {
-            return Ok(());
-        }
-        transit::fit_tunnel(walk)?;
-    }
-    // An expired untranslated flow may have left a cached reply. For TCP, the handshake replaces it.
-    if walk.tracked.state == NO_STATE && !walk.nat.outbound && walk.key.protocol == protocol::UDP.into() {
-        flow::forget_both(walk);
-    }
-    walk.flow.flags |= FLOW_EDGE;
-    walk.flow.actions.ports = dnat::flow_ports(walk, walk.nat.leaves.ports);
-    copy(&mut walk.flow.actions.destination, &walk.nat.leaves.destination);
-    copy(&mut walk.flow.actions.source, &walk.nat.leaves.source);
-    // An ICMP error from a router on the path keeps its source, unless it leaves the domain.
-    if !walk.nat.outbound && !equal(&walk.key.source, &walk.nat.subject.source) {
-        copy(&mut walk.flow.actions.source, &walk.key.source);
-    }
-    Ok(())
 }

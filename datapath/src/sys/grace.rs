@@ -12,7 +12,7 @@ const GLOBAL: libc::c_long = 1;
 const UNTOLD: Duration = Duration::from_millis(100);
 
 /// Returns when every program that was running has ended.
-pub(super) fn wait() {
+pub(crate) fn wait() {
     // SAFETY: no pointers.
     if unsafe { libc::syscall(libc::SYS_membarrier, GLOBAL, 0, 0) } != 0 {
         thread::sleep(UNTOLD);

@@ -1,0 +1,49 @@
+//! Ends connections that have lost their translation. The daemon marks most of them (`TRANSLATION_DEAD`).
+
+use datapath_common::Reason;
+use datapath_common::connection::RST;
+use datapath_common::nat::TRANSLATION_DEAD;
+
+use super::entries;
+use crate::base::headers::protocol;
+use crate::base::maps::TRANSLATIONS;
+use crate::base::walk::{ANSWER_RESET, Walk};
+use crate::base::words::copy;
+use crate::conntrack::connection;
+
+/// Whether the packet's translation is marked as dead.
+#[inline(always)]
+pub fn is_dead(walk: &Walk) -> bool {
+    walk.nat.stateful && walk.nat.entry.flags & TRANSLATION_DEAD != 0
+}
+
+/// Whether the packet is a TCP segment that a reset may answer.
+#[inline(always)]
+pub fn is_midstream(walk: &Walk) -> bool {
+    walk.key.protocol == protocol::TCP.into() && !walk.is_syn() && walk.ip.tcp & RST == 0
+}
+
+/// Resets the sender. Other packets remove the connection, so that the next one opens a new one.
+#[inline(always)]
+pub fn end(walk: &mut Walk) -> Reason {
+    if is_midstream(walk) {
+        walk.answer = ANSWER_RESET;
+    } else {
+        forget(walk);
+    }
+    Reason::StaleConnection
+}
+
+#[inline(never)]
+fn forget(walk: &Walk) {
+    entries::remove(&walk.nat.subject);
+    connection::forget(&walk.tuple);
+}
+
+/// Whether a workload's unroutable packet had a translation before its domain's last gateway or load balancer was deleted.
+#[inline(never)]
+pub fn was_translated(walk: &mut Walk) -> bool {
+    connection::name(walk);
+    copy(&mut walk.nat.subject, &walk.tuple);
+    TRANSLATIONS.get_ptr(&walk.tuple).is_some()
+}

@@ -1,0 +1,238 @@
+//! One pass over the translation maps.
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::rc::Rc;
+
+use aya::Pod;
+use datapath_common::ConnectionKey;
+use datapath_common::connection::{State, elapsed};
+use datapath_common::nat::{
+    HOST_DOMAIN, SEARCH_FAILURES, StationChoice, TRANSLATION_DEAD, TRANSLATION_GRACE, TRANSLATION_INBOUND,
+    TRANSLATION_ORPHAN, TRANSLATION_REPLY, TRANSLATION_SERVICE, TRANSLATION_SNAT, Translation,
+};
+
+use super::targets::Targets;
+use super::{Edges, NatTables, PortUse, TCP, connection_of};
+use crate::bpf::service::PortId;
+use crate::error::Error;
+use crate::monitor::conntrack_gc::{is_over, milliseconds, seconds};
+use crate::sys::bpf_syscall::{Cursor, Elements};
+use crate::table::tables::ip;
+
+/// Entries per system call.
+const BATCH: usize = 4096;
+/// The seconds after a connection's end in which a silent peer is tickled. A peer that sends is reset at once, and needs no stray
+/// segment.
+const TICKLE_TIME: Range<u32> = 5..60;
+/// Above what failed searches reach, `StationChoice::failures` counts the tickles of an outside client.
+const FIRST_TICKLE: u32 = SEARCH_FAILURES + 1;
+const LAST_TICKLE: u32 = FIRST_TICKLE + 3;
+
+type Map<V> = Elements<ConnectionKey, V>;
+
+pub(super) struct Sweep<'a> {
+    tables: &'a NatTables,
+    /// The older and the current edges; `None` while some domain is not applied.
+    edges: Option<[Edges; 2]>,
+    targets: HashMap<u32, Rc<[Targets; 2]>>,
+    ports: Option<BTreeMap<u32, PortId>>,
+    started: u32,
+    used: PortUse,
+}
+
+impl<'a> Sweep<'a> {
+    pub(super) fn new(tables: &'a NatTables, edges: Option<[Edges; 2]>) -> Self {
+        Self {
+            tables,
+            edges,
+            targets: HashMap::new(),
+            ports: None,
+            started: seconds(),
+            used: PortUse::new(),
+        }
+    }
+
+    pub(super) fn run(mut self) -> Result<PortUse, Error> {
+        let tables = self.tables;
+        each(&tables.choices, |key, choice| match self.targets(key.domain) {
+            Some(targets) if key.destination != [0; 16] && !targets.iter().any(|it| it.serve(&key, choice.backend)) => {
+                remove(&tables.choices, key, choice)
+            }
+            _ => Ok(()),
+        })?;
+        each(&tables.station_choices, |key, choice| self.visit_choice(key, choice))?;
+        // In the order of the programs' lookups, because a permanent entry leaves its copy in the LRU.
+        for map in [&tables.translations, &tables.half_open] {
+            each(map, |key, entry| self.visit(map, key, entry))?;
+        }
+        Ok(self.used)
+    }
+
+    fn targets(&mut self, domain: u32) -> Option<Rc<[Targets; 2]>> {
+        let edges = self.edges.as_ref().filter(|_| domain != HOST_DOMAIN)?;
+        let compute = || {
+            edges
+                .each_ref()
+                .map(|it| it.get(&domain).map(|it| Targets::of(it)).unwrap_or_default())
+        };
+        Some(self.targets.entry(domain).or_insert_with(|| compute().into()).clone())
+    }
+
+    fn visit(&mut self, map: &Map<Translation>, key: ConnectionKey, entry: Translation) -> Result<(), Error> {
+        let permanent = std::ptr::eq(map, &self.tables.translations);
+        let forward = entry.flags & (TRANSLATION_REPLY | TRANSLATION_ORPHAN) == 0;
+        // A connection that is newer than the edges may refer to something that they lack.
+        let ended = self.targets(entry.domain).filter(|targets| {
+            forward
+                && (entry.flags & TRANSLATION_DEAD != 0
+                    || elapsed(entry.created, self.started) > 0 && !targets.iter().any(|it| it.support(&key, &entry)))
+        });
+        let snat = forward && entry.flags & TRANSLATION_SNAT != 0;
+        if !permanent && !snat && ended.is_none() {
+            return Ok(());
+        }
+        let Some(state) = self.state(&connection_of(&key, &entry), permanent)? else {
+            let expired = permanent && elapsed(entry.created, self.started) >= TRANSLATION_GRACE;
+            return if expired { remove(map, key, entry) } else { Ok(()) };
+        };
+        if snat && state != State::Reset {
+            let external = SocketAddr::new(ip(entry.opposite.destination), entry.opposite.ports as u16);
+            self.used
+                .entry((entry.domain, ip(key.source)))
+                .or_default()
+                .insert(external);
+        }
+        match ended {
+            Some(_) if key.protocol != TCP => self.retire(map, key, entry),
+            Some(targets) if !matches!(state, State::Closed | State::Reset) => self.reset(map, &targets, key, entry),
+            _ => Ok(()),
+        }
+    }
+
+    fn state(&self, tuple: &ConnectionKey, permanent: bool) -> Result<Option<State>, Error> {
+        let all = &self.tables.connections;
+        for map in all.last().filter(|_| permanent).into_iter().chain(all) {
+            if let Some(connection) = map.get(tuple)?.filter(|it| !is_over(*it, seconds())) {
+                return Ok(State::from_number(connection.state));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Lets a flow's next packet get another translation. Replies that are under way still find theirs.
+    fn retire(&self, map: &Map<Translation>, key: ConnectionKey, entry: Translation) -> Result<(), Error> {
+        if let Some(reply) = map.get(&entry.opposite)?.filter(|it| it.opposite == key) {
+            put(map, entry.opposite, flagged(reply, TRANSLATION_ORPHAN))?;
+        }
+        remove(&self.tables.half_open, key, entry)?;
+        remove(&self.tables.translations, key, entry)
+    }
+
+    fn reset(
+        &mut self,
+        map: &Map<Translation>,
+        targets: &[Targets; 2],
+        key: ConnectionKey,
+        entry: Translation,
+    ) -> Result<(), Error> {
+        if entry.flags & TRANSLATION_DEAD == 0 {
+            let reply = map.get(&entry.opposite)?.filter(|it| it.opposite == key);
+            let Some(reply) = reply.filter(|_| matches!(map.get(&key), Ok(Some(now)) if now == entry)) else {
+                return Ok(());
+            };
+            put(map, key, flagged(entry, TRANSLATION_DEAD))?;
+            put(map, entry.opposite, flagged(reply, TRANSLATION_DEAD))?;
+            if entry.flags & (TRANSLATION_INBOUND | TRANSLATION_SERVICE) == TRANSLATION_INBOUND | TRANSLATION_SERVICE {
+                self.reset_client(key)?;
+            }
+            return Ok(());
+        }
+        if !TICKLE_TIME.contains(&elapsed(entry.created, self.started)) {
+            return Ok(());
+        }
+        let sent = if entry.flags & TRANSLATION_INBOUND != 0 {
+            entry.opposite
+        } else {
+            key
+        };
+        let ports = match &mut self.ports {
+            Some(ports) => ports,
+            empty => empty.insert(self.tables.tickler.sender.ports()?),
+        };
+        if let Some(workload) = targets[1].workloads.get(&sent.source)
+            && let Some(port) = workload.endpoint.and_then(|it| ports.get(&it))
+            && port.domain == entry.domain
+        {
+            self.tables.tickler.workload(*port, workload, &sent);
+        }
+        Ok(())
+    }
+
+    /// On a gateway node: has the next segment of an outside client answered with a RST.
+    fn reset_client(&self, tuple: ConnectionKey) -> Result<(), Error> {
+        let choice = StationChoice {
+            seen: milliseconds(),
+            failures: FIRST_TICKLE,
+            ..StationChoice::ZERO
+        };
+        put(&self.tables.station_choices, tuple, choice)
+    }
+
+    fn visit_choice(&mut self, tuple: ConnectionKey, choice: StationChoice) -> Result<(), Error> {
+        let Some(targets) = self.targets(tuple.domain).filter(|_| choice.closed == 0) else {
+            return Ok(());
+        };
+        let waited = milliseconds().wrapping_sub(choice.seen) / 1000;
+        let uplink = || targets[1].uplink(tuple.destination);
+        let tickle = || uplink().map_or(Ok(()), |it| self.tables.tickler.client(it, &tuple));
+        match choice.failures {
+            0 if targets.iter().all(|it| it.lack_backend(&tuple, &choice.station)) => self.reset_client(tuple),
+            // The client is waiting, and may not retransmit for a long time.
+            1..=SEARCH_FAILURES if waited < TICKLE_TIME.start => tickle(),
+            FIRST_TICKLE..LAST_TICKLE if TICKLE_TIME.contains(&waited) => {
+                put(
+                    &self.tables.station_choices,
+                    tuple,
+                    StationChoice {
+                        failures: choice.failures + 1,
+                        ..choice
+                    },
+                )?;
+                tickle()
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn flagged(entry: Translation, flag: u32) -> Translation {
+    Translation {
+        flags: entry.flags | flag,
+        created: seconds(),
+        ..entry
+    }
+}
+
+fn each<V: Pod>(map: &Map<V>, mut visit: impl FnMut(ConnectionKey, V) -> Result<(), Error>) -> Result<(), Error> {
+    let mut cursor = Cursor::default();
+    while !cursor.is_over() {
+        map.walk(&mut cursor, BATCH)?
+            .into_iter()
+            .try_for_each(|(key, value)| visit(key, value))?;
+    }
+    Ok(())
+}
+
+fn put<V: Pod>(map: &Map<V>, key: ConnectionKey, value: V) -> Result<(), Error> {
+    map.put(&[(key, value)]).map_err(|stopped| stopped.error)
+}
+
+/// Removes an entry unless a packet has replaced it.
+fn remove<V: Pod + PartialEq>(map: &Map<V>, key: ConnectionKey, seen: V) -> Result<(), Error> {
+    if map.get(&key)? == Some(seen) {
+        map.remove(&[key]).map_err(|stopped| stopped.error)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,131 @@
+//! What a domain's translations may refer to.
+
+use std::collections::{HashMap, HashSet};
+
+use datapath_common::gateway::{EXTERNAL_FLOATING, EXTERNAL_SERVICE, EXTERNAL_SNAT, External};
+use datapath_common::nat::{
+    NatKey, TRANSLATION_FLOATING, TRANSLATION_INBOUND, TRANSLATION_SERVICE, TRANSLATION_SNAT, TRANSLATION_TFTP,
+    Translation,
+};
+use datapath_common::{Address, ConnectionKey, StationKey};
+
+use super::TCP;
+use crate::lower::edge::{LocalEdge, Pools, station_key};
+use crate::lower::routes;
+use crate::table::registry::Tables;
+use crate::table::tables::{address, ip};
+
+/// An attached endpoint whose host is not lost.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Workload {
+    /// Its number, if it is on this host.
+    pub(super) endpoint: Option<u32>,
+    pub(super) mac: [u8; 6],
+    pub(super) router_mac: [u8; 6],
+    has_floating: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Targets {
+    tables: Tables,
+    pools: Pools,
+    masquerades: bool,
+    pub(super) workloads: HashMap<Address, Workload>,
+    stations: HashSet<StationKey>,
+}
+
+impl Targets {
+    pub(super) fn of(local: &LocalEdge) -> Self {
+        let (tables, pools) = local.lower();
+        let mut targets = Self {
+            tables,
+            pools,
+            masquerades: local.masquerades(),
+            ..Self::default()
+        };
+        for (name, member) in local
+            .edge
+            .members
+            .iter()
+            .filter(|(_, it)| !local.edge.health.lost.contains(&it.host))
+        {
+            let station = station_key(member);
+            targets.stations.insert(station);
+            targets.workloads.extend(member.addresses.iter().map(|inner| {
+                let workload = Workload {
+                    endpoint: local.numbers.endpoints.get(name).copied(),
+                    mac: station.mac,
+                    router_mac: local
+                        .segments
+                        .get(&member.network)
+                        .map_or([2, 0, 0, 0, 0, 0], |(_, mac)| *mac),
+                    has_floating: member.floating.contains_key(inner),
+                };
+                (address(*inner), workload)
+            }));
+        }
+        targets
+    }
+
+    /// Whether a connection can keep the translation of its initiator's packets.
+    pub(super) fn support(&self, key: &ConnectionKey, entry: &Translation) -> bool {
+        let (inner, outer) = match entry.flags & TRANSLATION_INBOUND {
+            0 => (key.source, entry.opposite.destination),
+            _ => (entry.opposite.source, key.destination),
+        };
+        let (is, workload) = (|flag| entry.flags & flag != 0, self.workloads.get(&inner));
+        if is(TRANSLATION_SERVICE) && is(TRANSLATION_TFTP) {
+            self.workloads.contains_key(&entry.opposite.source)
+        } else if is(TRANSLATION_SERVICE) {
+            self.serve(key, entry.opposite.source)
+        } else if is(TRANSLATION_FLOATING) {
+            // The floating IP of a detached endpoint is not programmed, but still its own.
+            self.external(outer).map_or(workload.is_none(), |it| {
+                it.kind == EXTERNAL_FLOATING && it.inner == inner
+            })
+        } else if is(TRANSLATION_SNAT) && entry.opposite.domain == 0 {
+            self.masquerades && workload.is_none_or(|it| it.endpoint.is_some())
+        } else if is(TRANSLATION_SNAT) {
+            self.external(outer).is_some_and(|it| it.kind == EXTERNAL_SNAT)
+                && (key.protocol == TCP || !workload.is_some_and(|it| it.has_floating))
+        } else {
+            true
+        }
+    }
+
+    /// Whether a load balancer's connection may stay with its backend: for TCP while that exists, otherwise while it is in the pool.
+    pub(super) fn serve(&self, tuple: &ConnectionKey, backend: Address) -> bool {
+        let key = NatKey {
+            domain: tuple.domain,
+            number: tuple.protocol << 16 | tuple.ports & 0xffff,
+            address: tuple.destination,
+        };
+        self.tables
+            .services
+            .get(&key)
+            .is_some_and(|service| match tuple.protocol {
+                TCP => self.workloads.contains_key(&backend),
+                _ => self
+                    .pools
+                    .get(&service.pool)
+                    .is_some_and(|pool| pool.binary_search(&backend).is_ok()),
+            })
+    }
+
+    /// Whether the tuple is a load balancer's, and the backend's station is gone.
+    pub(super) fn lack_backend(&self, tuple: &ConnectionKey, station: &StationKey) -> bool {
+        !self.stations.contains(station)
+            && self
+                .external(tuple.destination)
+                .is_some_and(|it| it.kind == EXTERNAL_SERVICE)
+    }
+
+    /// The uplink of an external address.
+    pub(super) fn uplink(&self, external: Address) -> Option<u64> {
+        Some(self.tables.gateways.get(&self.external(external)?.vni)?.uplink)
+    }
+
+    fn external(&self, external: Address) -> Option<&External> {
+        self.tables.externals.get(&routes::key(&ip(external).into()))
+    }
+}

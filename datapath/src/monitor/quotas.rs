@@ -1,0 +1,52 @@
+//! Measures the use of the conntrack quotas.
+
+use datapath_common::{Capacity, ESTABLISHED_DOMAIN, LIMIT_REMOTE};
+use overlay::name::{DomainName, EndpointName};
+
+use super::conntrack_gc::said;
+use crate::bpf::maps::state::MapState;
+use crate::error::Error;
+
+/// The established connections of a domain or an endpoint on this host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QuotaUse {
+    /// The domain.
+    pub domain: DomainName,
+    /// The endpoint, unless it is the domain's quota.
+    pub endpoint: Option<EndpointName>,
+    /// The connections that count against the quota.
+    pub used: u64,
+    /// The quota. A domain's shrinks as the others grow.
+    pub limit: u64,
+}
+
+impl QuotaUse {
+    /// The use in percent, at most 100.
+    #[must_use]
+    pub fn percent(&self) -> u8 {
+        (100 * self.used)
+            .checked_div(self.limit)
+            .map_or(100, |percent| percent.min(100) as u8)
+    }
+}
+
+pub(crate) fn fullest(state: &MapState, capacity: Capacity) -> Result<Option<QuotaUse>, Error> {
+    let counters = state.maps.established.read()?;
+    let total = counters.get(&ESTABLISHED_DOMAIN).copied().map_or(0, said);
+    let uses = counters.into_iter().filter_map(|(key, count)| {
+        let (name, used) = (
+            state.numbers.name(key & !(ESTABLISHED_DOMAIN | LIMIT_REMOTE))?,
+            said(count),
+        );
+        (used > 0).then(|| QuotaUse {
+            domain: name.domain.clone(),
+            endpoint: name.endpoint.clone(),
+            used,
+            limit: match key & ESTABLISHED_DOMAIN {
+                0 => capacity.per_endpoint(),
+                _ => capacity.per_domain(total.saturating_sub(used)),
+            },
+        })
+    });
+    Ok(uses.max_by_key(QuotaUse::percent))
+}

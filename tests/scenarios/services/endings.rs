@@ -1,0 +1,125 @@
+//! When a backend, an address or a host changes, each connection follows or is reset, even if it is silent.
+
+use anyhow::{Context as _, Result, ensure};
+use fabric_tests::deadline::eventually;
+use fabric_tests::netns::output;
+use fabric_tests::sandbox::contains;
+use fabric_tests::scenario::{Step, step};
+use fabric_tests::tenant::object;
+
+use super::connections::Connections;
+use super::site::{NICS, SELECTOR, SERVICE, Site};
+use super::web::{PORT, bind, query, udp};
+use super::world::{HOSTS, REMOTE, World, items};
+
+pub(super) fn steps() -> Vec<Step<World>> {
+    vec![
+        step("connections_to_a_deleted_backend_or_balancer_are_reset", deletions),
+        step("a_moved_floating_ip_resets_tcp_and_takes_udp_along", floating),
+        step("a_new_gateway_node_finds_backends_that_left_the_pool", search),
+        step("a_migration_resets_the_connections_of_mode_host", migration),
+    ]
+}
+
+/// Connections to the load balancer from outside and from the third guest.
+fn balanced(site: &Site<'_>, backend: usize) -> Result<Connections> {
+    let (client, server, mut connections) = (&site.vms[2], &site.vms[backend], Connections::default());
+    site.tenant
+        .apply(&[site.balancer(&format!("addresses: [{}]", items(server.nic.addresses())), "")])?;
+    connections.over(&site.inbound(server, site.public()), 4)?;
+    connections.over(
+        &site.path(&client.netns, client.nic.addresses(), server, SERVICE.addresses()),
+        4,
+    )?;
+    Ok(connections)
+}
+
+/// The first backend is on the gateway node.
+fn deletions(world: &World) -> Result<()> {
+    let site = Site::start(world, "deleted", "vxlan", &HOSTS)?;
+    site.tenant.apply(&[site.gateway("mode: nat")])?;
+    let connections = [balanced(&site, 0)?, balanced(&site, 1)?];
+    for (nic, connections) in NICS.iter().zip(&connections) {
+        connections.exchange()?;
+        site.ctl("fab1", &format!("delete endpoint {}", nic.name))?;
+        connections.are_reset().context(nic.name)?;
+    }
+
+    let site = Site::start(world, "last", "geneve", &["fab2", "fab3"])?;
+    let backends = format!("addresses: [{}]", items(NICS[1].addresses()));
+    let spec = format!(
+        "addresses: [{}], ports: [{{port: {PORT}}}], backends: {{{backends}}}",
+        items(SERVICE.addresses())
+    );
+    site.tenant.apply(&[object("LoadBalancer", "web", &spec)])?;
+    let mut connections = Connections::default();
+    connections.open(&site.vms[0].netns, SERVICE.addresses(), PORT, 4)?;
+    site.ctl("fab1", "delete loadbalancer web")?;
+    connections.are_reset().context("the domain's last load balancer")
+}
+
+fn floating(world: &World) -> Result<()> {
+    let site = Site::start(world, "moves", "vxlan", &["fab2", "fab3"])?;
+    site.tenant.apply(&[site.gateway("mode: nat")])?;
+    let (first, mut through_snat) = (&site.vms[0], Connections::default());
+    through_snat.over(&site.outbound(first, site.snat()), 2)?;
+    let flows = [
+        udp(&first.netns, (REMOTE[0], PORT))?,
+        udp(&first.netns, (REMOTE[1], PORT))?,
+    ];
+    let leave_from = |sources: [std::net::IpAddr; 2]| {
+        flows.iter().zip(sources).try_for_each(|(flow, source)| {
+            eventually("the UDP flow follows", || {
+                contains(&query(flow)?, &[&format!(" {source}")])
+            })
+        })
+    };
+    leave_from(site.snat())?;
+    site.float(first)?;
+    leave_from(site.floating())?;
+    // The peer of a flow reaches the holder from its own port.
+    let (peer, own) = (bind(&world.remote, 5060)?, bind(&site.vms[1].netns, 5060)?);
+    own.send_to(b"?", (REMOTE[1], 5060))?;
+    let mut ending = Connections::default();
+    ending.over(&site.inbound(first, site.floating()), 4)?;
+    ending.over(&site.outbound(first, site.floating()), 4)?;
+    site.float(&site.vms[1])?;
+    peer.send_to(b"!", (site.floating()[1], 5060))?;
+    let (_, from) = own.recv_from(&mut [0])?;
+    ensure!(from.port() == 5060, "the peer appears as {from}");
+    ending.are_reset()?;
+    leave_from(site.snat())?;
+    through_snat.exchange().map(drop)
+}
+
+/// The connections are idle across the drain, so the new gateway node learns nothing from their replies.
+fn search(world: &World) -> Result<()> {
+    let site = Site::start(world, "search", "geneve", &["fab3", "fab1", "fab2"])?;
+    site.tenant.apply(&[site.gateway("mode: nat")])?;
+    let connections = [balanced(&site, 0)?, balanced(&site, 1)?];
+    for backends in [
+        SELECTOR.to_owned(),
+        format!("addresses: [{}]", items(NICS[2].addresses())),
+    ] {
+        site.tenant.apply(&[site.balancer(&backends, "")])?;
+    }
+    world.lab.ctl("fab3", &["node", "drain", "fab1"])?;
+    let outcome = site
+        .active("fab2", true)
+        .and_then(|()| connections.iter().try_for_each(|it| it.exchange().map(drop)));
+    world.lab.ctl("fab3", &["node", "undrain", "fab1"])?;
+    outcome
+}
+
+fn migration(world: &World) -> Result<()> {
+    let source = world.route("fab2").and(world.route("fab3"))?;
+    let site = Site::start(world, "leaves", "vxlan", &["fab3"])?;
+    site.tenant
+        .apply(&[object("Gateway", "out", "router: core, mode: host")])?;
+    let mut connections = Connections::default();
+    connections.over(&site.outbound(&site.vms[0], source), 4)?;
+    site.vms[0].relocate("fab3", "fab2")?;
+    let outcome = connections.are_reset();
+    output(&world.lab.netns("fab2"), "ip address flush ext0 scope global")?;
+    outcome
+}
