@@ -17,7 +17,7 @@ source "$repo/tests/run/report.sh"
 # shellcheck source=tests/run/background.sh
 source "$repo/tests/run/background.sh"
 
-readonly -a LINTS=(format shellcheck structure dependencies advisories ansible-lint eslint promtool clippy)
+readonly -a LINTS=(format shellcheck ruff structure dependencies advisories ansible-lint eslint promtool clippy)
 target=${CARGO_TARGET_DIR:-$repo/target}
 # The cargo flag that builds each Rust test suite, by stage.
 declare -A suites=()
@@ -42,13 +42,16 @@ is_lint() {
 # select_stages [STAGE]: fills `suites` and `selected`.
 select_stages() {
     local name flag
-    local -a all=("${LINTS[@]}")
+    local -a all=()
+    for name in "${LINTS[@]}"; do
+        [[ " ${BACKGROUND[*]} " == *" $name "* ]] || all+=("$name")
+    done
     while read -r name flag; do
         [[ $name == scenarios ]] || all+=("$name")
         suites[$name]=$flag
     done < <(list_suites)
     ((${#suites[@]})) || die "cargo lists no test suite"
-    all+=(doc "${BACKGROUND[@]}" scenarios demo console ${FABRIC_LONG:+openapi libvirt runtimes nics guests})
+    all+=("${BACKGROUND[@]}" doc scenarios soak demo console ${FABRIC_LONG:+openapi libvirt runtimes nics guests})
     selected=()
     for name in "${all[@]}"; do
         if [[ -z $1 || $1 == "$name" || $1 == "${name%/*}" ]] || { [[ $1 == lint ]] && is_lint "$name"; }; then
@@ -65,7 +68,7 @@ run_build() {
     local -A flags=()
     for name in "${selected[@]}"; do
         [[ -z ${suites[$name]:-} ]] || flags[${suites[$name]}]=1
-        [[ ! $name =~ ^(scenarios|demo|console|ansible|openapi|libvirt|runtimes|nics|guests)$ ]] || daemon=yes
+        [[ ! $name =~ ^(scenarios|soak|demo|console|ansible|openapi|libvirt|runtimes|nics|guests)$ ]] || daemon=yes
     done
     # Cargo builds a crate's programs along with any of its integration tests.
     [[ -z $daemon ]] || flags[--test=process]=1
@@ -90,6 +93,7 @@ run_suite() (
 )
 
 run_doc() { cargo test --workspace --locked --doc; }
+run_soak() { privileged soak; }
 run_demo() { privileged demo; }
 run_console() { privileged tests/console.sh; }
 run_ansible() { privileged tests/ansible/namespaces.sh; }
@@ -99,6 +103,8 @@ run_runtimes() { privileged tests/runtimes/run.sh; }
 run_nics() { privileged tests/nics/run.sh; }
 run_guests() { privileged tests/ansible/guests.sh; }
 run_kernels() { tests/kernels/run.sh "${kernel_flags[@]}"; }
+
+soak() { PYTHONPATH=tests python3 -B -m soak; }
 
 demo() {
     local id="t$$-demo" status=0
@@ -144,7 +150,7 @@ privileged() {
     "$1"
 }
 
-# run_stages [STAGE]: a failed lint or build ends the run; a failed test does not.
+# run_stages [STAGE]: a failure before the tests ends the run.
 run_stages() {
     local name built=
     for name in "${selected[@]}"; do

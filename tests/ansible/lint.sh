@@ -11,8 +11,6 @@ export PATH=$venv/bin:$PATH ANSIBLE_HOME=$work
 
 cd "$repo"
 shellcheck -x tests/ansible/*.sh deploy/debian/{prerm,postrm}
-ruff check --no-cache --line-length 120 --target-version py38 --select E,F,W,I,B,UP,SIM .
-ruff format --no-cache --line-length 120 --check deploy/ansible tests/ansible
 cd deploy/ansible
 MYPYPATH=collections mypy --strict --ignore-missing-imports --cache-dir "$work/mypy" -p ansible_collections.fabric.cluster.plugins
 ansible-doc fabric.cluster.{manifest,endpoint,node_facts} </dev/null >/dev/null

@@ -2,7 +2,7 @@
 # Runs CPU-bound stages beside the crates' suites, which mostly wait. They end before the scenarios start.
 # shellcheck disable=SC2154 # logs is set by run.sh
 
-readonly -a BACKGROUND=(kernels ansible)
+readonly -a BACKGROUND=(kernels ansible clippy)
 background=
 
 start_background() {

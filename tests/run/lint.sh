@@ -52,6 +52,11 @@ run_advisories() {
     fi
 }
 
+run_ruff() {
+    local ruff=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/python/bin/ruff
+    "$ruff" check --no-cache && "$ruff" format --no-cache --check
+}
+
 run_ansible_lint() {
     tests/ansible/lint.sh
 }

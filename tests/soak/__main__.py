@@ -1,0 +1,145 @@
+"""Runs the soak test. Needs root, and the binaries in FABRIC_BIN. FABRIC_SEED selects the schedule."""
+
+import argparse
+import asyncio
+import os
+import resource
+import signal
+import sys
+import time
+import traceback
+from contextlib import suppress
+from random import Random
+
+from . import bulk, checks, guest, lab, machine, outside
+from .connections import Connection, LongConnections, outcome
+from .events import Events
+from .load import Load
+from .recorder import Recorder
+from .tenant import PREFERRED_NODE, NatTenant, Tenant
+
+# A round has every planned event, and ends with the power-off, which takes the last quarter.
+ROUND_SECONDS = 60
+PLANNED_SHARE = 0.75
+# Longer than TCP's initial retransmission timeout, so that a lost SYN counts against the event that lost it.
+SETTLE_SECONDS = 1.2
+IDLE_SHARE_CHECKED = 0.2
+
+
+class Soak:
+    def __init__(self, seed, seconds, long):
+        self.random, self.seconds, self.long = Random(seed), seconds, long
+        domains = [("red", "vxlan"), ("blue", "geneve"), ("green", "vxlan")]
+        self.nat_tenants = [NatTenant(name, index, tunnel, long) for index, (name, tunnel) in enumerate(domains)]
+        self.tenants = [*self.nat_tenants, Tenant("gray", len(domains), "geneve")]
+        self.paths = [path for tenant in self.tenants for path in tenant.paths()]
+        self.recorder = Recorder(self.tenants)
+        self.load = Load(self.recorder, self.paths)
+        self.connections = LongConnections(self.recorder, self.paths)
+        self.events = Events(self.random, self.recorder, self.load, self.connections, self.nat_tenants)
+        self.load_seconds = 0
+
+    async def run(self):
+        await self.set_up()
+        bulk_paths = [path for tenant in self.nat_tenants if self.long for path in tenant.bulk_paths()]
+        holders = await bulk.open_all(bulk_paths) if bulk_paths else {}
+        await self.recorder.sample()
+        started = time.monotonic()
+        async with asyncio.TaskGroup() as group:
+            generators = [group.create_task(generator) for generator in self.load.generators()]
+            await self.run_schedule(started + self.seconds)
+            await self.connections.verify(lambda _: True)
+            for generator in generators:
+                generator.cancel()
+        self.load_seconds = time.monotonic() - started
+        await bulk.verify(self.recorder, holders)
+
+    async def set_up(self):
+        await lab.up()
+        machine.write_served_files()
+        await lab.concurrently([outside.start(), guest.start_hypervisor()])
+        await lab.concurrently(tenant.start() for tenant in self.tenants)
+        await lab.concurrently(tenant.await_backends() for tenant in self.nat_tenants)
+        await self.events.await_active(PREFERRED_NODE)
+        await lab.concurrently(lab.eventually(f"{path} works", lambda path=path: works(path)) for path in self.paths)
+        await self.connections.reopen()
+
+    async def run_schedule(self, end):
+        planned = list(self.events.planned().items())
+        slot = min(self.seconds, ROUND_SECONDS) * PLANNED_SHARE / (len(planned) + 1)
+        await self.run_event("steady", lambda: asyncio.sleep(0), slot)
+        while True:
+            for name, event in self.random.sample(planned, len(planned)):
+                await self.run_event(name, event, slot)
+            await self.run_event("power_off", self.events.power_off, slot)
+            if time.monotonic() > end - ROUND_SECONDS / 2:
+                return
+            await self.run_event("power_on", self.events.power_on, slot)
+
+    async def run_event(self, name, event, slot):
+        self.recorder.begin(name)
+        end = time.monotonic() + slot
+        await event()
+        # Drawn for all connections, so that the schedule does not depend on which of them are open.
+        due = {each for each in self.connections.all if each.reader or self.random.random() < IDLE_SHARE_CHECKED}
+        await lab.concurrently([self.connections.verify(due.__contains__), asyncio.sleep(SETTLE_SECONDS)])
+        # Reopening waits for the powered-off host, so that its backends get long connections again.
+        if name != "power_off":
+            await self.connections.reopen()
+            if self.long:
+                await self.recorder.sample_usage()
+        await lab.sleep_until(end)
+        await self.recorder.sample()
+
+
+async def works(path):
+    connection = Connection(path, reader=False)
+    error = await outcome(connection.open(), time.monotonic() + 1)
+    connection.close()
+    return not error
+
+
+async def main(seed, seconds, long):
+    soak, errors = Soak(seed, seconds, long), []
+    task = asyncio.create_task(soak.run())
+    # A signal cancels only this task, so the clean-up always completes.
+    for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
+        asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+    try:
+        await task
+    except (Exception, asyncio.CancelledError) as error:
+        errors = describe(error)
+    finally:
+        await lab.down()
+    soak.recorder.log(f"done with FABRIC_SEED={seed}")
+    return checks.report(soak.recorder, soak.load.rates, soak.load_seconds, long, errors)
+
+
+def describe(error):
+    match error:
+        case BaseExceptionGroup():
+            return [line for each in error.exceptions for line in describe(each)]
+        case asyncio.CancelledError():
+            return ["interrupted"]
+        case lab.StepError():
+            return str(error).splitlines()
+    return "".join(traceback.format_exception(error)).splitlines()
+
+
+def prepare_process():
+    _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
+    # This process timestamps the results, so it must not wait behind the load. Its children get the normal priority.
+    with suppress(PermissionError):
+        os.sched_setscheduler(0, os.SCHED_OTHER | os.SCHED_RESET_ON_FORK, os.sched_param(0))
+        os.nice(-10)
+
+
+if __name__ == "__main__":
+    long = bool(os.environ.get("FABRIC_LONG"))
+    parser = argparse.ArgumentParser(prog="python3 -m soak", description=__doc__)
+    help_text = "duration of the load, which always includes one round of events (default 60, with FABRIC_LONG 1800)"
+    parser.add_argument("--seconds", type=int, default=1800 if long else 60, metavar="N", help=help_text)
+    arguments = parser.parse_args()
+    prepare_process()
+    sys.exit(not asyncio.run(main(int(os.environ.get("FABRIC_SEED", 0)), arguments.seconds, long)))

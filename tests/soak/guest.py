@@ -1,0 +1,102 @@
+"""A namespace that behaves like a virtual machine.
+
+    guest       hypervisor                 hosts
+    eth0 ────── bridge ─┬─ vm1-fab3 ────── vm1 on fab3
+                        └─ vm1-fab4 ────── vm1 on fab4 (during a migration)
+
+At the cutover, one port leaves the bridge and the other joins it. As under QEMU, frames are lost in between.
+"""
+
+import itertools
+import socket
+import time
+from dataclasses import dataclass, field
+
+from . import lab
+from .machine import Machine, configure
+
+HYPERVISOR = "hypervisor"
+serials = itertools.count(1)
+
+
+async def start_hypervisor():
+    await lab.add_namespace(HYPERVISOR, {"ipv6/conf/default/disable_ipv6": 1})
+
+
+def inner(subnet, number):
+    return f"10.{subnet}.0.{number}", f"fd0{subnet}::{number}"
+
+
+@dataclass(eq=False, kw_only=True)
+class Guest(Machine):
+    domain: str
+    endpoint: str
+    role: str
+    host: str
+    subnet: int
+    number: int
+    tap: str = field(default_factory=lambda: f"vm{next(serials)}")
+
+    @property
+    def mac(self):
+        return f"02:00:00:00:{self.subnet:02x}:{self.number:02x}"
+
+    async def boot(self):
+        # The holders of a floating IP must not collide with each other's TIME-WAIT sockets at a server.
+        first_port = 20000 + self.number % 2 * 20000
+        await lab.add_namespace(self.name, {"ipv4/ip_local_port_range": f"{first_port} {first_port + 19999}"})
+        await lab.ip(
+            HYPERVISOR,
+            f"link add {self.tap} up type bridge mcast_snooping 0",
+            f"link add {self.tap}-guest up master {self.tap} type veth peer name eth0 netns {lab.netns(self.name)}",
+        )
+        await self.add_tap(self.host)
+        await lab.ip(HYPERVISOR, f"link set {self.tap}-{self.host} master {self.tap}")
+        await self.endpoint_command(self.host, "attach")
+        link = f"link set eth0 address {self.mac} mtu 1430"
+        await lab.ip(self.name, link, *configure("eth0", self.addresses, inner(self.subnet, 1)))
+        if self.role != "client":
+            await self.serve()
+
+    async def destroy(self):
+        """Cuts the link first, so that no FIN or RST leaves the guest."""
+        await lab.ip(HYPERVISOR, f"link delete {self.tap}-guest", f"link delete {self.tap}")
+        await self.remove()
+
+    async def delete_tap(self, host):
+        await lab.ip(HYPERVISOR, f"link delete {self.tap}-{host}")
+
+    async def add_tap(self, host):
+        port = f"{self.tap}-{host}"
+        await lab.ip(HYPERVISOR, f"link add {port} up type veth peer name {self.tap} netns {lab.netns(host)}")
+        await lab.ip(host, f"link set {self.tap} up")
+
+    async def endpoint_command(self, host, action):
+        await lab.fabricctl(host, f"endpoint {action} {self.domain}/{self.endpoint} --interface {self.tap}")
+
+    async def migrate(self, destination):
+        """Returns the time of the cutover."""
+        source = self.host
+        await self.add_tap(destination)
+        await self.endpoint_command(destination, "attach --standby")
+        cutover = time.monotonic()
+        unplug, plug = f"link set {self.tap}-{source} nomaster", f"link set {self.tap}-{destination} master {self.tap}"
+        await lab.ip(HYPERVISOR, unplug, plug)
+        self.announce()
+        self.host = destination
+        for host in lab.HOSTS:
+            await lab.eventually(f"{host} sees {self.name} on {destination}", lambda host=host: self.is_seen_by(host))
+        await self.delete_tap(source)
+        await self.endpoint_command(source, "detach")
+        return cutover
+
+    def announce(self):
+        """Sends the RARP request (RFC 903) that QEMU sends when a migrated guest resumes."""
+        mac = self.mac.replace(":", "")
+        frame = bytes.fromhex(f"ffffffffffff {mac} 8035 0001 0800 06 04 0003 {mac} 00000000 {mac}") + bytes(22)
+        with lab.inside(self.name), socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as raw:
+            raw.sendto(frame, ("eth0", 0))
+
+    async def is_seen_by(self, host):
+        status = (await lab.query(host, f"get endpoint {self.domain}/{self.endpoint}"))["status"]
+        return (status.get("attachment") or {}).get("name") == self.host

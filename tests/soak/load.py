@@ -1,0 +1,128 @@
+"""The short exchanges: HTTP and TFTP with curl, DNS with dnsperf, and DHCP renewals with dhclient."""
+
+import asyncio
+import itertools
+import time
+
+from . import lab
+from .machine import PAGE_BYTES
+
+TOTAL_RATES = {"http": 500, "dns": 1000}
+TFTP_PATHS = {"snat", "internal-lb"}
+TFTP_RATE = 0.5
+BURST_SIZE = 300
+BURST_INTERVAL = 10
+RENEWAL_INTERVAL = 3
+HTTP_TIMEOUT = 10
+DNS_TIMEOUT = 5
+CURL_RESULT = r"%{time_total}|%{exitcode}|%{errormsg}|%{size_download}|%header{x-server}\n"
+# Short texts for messages that would otherwise differ in their timings.
+CURL_ERRORS = {"7": "cannot connect", "28": "timeout"}
+# Fabric's leases last a day, so the client shortens them.
+DHCLIENT = f"""supersede dhcp-lease-time 60; supersede dhcp-renewal-time {RENEWAL_INTERVAL};
+initial-interval 2; backoff-cutoff 2;
+"""
+
+
+class Load:
+    def __init__(self, recorder, paths):
+        self.recorder, self.paths = recorder, paths
+        # Nominal exchanges per second, by (kind, path).
+        self.rates = {}
+
+    def generators(self):
+        """Yields coroutines that run until they are cancelled."""
+        total_weight = sum(path.weight for path in self.paths)
+        for path in self.paths:
+            for kind, rate in TOTAL_RATES.items():
+                self.rates[kind, path] = rate * path.weight / total_weight
+            yield self.fetch_steadily("http", path)
+            yield self.resolve(path)
+            if path.name in TFTP_PATHS:
+                self.rates["tftp", path] = TFTP_RATE
+                yield self.fetch_steadily("tftp", path)
+            if path.name == "snat" and ":" not in path.address:
+                self.rates["dhcp", path] = 1 / (RENEWAL_INTERVAL + 1)
+                yield self.renew_leases(path)
+        yield self.burst_periodically()
+
+    async def fetch_steadily(self, scheme, path):
+        # The fragment makes curl repeat the URL, and is not sent.
+        url = f"{scheme}://{path.url_host}/page#[1-100000000]"
+        await self.curl(scheme, path, "--rate", f"{round(60 * self.rates[scheme, path])}/m", url)
+        raise lab.StepError(f"curl ended on {path}")
+
+    async def burst_periodically(self):
+        paths = [path for path in self.paths if path.name == "snat"]
+        # Consecutive bursts come from different tenants.
+        for path in itertools.cycle(paths[::2] + paths[1::2]):
+            await asyncio.sleep(BURST_INTERVAL)
+            await self.burst(path)
+
+    async def burst(self, path):
+        self.recorder.log(f"  burst on {path}")
+        url = f"http://{path.url_host}/page#[1-{BURST_SIZE}]"
+        parallel = ["-Z", "--parallel-immediate", "--parallel-max", BURST_SIZE]
+        # At normal priority, a busy machine would spread the burst over seconds.
+        results = await self.curl("burst", path, *parallel, url, niceness=-10)
+        if results != BURST_SIZE:
+            raise lab.StepError(f"curl reported {results} requests of a burst on {path}")
+
+    async def curl(self, kind, path, *arguments, niceness=0):
+        """Records each transfer, and returns their number."""
+        options = ["-q", "-s", "--no-progress-meter", "--noproxy", "*", "-H", "Connection: close", "-m", HTTP_TIMEOUT]
+        options += ["-o", "/dev/null", "-w", CURL_RESULT]
+        results = 0
+        async for line in output(path, "nice", "-n", niceness, "curl", *options, *arguments):
+            if line.count("|") != CURL_RESULT.count("|"):
+                self.recorder.log(f"  {path}: {line}")
+                continue
+            seconds, code, message, size, server = line.split("|")
+            error = None
+            if code != "0":
+                error = f"curl {code}: {CURL_ERRORS.get(code, message)}"
+            elif int(size) != PAGE_BYTES or (kind != "tftp" and not server.startswith(f"{path.tenant}-")):
+                error = f"{size} bytes from '{server}'"
+            self.recorder.record(kind, path, error, float(seconds))
+            results += 1
+        return results
+
+    async def resolve(self, path):
+        queries = lab.FILES / "queries"
+        if not queries.exists():
+            queries.write_text("soak.test A\n")
+        options = f"-v -c 8 -q 1000 -l 1000000 -t {DNS_TIMEOUT} -Q {round(self.rates['dns', path])}"
+        async for line in output(path, "dnsperf", "-s", path.address, "-d", queries, *options.split()):
+            match line.split():
+                case [">", "T", *_]:
+                    self.recorder.record("dns", path, "lost", DNS_TIMEOUT)
+                case [">", code, *_, seconds]:
+                    self.recorder.record("dns", path, None if code == "NOERROR" else code, float(seconds))
+        raise lab.StepError(f"dnsperf ended on {path}")
+
+    async def renew_leases(self, path):
+        files = lab.FILES / f"{path.client.name}-dhclient"
+        files.with_suffix(".conf").write_text(DHCLIENT)
+        # Without a script, dhclient changes neither the guest's static address nor this machine's files.
+        options = f"-4 -d -sf /bin/true -cf {files}.conf -lf {files}.leases --no-pid eth0"
+        pending_since = None
+        async for line in output(path, "dhclient", *options.split()):
+            if line.startswith(("DHCPDISCOVER", "DHCPREQUEST")):
+                if pending_since:
+                    self.recorder.record("dhcp", path, "unanswered", time.monotonic() - pending_since)
+                pending_since = time.monotonic()
+            elif line.startswith(("DHCPOFFER", "DHCPACK", "DHCPNAK")):
+                self.recorder.record("dhcp", path, None if f" of {path.client.addresses[0]} " in line else line)
+                pending_since = None
+        raise lab.StepError(f"dhclient ended in {path.client.name}")
+
+
+async def output(path, *command):
+    """Runs a command on the path's client, and yields its lines as they are written."""
+    process = await lab.spawn(path.client.name, "stdbuf", "-oL", *command)
+    try:
+        async for line in process.stdout:
+            yield line.decode().rstrip("\n")
+    except asyncio.CancelledError:
+        await lab.stop([process])
+        raise

@@ -1,0 +1,84 @@
+"""A namespace with clients and servers: a guest, a container or a machine outside."""
+
+import os
+from collections import Counter
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from . import lab
+
+# Long connections use several ports, because SNAT limits the connections per destination address and port.
+LONG_PORTS = range(8000, 8016)
+PAGE_BYTES = 4000
+NGINX = """
+daemon off; master_process off; pid {files}/{name}.pid;
+events {{ worker_connections 16384; multi_accept on; }}
+http {{
+    access_log off; keepalive_timeout 1d; keepalive_time 1d;
+    server {{
+        {listen}
+        root {files};
+        add_header X-Server {name};
+        add_header X-Client "$remote_addr $remote_port";
+        location /stream {{ limit_rate 1000; }}
+    }}
+}}
+"""
+
+
+@dataclass(eq=False)
+class Machine:
+    name: str
+    addresses: tuple[str, ...] = ()
+    processes: list = field(default_factory=list)
+
+    async def serve(self):
+        """Starts HTTP, DNS and TFTP servers."""
+        listen = "".join(f"listen [::]:{port} ipv6only=off backlog=4096;" for port in [80, *LONG_PORTS])
+        config = lab.FILES / f"{self.name}.conf"
+        config.write_text(NGINX.format(files=lab.FILES, name=self.name, listen=listen))
+        dnsmasq = "dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts"
+        # A DNS server that waits for the CPU, or for the kernel's link lock as TFTP does, overflows its socket.
+        dns = f"nice -n -10 {dnsmasq} --host-record=soak.test,192.0.2.99"
+        tftp = f"{dnsmasq} --port=0 --enable-tftp --quiet-tftp --tftp-root={lab.FILES}"
+        with (lab.FILES / f"{self.name}.log").open("a") as log:
+            for command in f"nginx -c {config}", dns, tftp:
+                self.processes.append(await lab.spawn(self.name, *command.split(), stdout=log))
+        await lab.eventually(f"the servers of {self.name} listen", self.listens)
+
+    def listens(self):
+        ports = [("tcp6", LONG_PORTS[-1]), ("udp6", 53), ("udp6", 69)]
+        return all(f":{port:04X} " in self.read_proc(table) for table, port in ports)
+
+    async def remove(self):
+        await lab.stop(self.processes)
+        await lab.delete_namespace(self.name)
+
+    def counters(self):
+        """The kernel's SNMP counters, named as by nstat."""
+        lines = [line.split() for line in (self.read_proc("netstat") + self.read_proc("snmp")).splitlines()]
+        values = dict(line.split() for line in self.read_proc("snmp6").splitlines())
+        for (group, *names), (_, *numbers) in zip(lines[::2], lines[1::2], strict=True):
+            values |= {group.rstrip(":") + name: number for name, number in zip(names, numbers, strict=True)}
+        return Counter({name: int(value) for name, value in values.items()})
+
+    def read_proc(self, name):
+        with lab.inside(self.name):
+            return Path("/proc/thread-self/net", name).read_text()
+
+
+def write_served_files():
+    for name, size in ("empty", 0), ("page", PAGE_BYTES), ("stream", 1 << 30):
+        (lab.FILES / name).touch()
+        os.truncate(lab.FILES / name, size)
+
+
+def configure(interface, addresses, routers=()):
+    """The `ip` commands that bring up an interface with an IPv4 and an IPv6 address."""
+    return [
+        "link set lo up",
+        f"link set {interface} up",
+        f"address add {addresses[0]}/24 dev {interface}",
+        f"address add {addresses[1]}/64 dev {interface} nodad",
+        *(f"route add default via {router}" for router in routers),
+    ]

@@ -1,0 +1,177 @@
+"""A domain with its guests, its manifest and the paths of its load. All tenants have the same inner addresses."""
+
+import json
+from dataclasses import dataclass
+
+from . import lab, outside
+from .guest import Guest, inner
+from .machine import LONG_PORTS, Machine
+from .outside import external
+
+FRONT, BACK = 1, 2
+NETWORKS = {FRONT: "front", BACK: "back"}
+# The gateway node that is normally active, and gets powered off. It runs one backend of each tenant and no other guest.
+PREFERRED_NODE, *OTHER_HOSTS = lab.HOSTS
+# This host is never restarted, so a memory leak shows in its daemon.
+API_HOST = "fab4"
+
+
+@dataclass(frozen=True)
+class Path:
+    tenant: str
+    name: str
+    client: Machine
+    address: str
+    # Its share of the steady load, relative to other paths.
+    weight: float = 1
+
+    @property
+    def url_host(self):
+        return f"[{self.address}]" if ":" in self.address else self.address
+
+    def __str__(self):
+        return f"{self.name} {self.client.name} > {self.address}"
+
+
+class Tenant:
+    """A client behind a gateway in mode `host`."""
+
+    def __init__(self, name, index, encapsulation):
+        self.name, self.index, self.encapsulation = name, index, encapsulation
+        self.outside = Machine(f"{name}-outside", outside.remote(10 + index))
+        self.guests = []
+        self.client = self.add_guest("client", outside.MASQUERADING_HOST)
+        self.policy_revision = 0
+
+    def add_guest(self, role, host):
+        subnet = FRONT if role == "client" else BACK
+        number = min(set(range(10, 100)) - {guest.number for guest in self.guests})
+        endpoint = f"vm-{number}"
+        identity = dict(domain=self.name, endpoint=endpoint, subnet=subnet, number=number)
+        self.guests.append(Guest(f"{self.name}-{endpoint}", inner(subnet, number), role=role, host=host, **identity))
+        return self.guests[-1]
+
+    def with_role(self, role):
+        return [guest for guest in self.guests if guest.role == role]
+
+    async def start(self):
+        await self.apply()
+        await lab.concurrently([outside.add_machine(self.outside), *(guest.boot() for guest in self.guests)])
+
+    async def apply(self):
+        domain = dict(kind="Domain", name=self.name, spec=dict(defaultPolicy="deny", encapsulation=self.encapsulation))
+        objects = [dict(kind=kind, domain=self.name, name=name, spec=spec) for kind, name, spec in self.objects()]
+        await lab.fabricctl(API_HOST, "apply --wait -f -", "\n---\n".join(map(json.dumps, [domain, *objects])))
+
+    def objects(self):
+        for subnet, name in NETWORKS.items():
+            ipv4, ipv6 = inner(subnet, 0)
+            yield "Network", name, dict(subnets=[f"{ipv4}/24", f"{ipv6}/64"], dhcp=dict(enabled=True))
+        yield "Router", "core", dict(networks=list(NETWORKS.values()))
+        yield "Gateway", "out", self.gateway()
+        for guest in self.guests:
+            spec = dict(network=NETWORKS[guest.subnet], mac=guest.mac, addresses=guest.addresses)
+            yield "Endpoint", guest.endpoint, spec | dict(labels=dict(role=guest.role))
+        anywhere = dict(cidrs=outside.PREFIXES)
+        egress = self.rules("to", [anywhere, dict(selector={})])
+        ingress = self.rules("from", [anywhere, dict(selector=selector("client"))])
+        servers = dict(matchExpressions=[dict(key="role", operator="NotIn", values=["client"])])
+        # A booting guest's router solicitations and MLD reports would otherwise count as policy drops.
+        ipv6 = [dict(action="allow", protocol="icmpv6", icmpType=number) for number in (133, 143)]
+        yield "SecurityPolicy", "everyone", dict(appliesTo={}, egress=egress + ipv6, ingress=ipv6)
+        yield "SecurityPolicy", "servers", dict(appliesTo=servers, ingress=ingress)
+
+    def gateway(self):
+        return dict(router="core", mode="host")
+
+    def rules(self, direction, peers):
+        """Allows the load. Each revision puts other rules, for unused ports, in front."""
+        unused = range(9000, 9000 + self.policy_revision % 4)
+        services = {"tcp": ["80", f"{LONG_PORTS[0]}-{LONG_PORTS[-1]}"], "udp": ["53", "69"]}
+        return [dict(action="deny", protocol="tcp", ports=[port]) for port in unused] + [
+            {"action": "allow", direction: peer, "protocol": protocol, "ports": ports}
+            for peer in peers
+            for protocol, ports in services.items()
+        ]
+
+    def paths(self):
+        return self.dual_stack("host-mode", self.client, self.outside.addresses, 0.2)
+
+    def dual_stack(self, name, client, addresses, weight=1):
+        return [Path(self.name, name, client, address, weight) for address in addresses]
+
+
+class NatTenant(Tenant):
+    """A client, load-balanced backends and two guests that take turns holding a floating IP, behind mode `nat`.
+
+    With `bulk`, two more guests serve the bulk of idle connections, behind addresses that no event changes.
+    """
+
+    def __init__(self, name, index, encapsulation, bulk):
+        super().__init__(name, index, encapsulation)
+        hosts = OTHER_HOSTS[index:] + OTHER_HOSTS[:index]
+        self.client.host = hosts[0]
+        for host in PREFERRED_NODE, *hosts[:2]:
+            self.add_guest("web", host)
+        self.add_guest("spare", hosts[2])
+        self.holder, self.next_holder = (self.add_guest("floating", host) for host in hosts[1:])
+        self.bulk_servers = [self.add_guest("bulk", host) for host in hosts[1:] if bulk]
+        self.draining = []
+        first = 16 * (index + 1)
+        self.snat, self.pool = external(first), external(first + 8)
+        self.floating, self.public, self.bulk_floating, self.bulk_public = (external(first + n) for n in range(9, 13))
+        self.internal, self.bulk_internal = inner(BACK, 100), inner(BACK, 101)
+
+    def gateway(self):
+        uplink = dict(nodes=outside.GATEWAY_NODES, interface="ext0", nextHops=external(1))
+        pool = [f"{self.pool[0]}/29", f"{self.pool[1]}/125"]
+        return dict(router="core", mode="nat", snatAddresses=self.snat, addressPool=pool, **uplink)
+
+    def objects(self):
+        yield from super().objects()
+        yield from floating_ips("moving", self.floating, self.holder)
+        yield load_balancer("web", self.internal + self.public, self.draining)
+        if self.bulk_servers:
+            yield from floating_ips("bulk", self.bulk_floating, self.bulk_servers[0])
+            yield load_balancer("bulk", self.bulk_internal + self.bulk_public, [])
+
+    async def await_backends(self):
+        async def are_healthy():
+            backends = (await lab.query(API_HOST, f"get loadbalancer {self.name}/web"))["status"].get("backends", [])
+            healthy = {backend["address"] for backend in backends if backend["state"] == "healthy"}
+            serving = [guest for guest in self.with_role("web") if guest not in self.draining]
+            return healthy == {address for guest in serving for address in guest.addresses}
+
+        await lab.eventually(f"the backends of {self.name} are healthy", are_healthy)
+
+    def paths(self):
+        # The guest that does not hold the floating IP uses SNAT meanwhile.
+        return self.paths_through(self.internal, self.public, self.floating, self.with_role("floating"))
+
+    def bulk_paths(self):
+        return self.paths_through(self.bulk_internal, self.bulk_public, self.bulk_floating, self.bulk_servers[:1])
+
+    def paths_through(self, internal, public, floating, holders):
+        paths = self.dual_stack("snat", self.client, self.outside.addresses)
+        paths += self.dual_stack("internal-lb", self.client, internal)
+        paths += self.dual_stack("external-lb", self.outside, public)
+        paths += self.dual_stack("floating-in", self.outside, floating)
+        for guest in holders:
+            paths += self.dual_stack("floating-out", guest, self.outside.addresses, 1 / len(holders))
+        return paths
+
+
+def selector(role):
+    return dict(matchLabels=dict(role=role))
+
+
+def floating_ips(name, addresses, guest):
+    for family, address in zip(["ipv4", "ipv6"], addresses, strict=True):
+        yield "FloatingIP", f"{name}-{family}", dict(gateway="out", address=address, endpoint=guest.endpoint)
+
+
+def load_balancer(role, addresses, draining):
+    ports = [dict(port=port) for port in [80, *LONG_PORTS]] + [dict(protocol="udp", port=port) for port in (53, 69)]
+    backends = dict(selector=selector(role), draining=[guest.endpoint for guest in draining])
+    check = dict(type="http", port=LONG_PORTS[0], path="/empty")
+    return "LoadBalancer", role, dict(addresses=addresses, ports=ports, backends=backends, healthCheck=check)
