@@ -251,7 +251,7 @@ fn maps_of_another_shape_under_our_version_are_replaced() {
         assert_eq!(a.programs(name), ["stub_from_endpo", "stub_to_endpoin"], "each once");
     }
     assert_eq!(a.programs("up0"), ["stub_from_under"]);
-    assert_eq!(a.folders(), ["hooks", "qdiscs", "state", &tables]);
+    assert_eq!(a.folders(), ["hooks", "qdiscs", "stages", "state", &tables]);
 }
 
 #[test]

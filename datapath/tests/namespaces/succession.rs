@@ -165,7 +165,7 @@ fn a_turn_that_was_cut_off_is_gone_through_again_and_forgets_nothing() {
     assert_eq!(found.len(), carried.len());
     a.program(&wanted);
     a.take_over();
-    assert_eq!(a.folders(), ["hooks", "qdiscs", "state", &a.tables()]);
+    assert_eq!(a.folders(), ["hooks", "qdiscs", "stages", "state", &a.tables()]);
     assert!(web.pings("10.0.0.3", 56));
 }
 
@@ -219,10 +219,13 @@ fn connections_of_a_build_that_told_more_of_them_are_followed() {
     let left = lengthen(&pin);
     assert_eq!(left.len(), 1, "the one that nobody answered: {left:?}");
     a.open();
-    assert_eq!(a.folders(), ["former", "hooks", "qdiscs", "state", &a.tables()]);
+    assert_eq!(
+        a.folders(),
+        ["former", "hooks", "qdiscs", "stages", "state", &a.tables()]
+    );
     a.program(&wanted);
     a.take_over();
-    assert_eq!(a.folders(), ["hooks", "qdiscs", "state", &a.tables()]);
+    assert_eq!(a.folders(), ["hooks", "qdiscs", "stages", "state", &a.tables()]);
     let carried = connections(&pin);
     assert!(carried.get(&left[0], 0).is_ok(), "it is in this build's map");
     // Rules allow nothing to the port of who asked.

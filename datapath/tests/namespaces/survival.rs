@@ -139,7 +139,7 @@ fn ten_thousand_flows_outlive_kill_stop_start_and_upgrade() {
             since(&load, "taken over by another build"),
             "taken over by another build",
         );
-        assert_eq!(a.folders(), ["hooks", "qdiscs", "state", &tables]);
+        assert_eq!(a.folders(), ["hooks", "qdiscs", "stages", "state", &tables]);
         assert!(a.status().counts.connections >= FLOWS, "{:?}", a.status().counts);
         assert_eq!(a.program(&wanted).operations, 0, "all is in force");
         a.kill();

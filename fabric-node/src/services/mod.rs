@@ -144,7 +144,9 @@ impl Server {
                     self.sender.send(workload.id, &reply);
                 }
             }
-            KIND_HEALTH => self.health.deliver(workload.id, &Request::parse(&punted.frame)?)?,
+            KIND_HEALTH => self
+                .health
+                .deliver(&self.sender, workload.id, &Request::parse(&punted.frame)?)?,
             KIND_STANDBY => self.activate(workload),
             KIND_NEW_MAC | KIND_ANNOUNCEMENT => self.learners.observe(workload, punted),
             KIND_UNRESOLVED => self.learners.solicit(&workload, &punted.frame),

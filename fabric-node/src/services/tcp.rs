@@ -44,6 +44,11 @@ impl Connection {
         Some(it)
     }
 
+    /// Answers a segment that belongs to no connection with a RST.
+    pub(super) fn refuse(sender: Arc<ServiceSender>, port: PortId, envelope: Envelope, packet: &[u8]) {
+        Self::new(sender, port, envelope).poll(Some(packet.to_vec()));
+    }
+
     fn new(sender: Arc<ServiceSender>, port: PortId, envelope: Envelope) -> Self {
         let mut link = Link {
             sender,

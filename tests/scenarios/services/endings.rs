@@ -54,6 +54,9 @@ fn deletions(world: &World) -> Result<()> {
     site.tenant.apply(&[object("LoadBalancer", "web", &spec)])?;
     let mut connections = Connections::default();
     connections.open(&site.vms[0].netns, SERVICE.addresses(), PORT, 4)?;
+    // To the daemon, this looks like a segment of a health check that it has forgotten.
+    let stray = Connections::default().open(&site.vms[1].netns, NICS[1].gateways(), u16::MAX, 1);
+    contains(&format!("{stray:?}"), &["Connection refused"])?;
     site.ctl("fab1", "delete loadbalancer web")?;
     connections.are_reset().context("the domain's last load balancer")
 }

@@ -3,6 +3,8 @@
 //! A server that closes first holds the connection in TIME-WAIT. It then accepts a SYN only if its sequence number and timestamp
 //! are later than the old connection's, and those of two sockets are unrelated. So the client's FIN is recorded.
 
+use core::hint::black_box;
+
 use datapath_common::connection::{State, elapsed};
 use datapath_common::entropy::Entropy;
 use datapath_common::gateway::TRANSIT_IN;
@@ -128,9 +130,14 @@ pub fn read_mark(packet: &Packet, walk: &mut Walk) {
     };
     let length = (u32::from(header.offset >> 4) * 4).saturating_sub(size_of::<Tcp>() as u32);
     (walk.nat.mark.time, walk.nat.mark.sequence, walk.nat.mark.timestamp) = (time, u32::from_be(header.sequence), 0);
+    // If the compiler knows the range, it drops the mask that shows it to the verifier of Linux 6.1.
     if length != 0
         && packet
-            .load(upper + size_of::<Tcp>() as u32, length, &mut walk.nat.options)
+            .load(
+                upper + size_of::<Tcp>() as u32,
+                black_box(length),
+                &mut walk.nat.options,
+            )
             .is_ok()
     {
         find_timestamp(length);

@@ -7,11 +7,12 @@ mod tickle;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use aya::Ebpf;
 use datapath_common::nat::{BlockKey, Choice, PORTS_EXHAUSTED, StationChoice, TRANSLATION_REPLY, Translation};
 use datapath_common::{Connection, ConnectionKey};
+use tokio::time::Instant;
 
 use self::sweep::Sweep;
 use self::tickle::Tickler;

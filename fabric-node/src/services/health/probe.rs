@@ -39,15 +39,21 @@ pub(crate) struct Replies(Arc<Mutex<Open>>);
 struct Registered<'a>(&'a Replies, (PortId, Envelope));
 
 impl Replies {
-    pub(in crate::services) fn deliver(&self, port: PortId, request: &Request<'_>) -> Result<(), Reason> {
+    /// Resets what remains of a check that a restart or a migration has interrupted.
+    pub(in crate::services) fn deliver(
+        &self,
+        sender: &Arc<ServiceSender>,
+        port: PortId,
+        request: &Request<'_>,
+    ) -> Result<(), Reason> {
         let Payload::Tcp { packet, .. } = request.payload else {
             return Err(Reason::ServiceMalformed);
         };
-        self.lock()
-            .get(&(port, request.reply))
-            .ok_or(Reason::RouterPort)?
-            .try_send(packet.to_vec())
-            .map_err(|_| Reason::ServiceBusy)
+        let Some(check) = self.lock().get(&(port, request.reply)).cloned() else {
+            Connection::refuse(sender.clone(), port, request.reply, packet);
+            return Err(Reason::RouterPort);
+        };
+        check.try_send(packet.to_vec()).map_err(|_| Reason::ServiceBusy)
     }
 
     fn lock(&self) -> MutexGuard<'_, Open> {
