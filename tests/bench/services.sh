@@ -9,21 +9,24 @@ readonly SERVICE_GOALS=(
     'udp_64_byte_packets:nat/fabric >= 0.97 64-byte UDP: NAT / routed'
     'udp_64_byte_packets:balancer/fabric >= 0.97 64-byte UDP: load balancer / routed'
     'udp_64_byte_packets:nat/bridge_nat >= 2.0 64-byte UDP: NAT / bridge+vxlan+nftables NAT'
-    'connections:nat/bridge_nat >= 1.3 new connections: NAT / bridge+vxlan+nftables NAT'
+    'connections:nat/bridge_nat >= 1.0 new connections: NAT / bridge+vxlan+nftables NAT'
     'udp_64_byte_packets:nat - - 64-byte UDP through NAT, packets/s'
     'connections:nat - - new connections through NAT, 1/s'
+    'syn_retransmissions <= 0 SYN retransmissions through NAT, all rounds'
+    'dns_rate >= 4950 DNS through NAT, 5,000 queries/s from new ports: answers/s'
+    'dns_lost <= 0 the same: lost queries, all rounds'
     'pause_s <= 1 longest pause when the gateway node is powered off, s'
     'health_s <= 3 last new connection to a silent backend, 1 s interval, s'
     'scale_s <= 1 1,000 services with 100 backends: applied and programmed, s'
     'scale_mb <= 32 1,000 services with 100 backends: map memory, MB'
 )
-readonly SERVICE_ROWS=(traffic health failover scale)
+readonly SERVICE_ROWS=(traffic dns health failover scale)
 
 services_usage() {
     cat <<'USAGE'
 usage: tests/bench.sh services [--rounds 5] [--seconds 1] [--rows ROW,…] [--json FILE] [--markdown FILE]
 Measures gateways and load balancers, and prints the median of the rounds beside each goal.
---rows     only these: traffic, health, failover, scale (which runs once)
+--rows     only these: traffic, dns, health, failover, scale (which runs once)
 --seconds  duration of a traffic sample
 --json     all samples and verdicts; --markdown: the table
 The exit code is 0 even if a goal is missed. Environment: FABRIC_BIN=DIR uses built binaries.

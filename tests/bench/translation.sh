@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The row "traffic" of tests/bench.sh services. In every way the client is on the first host, and the server is one veth
+# The rows "traffic" and "dns" of tests/bench.sh services. In every way the client is on the first host, and the server is one veth
 # behind the second.
 #
 #   fabric      routed to a workload            nat         through a gateway to an outside namespace
@@ -19,6 +19,26 @@ services_traffic() {
         compare_ways "$round" connections bridge_nat nat
         say "round $round of $rounds"
     done
+    state_sample syn_retransmissions "$(from_client nat nstat -asz TcpExtTCPSynRetrans | awk 'NR == 2 { print $2 }')"
+}
+
+# The rounds follow each other without a pause, so the later ones find the ports and tables in use.
+services_dns() {
+    local round rate lost total=0
+    make_fabric_routed
+    make_translated
+    serve nat dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --host-record=bench.test,192.0.2.99
+    within 10 dns_listens || die "dnsmasq does not listen"
+    for ((round = 1; round <= rounds; round++)); do
+        read -r rate lost < <(from_client nat "$load_tool" queries --to "${address[nat]}:53" --rate 5000 --seconds 10)
+        state_sample dns_rate "$rate"
+        total=$((total + lost))
+    done
+    state_sample dns_lost "$total"
+}
+
+dns_listens() {
+    [[ -n $(in_namespace "${server[nat]}" ss -Hlnu sport = 53) ]]
 }
 
 # compare_ways ROUND ROW WAY…: records each way's rate and all ratios. Even rounds run in reverse order.

@@ -3,6 +3,7 @@
 //! | module | what |
 //! |---|---|
 //! | [`connections`] | opening and closing TCP connections as fast as it can |
+//! | [`queries`] | DNS queries at a fixed rate, each from a new port |
 //! | [`change`] | writing to a node's API, and how long after it a first packet arrives |
 //! | [`spread`] | writing to a node's API, and how long after it all others show it |
 //! | [`workloads`], [`migration`] | latencies of failover, DHCP, CNI and live migration |
@@ -10,6 +11,7 @@
 mod change;
 mod connections;
 mod migration;
+mod queries;
 mod spread;
 mod workloads;
 
@@ -39,6 +41,18 @@ enum Command {
         /// How many at a time.
         #[arg(long, default_value_t = 4)]
         threads: usize,
+    },
+    /// Sends DNS queries; prints the answers per second and the number of lost queries.
+    Queries {
+        /// Address and port.
+        #[arg(long)]
+        to: SocketAddr,
+        /// Queries per second.
+        #[arg(long)]
+        rate: u32,
+        /// Duration.
+        #[arg(long)]
+        seconds: u32,
     },
     /// Allows and denies again; prints for each time the milliseconds from the call to the first answer.
     First {
@@ -108,6 +122,7 @@ fn main() -> Result<()> {
     match Command::parse() {
         Command::Serve { listen } => connections::serve(listen),
         Command::Connect { to, seconds, threads } => connections::connect(to, seconds, threads),
+        Command::Queries { to, rate, seconds } => queries::run(to, rate, seconds),
         Command::First {
             to,
             api,
