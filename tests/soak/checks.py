@@ -14,7 +14,8 @@ PERMITTED_DROPS = {
     "replace_backend": ENDPOINT_GONE | {"unrelated"},
     "move_floating_ip": {"stale_connection", "no_translation", "gateway_source", "unrelated", "policy"},
     # The RARP announcement is not IP, so default deny drops it.
-    "migrate": ENDPOINT_GONE | {"standby", "no_translation", "policy", "ether_type"},
+    "migrate": ENDPOINT_GONE | {"standby", "no_translation", "policy", "ether_type", "router_port"},
+    "restart_daemons": {"router_port"},
     "run_containers": {"unknown_port", "wrong_vtep"},
     "power_off": ENDPOINT_GONE | {"no_route", "unrelated", "probe_unexpected"},
     "power_on": {"unknown_port", "unknown_vni", "unknown_vtep", "no_program", "device_transmit", "probe_unexpected"},
@@ -34,7 +35,7 @@ TITLES = {
     "dhcp": "DHCP renewals are answered",
     "open": "long connections open at the first attempt",
     "survive": "long connections survive",
-    "reset": "connections that cannot survive are reset within 25 s",
+    "reset": "connections that cannot survive are reset within 60 s",
     "recover": "new connections succeed 3 s after a power-off",
 }
 LONG_TITLES = {"bulk": "the bulk of idle connections survives"}

@@ -13,7 +13,8 @@ from .tenant import Path
 
 # Idle connections per path, and as many readers.
 PER_PATH = 4
-DEADLINE = 25
+# TCP retransmits after about 13, 26 and 52 s, and a lost host may be declared dead just after one of those.
+DEADLINE = 60
 RESET = "reset"
 TCPI_TOTAL_RETRANS = struct.Struct("100xI")
 

@@ -10,17 +10,19 @@ from random import Random
 
 from . import lab, outside
 from .connections import LongConnections
+from .guest import inner
 from .load import DNS_TIMEOUT, HTTP_TIMEOUT, Load
 from .machine import Machine
 from .recorder import Recorder
-from .tenant import API_HOST, OTHER_HOSTS, PREFERRED_NODE, NatTenant, Path
+from .tenant import API_HOST, BACK, OTHER_HOSTS, PREFERRED_NODE, NatTenant, Path
 
 # How long an intermediate state, such as a drained node, carries the load.
 DWELL = 1.5
 RECOVERY_SECONDS = 3
 # A UDP flow leaves a failed backend this much later than new connections do.
 REBALANCE_SECONDS = 2
-CUTOVER_SECONDS = 1
+# The uncertainty of the time at which a lost query was sent.
+MARGIN = 0.5
 container_serials = itertools.count(1)
 
 
@@ -97,8 +99,8 @@ class Events:
         for guest in tenant.client, random.choice([*movable_backends(tenant), tenant.holder]):
             destination = random.choice([host for host in OTHER_HOSTS if host != guest.host])
             self.recorder.log(f"  {guest.name} from {guest.host} to {destination}")
-            cutover = await guest.migrate(destination)
-            self.recorder.excuse(partial(is_lost_in_cutover, tenant, guest, cutover))
+            cutover, known = await guest.migrate(destination)
+            self.recorder.excuse(partial(is_lost_in_cutover, tenant, guest, cutover - MARGIN, known + MARGIN))
 
     async def run_containers(self, tenant, random):
         """Starts a container that sends a burst at once, and deletes it."""
@@ -132,6 +134,11 @@ class Events:
             await lab.lab_sh("stop", host)
             await lab.lab_sh("start", host)
             await lab.fabricctl(host, "status --wait")
+            # The retransmissions of an interrupted health check would count against later events.
+            checks = " or ".join(f"dst [{router}]" for router in inner(BACK, 1))
+            backends = [guest for tenant in self.tenants for guest in tenant.with_role("web") if guest.host == host]
+            await lab.concurrently(lab.run(guest.name, "ss", "--kill", "--tcp", "--all", checks) for guest in backends)
+            await self.recorder.sample(uncounted=backends)
         await self.await_active(PREFERRED_NODE)
 
     async def power_off(self):
@@ -184,12 +191,12 @@ def movable_backends(tenant):
     return [guest for guest in tenant.with_role("web") if guest.host != PREFERRED_NODE]
 
 
-def is_lost_in_cutover(tenant, guest, cutover, failure):
+def is_lost_in_cutover(tenant, guest, start, end, failure):
     """A migrating guest misses datagrams, and dnsperf does not retry. TCP requests must still succeed."""
     path = failure.path
     served = {"web": tenant.internal + tenant.public, "floating": tenant.floating}.get(guest.role, ())
     involved = path.client is guest or (path.tenant == tenant.name and path.address in served)
-    return failure.kind in ("dns", "dhcp") and involved and abs(failure.started - cutover) < CUTOVER_SECONDS
+    return failure.kind in ("dns", "dhcp") and involved and start < failure.started < end
 
 
 def may_fail_in_outage(recovered, failure):

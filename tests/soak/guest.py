@@ -75,7 +75,7 @@ class Guest(Machine):
         await lab.fabricctl(host, f"endpoint {action} {self.domain}/{self.endpoint} --interface {self.tap}")
 
     async def migrate(self, destination):
-        """Returns the time of the cutover."""
+        """Returns the times of the cutover and of the moment when all hosts know of it."""
         source = self.host
         await self.add_tap(destination)
         await self.endpoint_command(destination, "attach --standby")
@@ -86,9 +86,10 @@ class Guest(Machine):
         self.host = destination
         for host in lab.HOSTS:
             await lab.eventually(f"{host} sees {self.name} on {destination}", lambda host=host: self.is_seen_by(host))
+        known = time.monotonic()
         await self.delete_tap(source)
         await self.endpoint_command(source, "detach")
-        return cutover
+        return cutover, known
 
     def announce(self):
         """Sends the RARP request (RFC 903) that QEMU sends when a migrated guest resumes."""

@@ -67,7 +67,7 @@ class Recorder:
     def phase_at(self, moment):
         return next(phase for phase in reversed(self.phases) if phase.started <= moment)
 
-    async def sample(self):
+    async def sample(self, uncounted=()):
         """Adds the counters' growth to the current phase. Call it also before removing anything that has counters."""
         async with self.sampling:
             reports = await lab.concurrently(lab.query(host, "drops") for host in self.hosts)
@@ -81,7 +81,9 @@ class Recorder:
                 if machine.name in lab.namespaces:
                     counters = machine.counters()
                     current = Counter({(machine.name, name): counters[name] for name in RETRANSMISSION_COUNTERS})
-                    self.phases[-1].retransmissions += self.growth(machine, current)
+                    growth = self.growth(machine, current)
+                    if machine not in uncounted:
+                        self.phases[-1].retransmissions += growth
 
     def growth(self, source, current):
         growth = current - self.previous.get(source, Counter())
