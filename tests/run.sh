@@ -17,7 +17,7 @@ source "$repo/tests/run/report.sh"
 # shellcheck source=tests/run/background.sh
 source "$repo/tests/run/background.sh"
 
-readonly -a LINTS=(format shellcheck ruff structure dependencies advisories ansible-lint eslint promtool clippy)
+readonly -a EARLY_LINTS=(format shellcheck ruff structure dependencies advisories ansible-lint eslint promtool)
 target=${CARGO_TARGET_DIR:-$repo/target}
 # The cargo flag that builds each Rust test suite, by stage.
 declare -A suites=()
@@ -36,22 +36,20 @@ USAGE
 }
 
 is_lint() {
-    [[ " ${LINTS[*]} " == *" $1 "* ]]
+    [[ " ${EARLY_LINTS[*]} clippy " == *" $1 "* ]]
 }
 
 # select_stages [STAGE]: fills `suites` and `selected`.
 select_stages() {
     local name flag
-    local -a all=()
-    for name in "${LINTS[@]}"; do
-        [[ " ${BACKGROUND[*]} " == *" $name "* ]] || all+=("$name")
-    done
+    # The doc tests need cargo's lock, which clippy takes later.
+    local -a all=("${EARLY_LINTS[@]}" doc)
     while read -r name flag; do
         [[ $name == scenarios ]] || all+=("$name")
         suites[$name]=$flag
     done < <(list_suites)
     ((${#suites[@]})) || die "cargo lists no test suite"
-    all+=("${BACKGROUND[@]}" doc scenarios soak demo console ${FABRIC_LONG:+openapi libvirt runtimes nics guests})
+    all+=(kernels ansible scenarios soak demo console clippy ${FABRIC_LONG:+openapi libvirt runtimes nics guests})
     selected=()
     for name in "${all[@]}"; do
         if [[ -z $1 || $1 == "$name" || $1 == "${name%/*}" ]] || { [[ $1 == lint ]] && is_lint "$name"; }; then

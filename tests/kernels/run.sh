@@ -19,10 +19,9 @@ readonly MODULES=(llc stp bridge veth sch_ingress cls_bpf tun udp_tunnel ip6_udp
 # The default tests, by part of their names: random packets against the model, and real traffic. Loading the programs under
 # emulation takes most of each test's time.
 readonly PACKETS=(differential::the_programs nat::the_programs)
-readonly WIRE=(geneves_device_is_checked)
 readonly NAMESPACES=(each_other_over_ipv4)
 # With --all, these too, and all of `packets`. All of the others would take too long.
-readonly MORE_WIRE=(across_hosts_over_ipv4_where sctp_through tagged_frames
+readonly WIRE=(geneves_device_is_checked across_hosts_over_ipv4_where sctp_through tagged_frames
     by_geneves_device across_hosts_over_ipv6_where on_one_host frames_of_a_tap_in_pieces
     program_does_not_take on_the_underlay on_a_workloads_interface)
 readonly MORE_NAMESPACES=(a_kill_and_a_start functions_do_not
@@ -132,7 +131,8 @@ for module in ${MODULES[*]}; do
 done
 ip link set lo up
 echo "kernel \$(uname -r)"
-fabric-verify && packets --test-threads 1 --skip an_hour ${packets[*]} && wire --test-threads 2 --include-ignored ${wire[*]} &&
+fabric-verify && packets --test-threads 1 --skip an_hour ${packets[*]} &&
+    ${wire[*]:+wire --test-threads 2 --include-ignored ${wire[*]} &&}
     namespaces --test-threads 2 --include-ignored ${namespaces[*]} && echo $SUCCESS
 poweroff -f
 INIT
@@ -172,9 +172,9 @@ boot_all() {
     return "$failed"
 }
 
-packets=("${PACKETS[@]}") wire=("${WIRE[@]}") namespaces=("${NAMESPACES[@]}") default_series=(6.1)
+packets=("${PACKETS[@]}") wire=() namespaces=("${NAMESPACES[@]}") default_series=(6.1)
 if [[ ${1:-} == --all ]]; then
-    packets=() wire+=("${MORE_WIRE[@]}") namespaces+=("${MORE_NAMESPACES[@]}") default_series+=(6.12)
+    packets=() wire=("${WIRE[@]}") namespaces+=("${MORE_NAMESPACES[@]}") default_series+=(6.12)
     shift
 fi
 need
@@ -185,7 +185,7 @@ say "building"
 programs=$(executables)
 [[ $(wc -l <<<"$programs") -eq 4 ]] || fail "cargo built something else than expected: $programs"
 every_part_names_a_test namespaces "${NAMESPACES[@]}" "${MORE_NAMESPACES[@]}"
-every_part_names_a_test wire "${WIRE[@]}" "${MORE_WIRE[@]}"
+every_part_names_a_test wire "${WIRE[@]}"
 every_part_names_a_test packets an_hour "${PACKETS[@]}"
 boot_all "${series[@]}"
 say "all kernels hold: ${series[*]}"

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs CPU-bound stages beside the crates' suites, which mostly wait. They end before the scenarios start.
+# Runs CPU-bound stages in turn beside the other tests, which often wait.
 # shellcheck disable=SC2154 # logs is set by run.sh
 
 readonly -a BACKGROUND=(kernels ansible clippy)
@@ -24,7 +24,7 @@ runs_in_background() {
 
 # await_background STAGE: prints its output and returns its exit code.
 await_background() {
-    tail --pid "$background" --follow /dev/null
+    while [[ ! -s $logs/$1.status ]] && kill -0 "$background"; do sleep 1; done
     cat "$logs/$1.output" && [[ $(<"$logs/$1.status") == 0 ]]
 }
 

@@ -78,6 +78,7 @@ run_promtool() (
             | {groups: [{name: "dashboard", rules: .}]}' dashboard.json | promtool check rules --lint none /dev/stdin
 )
 
+# It uses only idle CPU time, so that it does not disturb the tests beside it.
 run_clippy() {
-    cargo clippy --workspace --all-targets --locked -- -D warnings
+    chrt --idle 0 cargo clippy --workspace --all-targets --locked -- -D warnings
 }

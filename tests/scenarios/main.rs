@@ -33,11 +33,11 @@ mod workloads;
 use std::process::ExitCode;
 
 use fabric_tests::runner::{self, Scenario};
+use fabric_tests::scenario::tiered;
 
 /// Scenarios that mostly wait and so run side by side, longest first.
 const PARALLEL: &[Scenario] = &[
     ("failure", failure::main),
-    ("endurance", endurance::main),
     ("upkeep", upkeep::main),
     ("continuity", services::continuity),
     ("translation", services::translation),
@@ -72,10 +72,12 @@ const PARALLEL: &[Scenario] = &[
 const EXCLUSIVE: &[Scenario] = &[
     ("survival", survival::main),
     ("changes", changes::main),
-    ("redeploy", redeploy::main),
     ("groups", groups::main),
 ];
 
+/// Slow scenarios that only `--long` runs, one at a time.
+const LONG: &[Scenario] = &[("endurance", endurance::main), ("redeploy", redeploy::main)];
+
 fn main() -> ExitCode {
-    runner::run(PARALLEL, EXCLUSIVE)
+    runner::run(PARALLEL, &[EXCLUSIVE, tiered(&[], LONG)].concat())
 }

@@ -173,13 +173,14 @@ fn every_node_is_restarted_three_times() {
 }
 
 #[test]
-fn a_hundred_join_at_once() {
+fn many_nodes_join_at_once() {
+    let joiners = std::env::var_os("FABRIC_LONG").map_or(40, |_| 100);
     let mut world = quiet(3);
     world.go_on(MINUTE / 6);
-    for number in 10..110 {
+    for number in (10..).take(joiners) {
         world.join(number);
     }
-    assert_eq!(world.nodes.len(), 103);
+    assert_eq!(world.nodes.len(), 3 + joiners);
     world.go_on(MINUTE / 12);
     world.heal();
 }
