@@ -74,9 +74,10 @@ class Events:
         tenant.guests.remove(old)
         await old.destroy()
         await old.delete_tap(old.host)
+        # The backend counts as healthy until two checks have failed, so it drains until it is deleted.
+        await lab.fabricctl(API_HOST, f"delete endpoint {tenant.name}/{old.endpoint}")
         tenant.draining = []
         await tenant.apply()
-        await lab.fabricctl(API_HOST, f"delete endpoint {tenant.name}/{old.endpoint}")
         await self.connections.expect_reset(doomed, since)
 
     async def move_floating_ip(self, tenant, _random):

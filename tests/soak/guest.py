@@ -54,7 +54,10 @@ class Guest(Machine):
         await lab.ip(HYPERVISOR, f"link set {self.tap}-{self.host} master {self.tap}")
         await self.endpoint_command(self.host, "attach")
         link = f"link set eth0 address {self.mac} mtu 1430"
-        await lab.ip(self.name, link, *configure("eth0", self.addresses, inner(self.subnet, 1)))
+        routers = inner(self.subnet, 1)
+        # Health checks come from the router's address, and their ACKs are late whenever the daemon waits for a CPU.
+        patient = [f"route add {router} dev eth0 rto_min 10s" for router in routers]
+        await lab.ip(self.name, link, *configure("eth0", self.addresses, routers), *patient)
         if self.role != "client":
             await self.serve()
 
