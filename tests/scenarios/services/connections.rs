@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{IpAddr, TcpStream};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
@@ -39,6 +39,15 @@ impl Connections {
         let replies = added.exchange();
         self.0.extend(added.0);
         replies
+    }
+
+    /// The source port of a connection to this address.
+    pub(super) fn local_port(&self, to: IpAddr) -> Result<u16> {
+        let stream = self
+            .0
+            .iter()
+            .find(|it| it.peer_addr().is_ok_and(|peer| peer.ip() == to));
+        Ok(stream.context("no such connection")?.local_addr()?.port())
     }
 
     /// Sends a request on every connection. Returns the distinct replies.

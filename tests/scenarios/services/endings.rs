@@ -9,7 +9,7 @@ use fabric_tests::tenant::object;
 
 use super::connections::Connections;
 use super::site::{NICS, SELECTOR, SERVICE, Site};
-use super::web::{PORT, bind, query, udp};
+use super::web::{PORT, bind, curl, query, udp};
 use super::world::{HOSTS, REMOTE, World, items};
 
 pub(super) fn steps() -> Vec<Step<World>> {
@@ -18,6 +18,10 @@ pub(super) fn steps() -> Vec<Step<World>> {
         step("a_moved_floating_ip_resets_tcp_and_takes_udp_along", floating),
         step("a_new_gateway_node_finds_backends_that_left_the_pool", search),
         step("a_migration_resets_the_connections_of_mode_host", migration),
+        step(
+            "translations_left_by_a_migration_do_not_disturb_later_traffic",
+            leftovers,
+        ),
     ]
 }
 
@@ -109,9 +113,15 @@ fn search(world: &World) -> Result<()> {
     world.lab.ctl("fab3", &["node", "drain", "fab1"])?;
     let outcome = site
         .active("fab2", true)
-        .and_then(|()| connections.iter().try_for_each(|it| it.exchange().map(drop)));
+        .and_then(|()| connections.iter().try_for_each(|it| it.exchange().map(drop)))
+        .and_then(|()| balanced(&site, 0));
     world.lab.ctl("fab3", &["node", "undrain", "fab1"])?;
-    outcome
+    let silent = outcome?;
+    site.active("fab1", true)?;
+    site.ctl("fab1", "delete endpoint one")?;
+    silent
+        .are_reset()
+        .context("connections that only the former gateway node has seen")
 }
 
 fn migration(world: &World) -> Result<()> {
@@ -124,5 +134,41 @@ fn migration(world: &World) -> Result<()> {
     site.vms[0].relocate("fab3", "fab2")?;
     let outcome = connections.are_reset();
     output(&world.lab.netns("fab2"), "ip address flush ext0 scope global")?;
+    outcome
+}
+
+fn leftovers(world: &World) -> Result<()> {
+    let site = Site::start(world, "leftovers", "vxlan", &["fab2", "fab3", "fab3"])?;
+    let (first, second, third) = (&site.vms[0], &site.vms[1], &site.vms[2]);
+    site.tenant.apply(&[site.gateway("mode: nat")])?;
+
+    // The client's former host sees its connection end, and then becomes the backend's host.
+    let (connections, service) = (balanced(&site, 0)?, SERVICE.addresses()[0]);
+    let port = connections.local_port(service)?;
+    third.relocate("fab3", "fab1")?;
+    first.endpoint("fab2", "detach")?;
+    connections.are_reset()?;
+    first.relocate("fab2", "fab3")?;
+    site.path(&third.netns, third.nic.addresses(), first, SERVICE.addresses())
+        .connects()?;
+    curl(&third.netns, (service, PORT), &format!("/ --local-port {port}")).context("the same port again")?;
+
+    // A backend's former host gets its UDP flows for another backend. Its daemon is stopped, so no sweep helps.
+    let backends = [first, second].map(|vm| items(vm.nic.addresses())).join(", ");
+    site.tenant
+        .apply(&[site.balancer(&format!("addresses: [{backends}]"), "")])?;
+    let flows = (0..24).map(|_| udp(&world.remote, (site.public()[0], PORT)));
+    let flows = flows.collect::<Result<Vec<_>>>()?;
+    let answered_by = |name: &str| {
+        let answered = |flow| eventually("the UDP flow is answered", || contains(&query(flow)?, &[name]));
+        flows.iter().try_for_each(answered)
+    };
+    answered_by("leftovers")?;
+    second.relocate("fab3", "fab2")?;
+    world.lab.sh(&["stop", "fab3"])?;
+    let outcome = site
+        .ctl("fab1", "delete endpoint two")
+        .and_then(|_| answered_by("/one "));
+    world.lab.sh(&["start", "fab3"])?;
     outcome
 }

@@ -23,6 +23,8 @@ pub struct Nat {
     pub translated: bool,
     /// `entry` and `opposite` are its connection's translations.
     pub stateful: bool,
+    /// They existed, so their connection is the conntrack entry that was copied last.
+    pub tracked: bool,
     /// They are in `TRANSLATIONS`.
     pub permanent: bool,
     /// The flow cache key.
@@ -60,6 +62,8 @@ pub struct Search {
     /// In mode `host`: the common ports, and the distance from their end to the domain's own slice.
     pub common: u32,
     pub gap: u32,
+    /// A recent search found no fresh port, so this one does not insist on one.
+    pub scarce: bool,
     /// No port is safe to use, so any will do whose connection has ended.
     pub last_resort: bool,
     /// Position of the port being tried.

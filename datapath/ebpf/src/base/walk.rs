@@ -206,6 +206,7 @@ impl Walk {
             walk.nat.translated,
             walk.nat.stateful,
         ) = (false, false, false, false);
+        walk.nat.tracked = false;
         walk.to_sharer = false;
         walk.parsed = false;
         walk.quotes = false;

@@ -40,6 +40,13 @@ pub fn lookup(walk: &mut Walk) {
     walk.tracked.reply = false;
     walk.tracked.reopens = false;
     walk.tracked.tftp = false;
+    if core::mem::take(&mut walk.nat.tracked) && record(walk) {
+        walk.tracked.reply = walk.nat.entry.flags & TRANSLATION_REPLY != 0;
+        if walk.tracked.reply {
+            reverse(&mut walk.tuple);
+        }
+        return;
+    }
     let kind = icmp::kind(&walk.ip);
     if kind == Kind::Message || kind != Kind::EchoReply && found(walk) || kind == Kind::EchoRequest {
         return;
@@ -61,7 +68,13 @@ pub fn lookup(walk: &mut Walk) {
 /// Records the live entry for `walk.tuple`, if there is one.
 #[inline(always)]
 fn found(walk: &mut Walk) -> bool {
-    let Some(entry) = find(&walk.tuple, walk.now).and_then(|_| entry::said()) else {
+    find(&walk.tuple, walk.now).is_some() && record(walk)
+}
+
+/// Records the entry that was copied last.
+#[inline(always)]
+fn record(walk: &mut Walk) -> bool {
+    let Some(entry) = entry::said() else {
         return false;
     };
     walk.tracked.state = entry.state;

@@ -6,7 +6,7 @@ use datapath_common::nat::{
 };
 
 use super::entries::{self, Found};
-use super::{balance, ports, stale};
+use super::{balance, inbound, ports, stale};
 use crate::base::headers::{Ethernet, protocol};
 use crate::base::nat::reverse_into;
 use crate::base::owner::{self, mac_words, same};
@@ -25,6 +25,11 @@ pub fn internal(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
     // A RST passes if it can, so that it ends the connection at the other end too.
     if stale::is_dead(walk) && !walk.tunnelled() && stale::is_midstream(walk) {
         return Err(stale::end(walk));
+    }
+    if !walk.nat.stateful && walk.tunnelled() && walk.is_syn() {
+        // A client that migrated away may have left a dead entry here, which would reset the replies.
+        reverse_into(&mut walk.nat.key, &walk.nat.subject);
+        entries::remove(&walk.nat.key);
     }
     if !walk.nat.stateful && !walk.tunnelled() && may_open(walk) {
         let to = Ethernet::with(walk.flow.frame, 0).destination;
@@ -86,7 +91,8 @@ pub fn lookup(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
         return Ok(());
     }
     let mut found = entries::find(walk);
-    if found == Found::Missing && walk.key.protocol == protocol::UDP.into() {
+    let known = found != Found::Missing;
+    if !known && walk.key.protocol == protocol::UDP.into() {
         found = entries::derive_tftp(walk);
     }
     match found {
@@ -94,12 +100,14 @@ pub fn lookup(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
         Found::Stale => entries::remove(&walk.nat.key),
         Found::Closed if walk.is_syn() => entries::remove(&walk.nat.key),
         Found::Open if walk.is_syn() && walk.nat.entry.flags & TRANSLATION_DEAD != 0 => entries::remove(&walk.nat.key),
+        Found::Open if walk.nat.inbound && inbound::has_other_backend(walk) => entries::retire(walk),
         // The connection of a packet from outside is unknown here from now on.
         Found::Closed | Found::Open if walk.nat.inbound && walk.nat.entry.flags & TRANSLATION_DEAD != 0 => {}
         Found::Closed | Found::Open if applies(walk) => {
             let nat = &mut walk.nat;
             reverse_into(&mut nat.leaves, &nat.entry.opposite);
             (nat.real_ports, nat.stateful, nat.translated) = (nat.entry.real_ports, true, true);
+            nat.tracked = known;
         }
         Found::Closed | Found::Open => {}
     }

@@ -4,7 +4,10 @@ use datapath_common::gateway::{
     EXTERNAL_FLOATING, EXTERNAL_ROUTED, EXTERNAL_SERVICE, EXTERNAL_SNAT, External, FRAME_DIRECT, FRAME_FORWARDED,
     FRAME_RETURNED, FRAME_SEARCH, TRANSIT_IN,
 };
-use datapath_common::nat::{FIRST_PORT, TRANSLATION_FLOATING, TRANSLATION_INBOUND, TRANSLATION_SERVICE, backend_id};
+use datapath_common::nat::{
+    FIRST_PORT, TRANSLATION_FLOATING, TRANSLATION_INBOUND, TRANSLATION_REPLY, TRANSLATION_SERVICE, TRANSLATION_TFTP,
+    backend_id,
+};
 use datapath_common::{Address, FLOW_ROUTED, HERE, ROUTE_GATEWAY, Reason, Segment};
 
 use super::transit::{self, external, is_node};
@@ -33,6 +36,17 @@ fn frame_kind(walk: &Walk) -> u8 {
     } else {
         transit::header(walk).0
     }
+}
+
+/// Whether the gateway node has given a UDP flow another backend than its translation here. The gateway node's choice counts.
+#[inline(never)]
+pub fn has_other_backend(walk: &Walk) -> bool {
+    let (entry, (kind, backend)) = (&walk.nat.entry, transit::header(walk));
+    walk.key.protocol == protocol::UDP.into()
+        && entry.flags & (TRANSLATION_SERVICE | TRANSLATION_TFTP | TRANSLATION_REPLY) == TRANSLATION_SERVICE
+        && !is_direct(walk)
+        && kind == FRAME_DIRECT
+        && backend != backend_id(address::aligned(&entry.opposite.source))
 }
 
 /// Finds the packet's domain and translation. Leaves `Nat::inbound` unset if the packet is for the host's own stack.

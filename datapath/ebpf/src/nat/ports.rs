@@ -52,6 +52,8 @@ fn keep(walk: &mut Walk, flags: u32, first: u32, reply_domain: u32) -> Result<()
 #[inline(never)]
 pub fn allocate(walk: &mut Walk, first_host_port: u32) -> Result<(), Reason> {
     choose_range(walk, first_host_port);
+    walk.nat.search.scarce =
+        walk.key.protocol == protocol::TCP.into() && PORT_PRESSURE.get_ptr(&walk.nat.search.block).is_some();
     walk.nat.search.position = hashed(walk, 0);
     // RFC 4787 REQ-1: a socket keeps its port for all destinations.
     if socket_key(walk)

@@ -44,7 +44,8 @@ pub fn is_free(walk: &mut Walk) -> bool {
     if !snat && (!tcp || walk.is_syn()) && entries::state(&walk.nat.leaves, walk.now) == Found::Open {
         return false;
     }
-    let (scarce, last_resort) = (walk.nat.search.attempts >= FRESH_ATTEMPTS, walk.nat.search.last_resort);
+    let search = &walk.nat.search;
+    let (scarce, last_resort) = (search.scarce || search.attempts >= FRESH_ATTEMPTS, search.last_resort);
     if tcp && !last_resort && !server_accepts(walk, scarce) {
         return false;
     }

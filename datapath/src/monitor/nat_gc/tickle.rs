@@ -41,9 +41,10 @@ impl Tickler {
         self.sender.send(port, &frame(workload.router_mac, workload.mac, tuple));
     }
 
-    /// Tickles the outside client that sends `tuple`, if this node is the uplink's active one.
+    /// Tickles the outside client that sends `tuple`, if this is a gateway node. A formerly active one does so too,
+    /// because its successor has never seen a silent connection.
     pub(super) fn client(&self, uplink: u64, tuple: &ConnectionKey) -> Result<(), Error> {
-        let Some(uplink) = self.uplinks.get(&uplink)?.filter(|it| it.announces != 0) else {
+        let Some(uplink) = self.uplinks.get(&uplink)?.filter(|it| it.ifindex != 0) else {
             return Ok(());
         };
         let neighbour = self.on_link.get(&NeighbourKey {
