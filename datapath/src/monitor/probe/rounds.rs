@@ -14,6 +14,8 @@ use super::{PathState, Refusal, Request, Target};
 
 /// Between two rounds.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(300);
+/// The caller's timer jitters, so a round may start this much early. Otherwise every other one would be skipped.
+const JITTER: Duration = Duration::from_millis(50);
 /// Paths asked in a round.
 const PER_ROUND: usize = 256;
 /// Of these, paths that are asked because they carry live flows.
@@ -92,7 +94,7 @@ impl Rounds {
         if now < self.next && self.next - now <= INTERVAL {
             return Vec::new();
         }
-        self.next = now + INTERVAL;
+        self.next = now + INTERVAL.saturating_sub(JITTER);
         self.ask(now)
     }
 

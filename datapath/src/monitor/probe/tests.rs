@@ -311,13 +311,15 @@ fn a_clock_that_goes_back_stops_nothing() {
 }
 
 #[test]
-fn nothing_is_sent_before_a_round_is_due() {
+fn rounds_keep_their_interval_despite_timer_jitter() {
     let mut sim = Sim::new(&[B]);
-    sim.rounds(1, good);
-    sim.round(ms(299), good);
+    sim.rounds(1, lost);
+    sim.round(ms(150), lost);
     assert_eq!(sim.sent.len(), 1);
-    sim.round(ms(1), good);
-    assert_eq!(sim.sent.len(), 2);
+    for after in [149, 301, 299, 310, 290] {
+        sim.round(ms(after), lost);
+    }
+    assert_eq!(sim.sent.len(), 6);
 }
 
 #[test]
