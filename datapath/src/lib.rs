@@ -48,6 +48,7 @@ pub use self::sys::capture::{Capture, Captured};
 pub use self::underlay::device::Device;
 pub use self::underlay::interfaces::UnderlayMtu;
 pub use config::Config;
+pub use datapath_common::nat::TIME_WAIT_LENGTH;
 pub use datapath_common::punt::{
     HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_NEW_MAC, KIND_STANDBY,
     KIND_UNRESOLVED, PUNT_COPY, PUNT_TAKE, PuntKey, PuntRule,

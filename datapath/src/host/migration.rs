@@ -263,6 +263,9 @@ fn remove_older(maps: &Maps, new: &mut HashMap<ConnectionKey, Connection>) -> Re
             for same in [key, key.reversed()] {
                 match new.get(&same) {
                     Some(imported) if elapsed(imported.seen, local.seen) > 0 => drop(new.remove(&same)),
+                    // It is overwritten in place. While it was missing, a local peer would lose its translation.
+                    Some(imported) if same == key && std::ptr::eq(map, &maps.connections) && is_permanent(imported) => {
+                    }
                     Some(_) => outdated.push(key),
                     None => {}
                 }
@@ -287,7 +290,7 @@ fn insert(maps: &Maps, capacity: Capacity, new: HashMap<ConnectionKey, Connectio
         });
         let fits =
             endpoint < capacity.per_endpoint() && capacity.admits(domain, u64::from(capacity.0).saturating_sub(all));
-        if fits && State::from_number(entry.state).is_some_and(State::permanent) {
+        if fits && is_permanent(&entry) {
             counters.extend(quotas.into_iter().zip(used.map(|count| count + 1)));
             permanent.push((key, entry));
         } else {
@@ -299,6 +302,10 @@ fn insert(maps: &Maps, capacity: Capacity, new: HashMap<ConnectionKey, Connectio
         .and_then(|()| maps.half_open.put(&others))
         .and_then(|()| maps.established.put(&Vec::from_iter(counters)))
         .map_err(|stopped| stopped.error)
+}
+
+fn is_permanent(connection: &Connection) -> bool {
+    State::from_number(connection.state).is_some_and(State::permanent)
 }
 
 fn covers(prefixes: &[IpNet], address: [u8; 16]) -> bool {

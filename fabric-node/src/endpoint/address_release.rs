@@ -30,6 +30,8 @@ use super::tunnel_claims;
 const LOOK: Duration = Duration::from_secs(5);
 /// How long an address has to be nobody's before it is given up: what is applied anew meanwhile has it again.
 const REST: Duration = Duration::from_secs(10);
+/// The same for a port block. Only this host knows which of its ports a server may still hold in TIME-WAIT.
+const PORT_BLOCK_REST: Duration = Duration::from_millis(datapath::TIME_WAIT_LENGTH as u64);
 /// How long the members are asked whether they obeyed.
 const CONFIRM_MAX: Duration = Duration::from_secs(10);
 /// Most addresses that are given up in one look, and that are freed in one of a domain.
@@ -110,14 +112,19 @@ impl Looks {
     async fn give_up(&mut self, local: &LocalEndpoints) -> Result<Weak, WriteError> {
         // No attach is between its claims and its word for them.
         let _turn = local.writes.lock().await;
-        let (mut unused, mut weak) = (BTreeMap::new(), Weak::new());
+        let (mut unused, mut weak, mut spare) = (BTreeMap::new(), Weak::new(), BTreeSet::new());
+        let members = local.membership.members();
         for (domain, keys) in by_domain(local, local.membership.keys_held().await?) {
             let look = || {
                 let ground = Ground::read(local, &domain);
-                (
-                    ground.unused(keys),
-                    ground.weak(|said| local.membership.lacks_witnesses(&said.claim)),
-                )
+                let found = ground.unused(keys);
+                let keys = Vec::from_iter(found.iter().map(|(key, _)| key.as_str()));
+                let blocks = ground
+                    .view
+                    .iter()
+                    .flat_map(|view| view.edge.spare_claims(&keys, members.len()));
+                spare.extend(blocks.map(|key| (domain.clone(), key.to_owned())));
+                (found, ground.weak(|said| local.membership.lacks_witnesses(&said.claim)))
             };
             let Some((found, not_firm)) = self.crashed.look(&domain, root(local, &domain), look) else {
                 continue;
@@ -125,14 +132,10 @@ impl Looks {
             weak.extend(not_firm.into_iter().map(|said| (domain.clone(), said)));
             unused.extend(found.into_iter().map(|(key, said)| ((domain.clone(), key), said)));
         }
-        let due = self.idle.due(unused.keys(), Instant::now());
+        let mut due = self.idle.due(unused.keys(), Instant::now());
+        due.retain(|held| !spare.contains(held) || self.idle.0[held].elapsed() >= PORT_BLOCK_REST);
         // An absent member blocks the release, and until this host gives an address up it can reuse it.
-        if local
-            .membership
-            .members()
-            .iter()
-            .any(|member| member.liveness != Liveness::Live)
-        {
+        if members.iter().any(|member| member.liveness != Liveness::Live) {
             return Ok(weak);
         }
         for held in due.into_iter().take(AT_ONCE) {

@@ -15,6 +15,8 @@ use crate::reconcile::wire::{self, CONNECTIONS_PAGE, Request, Response};
 
 /// How long a host may take for one page. The guest has no network meanwhile.
 const CALL_MAX: Duration = Duration::from_secs(1);
+/// The same once the previous host has answered. No other host has the state that follows, so it is worth a longer pause.
+const ANSWERED_CALL_MAX: Duration = Duration::from_secs(5);
 /// More than the conntrack tables hold.
 const PAGES_MAX: usize = 32;
 
@@ -83,7 +85,7 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
     if let Some((host, (_, blocks))) = translator.zip(view.edge.blocks.get(name))
         && let Ok(Response::Closed(closed)) = local
             .waiter
-            .call(host, Request::Closed(blocks.0.clone()), CALL_MAX)
+            .call(host, Request::Closed(blocks.0.clone()), ANSWERED_CALL_MAX)
             .await
         && let Err(error) = local
             .waiter
@@ -125,7 +127,8 @@ async fn fetch(
             prefixes: prefixes.to_vec(),
             after: all.last().copied(),
         };
-        let answer = local.waiter.call(host, request, CALL_MAX).await;
+        let limit = if all.is_empty() { CALL_MAX } else { ANSWERED_CALL_MAX };
+        let answer = local.waiter.call(host, request, limit).await;
         let answer = answer.inspect_err(|error| tracing::warn!(%domain, %host, %error, "cannot fetch connections"));
         let Response::Connections(page) = answer.ok()? else {
             return None;
@@ -148,7 +151,7 @@ async fn translations(local: &LocalEndpoints, host: NodeId, domain: &Label, seen
             prefixes: prefixes(seen),
             after,
         };
-        let Response::Translations(page) = local.waiter.call(host, request, CALL_MAX).await? else {
+        let Response::Translations(page) = local.waiter.call(host, request, ANSWERED_CALL_MAX).await? else {
             break;
         };
         after = page.get(wire::TRANSLATIONS_PAGE - 1).copied();
@@ -174,7 +177,7 @@ async fn step_flows(local: &LocalEndpoints, host: NodeId, domain: &Label, seen: 
             prefixes: prefixes(seen),
             after,
         };
-        let Response::StepFlows(page) = local.waiter.call(host, request, CALL_MAX).await? else {
+        let Response::StepFlows(page) = local.waiter.call(host, request, ANSWERED_CALL_MAX).await? else {
             return Ok(());
         };
         after = page.get(wire::STEP_FLOWS_PAGE - 1).copied().map(Box::new);

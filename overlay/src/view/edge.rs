@@ -97,6 +97,23 @@ impl SeenEdge {
     pub fn all_blocks(&self) -> impl Iterator<Item = &PortBlock> {
         self.blocks.values().flat_map(|(_, blocks)| &blocks.0)
     }
+
+    /// Of a host's unused claims, the port blocks that it may keep for a while: at most its share of each address's free blocks,
+    /// so that the other hosts still find some.
+    #[must_use]
+    pub fn spare_claims<'a>(&self, unused: &[&'a str], hosts: usize) -> Vec<&'a str> {
+        let mut spare = Vec::new();
+        for SeenGateway { spec, .. } in self.gateways.values() {
+            for address in spec.snat_addresses.iter() {
+                let listed = self.all_blocks().filter(|it| it.address == *address).count();
+                let free = usize::from(blocks_per_address(spec)).saturating_sub(listed);
+                let prefix = format!("ports:{address}:");
+                let own = unused.iter().filter(|key| key.starts_with(&prefix));
+                spare.extend(own.take(free / hosts.max(1)));
+            }
+        }
+        spare
+    }
 }
 
 impl PortBlock {
@@ -111,7 +128,7 @@ impl PortBlock {
             .collect();
         let (size, start) = (gateway.block_size(), (hash >> 16) % addresses.len().max(1));
         addresses.rotate_left(start);
-        let count = usize::from((u16::MAX - FIRST_PORT + 1) / size);
+        let count = usize::from(blocks_per_address(gateway));
         addresses.into_iter().flat_map(move |address| {
             (0..count).map(move |step| Self {
                 address,
@@ -184,6 +201,10 @@ impl Content for Drained {
     }
 }
 
+fn blocks_per_address(gateway: &GatewaySpec) -> u16 {
+    (u16::MAX - FIRST_PORT + 1) / gateway.block_size()
+}
+
 /// The gateways that lose an external address to an older one.
 pub(super) fn conflicts(intents: &[&Intent]) -> BTreeMap<(DomainName, Label), ExternalOwner> {
     let gateway = |intent: &&Intent| match (&intent.scope, Kind::of_key(&intent.key)?) {
@@ -204,4 +225,32 @@ pub(super) fn conflicts(intents: &[&Intent]) -> BTreeMap<(DomainName, Label), Ex
         }
     }
     conflicts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_keeps_at_most_its_share_of_the_free_blocks() {
+        let text = "{kind: Gateway, domain: red, name: out, spec: {router: core, mode: nat, nodes: [a], interface: ext0, \
+                    nextHops: [203.0.113.1], snatAddresses: [203.0.113.10], portBlockSize: 8064}}";
+        let object = crate::manifest::parse("test", text).unwrap().remove(0).object;
+        let Spec::Gateway(spec) = object.spec else { panic!() };
+        let blocks = Vec::from_iter(PortBlock::candidates(&spec, &object.name, true));
+        let (mut edge, rank) = (SeenEdge::default(), (Stamp::default(), NodeId::of_key(&[1; 32])));
+        let gateway = SeenGateway {
+            spec,
+            nodes: Vec::new(),
+            conflict: None,
+        };
+        edge.gateways.insert((rank.0, object.name.clone()), gateway);
+        edge.blocks
+            .insert(object.name, (rank, PortBlocks(blocks[..2].to_vec())));
+        let keys = Vec::from_iter(blocks[2..6].iter().map(PortBlock::claim_key));
+        let unused = Vec::from_iter(keys.iter().map(String::as_str).chain(["lan/10.0.0.7"]));
+        for (hosts, kept) in [(1, 4), (2, 3), (6, 1), (7, 0)] {
+            assert_eq!(edge.spare_claims(&unused, hosts), unused[..kept], "{hosts} hosts");
+        }
+    }
 }

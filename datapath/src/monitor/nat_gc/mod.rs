@@ -154,9 +154,17 @@ impl NatTables {
     /// Removes the translations of expired connections. With `rebalance`, also ends those whose backend or external address is
     /// gone: a UDP flow gets another translation, and a TCP connection is reset.
     pub fn sweep(&self, rebalance: bool) -> Result<PortUse, Error> {
+        Sweep::new(self, rebalance.then(|| self.recent_edges()), true).run()
+    }
+
+    /// Only ends outdated translations. That needs no conntrack lookup for the others, so it is several times faster.
+    pub fn rebalance(&self) -> Result<(), Error> {
+        Sweep::new(self, Some(self.recent_edges()), false).run().map(drop)
+    }
+
+    fn recent_edges(&self) -> [Edges; 2] {
         let older = lock(&self.history)[0].clone();
-        let edges = [older, self.edges.current()];
-        Sweep::new(self, rebalance.then_some(edges)).run()
+        [older, self.edges.current()]
     }
 }
 

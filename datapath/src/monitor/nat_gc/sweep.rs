@@ -36,6 +36,8 @@ pub(super) struct Sweep<'a> {
     tables: &'a NatTables,
     /// The older and the current edges; `None` while some domain is not applied.
     edges: Option<[Edges; 2]>,
+    /// Whether it also removes expired translations and measures the use of ports.
+    full: bool,
     targets: HashMap<u32, Rc<[Targets; 2]>>,
     ports: Option<BTreeMap<u32, PortId>>,
     started: u32,
@@ -43,10 +45,11 @@ pub(super) struct Sweep<'a> {
 }
 
 impl<'a> Sweep<'a> {
-    pub(super) fn new(tables: &'a NatTables, edges: Option<[Edges; 2]>) -> Self {
+    pub(super) fn new(tables: &'a NatTables, edges: Option<[Edges; 2]>, full: bool) -> Self {
         Self {
             tables,
             edges,
+            full,
             targets: HashMap::new(),
             ports: None,
             started: seconds(),
@@ -90,7 +93,7 @@ impl<'a> Sweep<'a> {
                     || elapsed(entry.created, self.started) > 0 && !targets.iter().any(|it| it.support(&key, &entry)))
         });
         let snat = forward && entry.flags & TRANSLATION_SNAT != 0;
-        if !permanent && !snat && ended.is_none() {
+        if ended.is_none() && !(self.full && (permanent || snat)) {
             return Ok(());
         }
         let Some(state) = self.state(&connection_of(&key, &entry), permanent)? else {
