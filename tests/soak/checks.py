@@ -1,6 +1,7 @@
 """The verdicts. Each check yields a title and its problems, and passes if there are none."""
 
 from collections import Counter, defaultdict
+from itertools import pairwise
 from statistics import mean
 
 from .recorder import RETRANSMISSION_COUNTERS
@@ -11,7 +12,9 @@ ENDPOINT_GONE = {"unknown_port", "unknown_destination", "unknown_neighbour", "no
 ENDPOINT_GONE |= {"stale_connection", "device_transmit", "service_refused", "service_busy"}
 # See datapath/DROPS.md.
 PERMITTED_DROPS = {
-    "replace_backend": ENDPOINT_GONE | {"unrelated"},
+    # A backend that is removed may still answer its last health check.
+    "scale": {"router_port"},
+    "replace_backend": ENDPOINT_GONE | {"unrelated", "router_port"},
     "move_floating_ip": {"stale_connection", "no_translation", "gateway_source", "unrelated", "policy"},
     # The RARP announcement is not IP, so default deny drops it.
     "migrate": ENDPOINT_GONE | {"standby", "no_translation", "policy", "ether_type", "router_port"},
@@ -20,6 +23,10 @@ PERMITTED_DROPS = {
     "power_off": ENDPOINT_GONE | {"no_route", "unrelated", "probe_unexpected"},
     "power_on": {"unknown_port", "unknown_vni", "unknown_vtep", "no_program", "device_transmit", "probe_unexpected"},
 }
+# Silent ends of the connections that these events break are prompted for up to a minute, and their answers are dropped.
+BREAKING_EVENTS = {"replace_backend", "move_floating_ip", "power_off"}
+AFTERMATH_SECONDS = 60
+AFTERMATH_DROPS = {"stale_connection", "unrelated"}
 # A migrating guest is paused. Connections to a deleted backend or a moved floating IP time out until they are reset.
 PERMITTED_RETRANSMISSIONS = {
     "migrate": set(RETRANSMISSION_COUNTERS),
@@ -77,11 +84,16 @@ def results(recorder, titles):
 
 def counters(recorder):
     retransmissions, drops = [], []
-    for phase in recorder.phases[1:]:
+    aftermath_end = 0
+    for previous, phase in pairwise(recorder.phases):
+        if previous.event in BREAKING_EVENTS:
+            aftermath_end = phase.started + AFTERMATH_SECONDS
         permitted = PERMITTED_RETRANSMISSIONS.get(phase.event, set())
         counts = phase.retransmissions.items()
         retransmissions += [(phase, " ".join(key), count) for key, count in counts if key[1] not in permitted]
         permitted = BACKGROUND_DROPS | PERMITTED_DROPS.get(phase.event, set())
+        if phase.started < aftermath_end:
+            permitted |= AFTERMATH_DROPS
         drops += [(phase, " ".join(key), count) for key, count in phase.drops.items() if key[0] not in permitted]
     yield "planned changes cause no TCP retransmission timeout", by_event(recorder, retransmissions)
     yield "every drop is explained by its event", by_event(recorder, drops)

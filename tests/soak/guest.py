@@ -89,6 +89,7 @@ class Guest(Machine):
         self.host = destination
         for host in lab.HOSTS:
             await lab.eventually(f"{host} sees {self.name} on {destination}", lambda host=host: self.is_seen_by(host))
+        await lab.concurrently(lab.fabricctl(host, "status --wait") for host in lab.HOSTS)
         known = time.monotonic()
         await self.delete_tap(source)
         await self.endpoint_command(source, "detach")
