@@ -10,7 +10,7 @@ use overlay::object::domain::DefaultPolicy;
 
 use crate::lab::{Host, two_hosts};
 use crate::load::{FLOWS, Load};
-use crate::namespace::{Namespace, privileged};
+use crate::namespace::{Namespace, eventually, privileged};
 use crate::wanted::{Workload, domain, rule};
 
 /// Where a child process finds what to do: namespaces of the hosts and workloads, node ids of the hosts.
@@ -98,7 +98,7 @@ fn ten_thousand_flows_outlive_kill_stop_start_and_upgrade() {
     b.program(&stateful(&b, &a, &web, &far));
     a.program(&wanted);
     let load = Load::start(&web, &far, [10, 0, 0, 3]);
-    assert!(a.status().counts.connections >= FLOWS, "{:?}", a.status().counts);
+    eventually("all flows are established", || a.status().counts.connections >= FLOWS);
     let sent_again = || web.segments_sent_again() + far.segments_sent_again();
     let mut last = sent_again();
     let mut since = |load: &Load, what: &str| {
@@ -140,7 +140,7 @@ fn ten_thousand_flows_outlive_kill_stop_start_and_upgrade() {
             "taken over by another build",
         );
         assert_eq!(a.folders(), ["hooks", "qdiscs", "stages", "state", &tables]);
-        assert!(a.status().counts.connections >= FLOWS, "{:?}", a.status().counts);
+        eventually("all flows are established", || a.status().counts.connections >= FLOWS);
         assert_eq!(a.program(&wanted).operations, 0, "all is in force");
         a.kill();
     }

@@ -103,7 +103,12 @@ fn open_vswitch(way: Way) {
     if !privileged() {
         return;
     }
-    let mixed = Mixed::new(way, |b, port| Some(OpenVSwitch::joined(b, way, port)));
+    let mixed = Mixed::new(way, |b, port| {
+        // A link change while it runs can flush its tunnel neighbours, and it drops packets while it resolves them.
+        b.offload(port, &OFF);
+        b.offload(UNDERLAY, &OFF);
+        Some(OpenVSwitch::joined(b, way, port))
+    });
     // It reads packets as they are on its interfaces: checksums unfinished, if whoever sends leaves them to the device.
     mixed.far.offload(INTERFACE, &WHOLE);
     mixed.a.namespace.offload(UNDERLAY, &WHOLE);
