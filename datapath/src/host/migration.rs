@@ -4,9 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 
 use datapath_common::connection::{State, elapsed};
-use datapath_common::nat::{
-    TIME_WAIT_LENGTH, TRANSLATION_DEAD, TRANSLATION_INBOUND, TRANSLATION_REPLY, TcpMark, TimeWaitKey, Translation,
-};
+use datapath_common::nat::{TIME_WAIT_LENGTH, TRANSLATION_DEAD, TRANSLATION_REPLY, TcpMark, TimeWaitKey, Translation};
 use datapath_common::step::{StepFlow, StepKey};
 use datapath_common::{Capacity, Connection, ConnectionKey, ESTABLISHED_DOMAIN, LIMIT_REMOTE};
 use ipnet::IpNet;
@@ -21,7 +19,7 @@ use crate::bpf::maps::Maps;
 use crate::error::Error;
 use crate::lower::flag;
 use crate::monitor::conntrack_gc::{is_over, milliseconds, said, seconds};
-use crate::monitor::nat_gc::{TCP, connection_of};
+use crate::monitor::nat_gc::{IMPORTED_VNI, TCP, connection_of, workload_of};
 use crate::table::ids::Name;
 use crate::table::tables::{address, ip};
 
@@ -94,14 +92,9 @@ impl Datapath {
             .chain(maps.translations.read_all()?);
         let all: HashMap<_, _> = all.filter(|(_, entry)| Some(entry.domain) == domain).collect();
         let own = all.iter().filter(|(key, entry)| {
-            let workload = if entry.flags & TRANSLATION_INBOUND != 0 {
-                entry.opposite.source
-            } else {
-                key.source
-            };
             entry.flags & TRANSLATION_REPLY == 0
                 && (entry.opposite.domain != 0 || key.protocol == TCP)
-                && covers(prefixes, workload)
+                && covers(prefixes, workload_of(key, entry))
                 && all.get(&entry.opposite).is_some_and(|it| it.opposite == **key)
         });
         Ok(own
@@ -229,7 +222,7 @@ impl Datapath {
                 opposite: reply,
                 real_ports: it.real_ports,
                 domain,
-                vni: 0,
+                vni: IMPORTED_VNI,
                 flags: it.flags,
                 created,
             };

@@ -9,7 +9,7 @@ use datapath_common::{Address, HERE, StationKey};
 use ipnet::IpNet;
 use membership::id::NodeId;
 use overlay::forwarding::edge::{Edge, Gateway, Member};
-use overlay::forwarding::{Forwarding, Place};
+use overlay::forwarding::{Forwarding, Place, Route, Router};
 use overlay::name::NetworkName;
 use overlay::object::gateway::GatewayMode;
 use overlay::object::load_balancer::Affinity;
@@ -31,6 +31,8 @@ pub(crate) struct LocalEdge {
     peers: BTreeMap<NodeId, u32>,
     /// VNI and router MAC.
     pub(crate) segments: BTreeMap<NetworkName, (u32, [u8; 6])>,
+    /// The routers that have static routes to next hops.
+    routers: Vec<Router>,
 }
 
 impl LocalEdge {
@@ -41,7 +43,9 @@ impl LocalEdge {
                 (it.vni.get(), wanted.routers.get(it.router.as_ref()?)?.mac.octets()),
             ))
         });
+        let has_next_hops = |router: &&Router| router.routes.values().any(|it| matches!(it, Route::Via(_)));
         Self {
+            routers: wanted.routers.values().filter(has_next_hops).cloned().collect(),
             edge: wanted.edge.clone(),
             numbers: numbers.clone(),
             peers: tunnels.hosts.clone(),
@@ -79,6 +83,17 @@ impl LocalEdge {
             self.edge
                 .gateway_of(&it.network)
                 .is_some_and(|(_, it)| it.spec.mode == GatewayMode::Host)
+        })
+    }
+
+    /// Whether a router sends an address to a next hop. The next hop's host then translates for that address.
+    pub(crate) fn is_behind_next_hop(&self, address: IpAddr) -> bool {
+        self.routers.iter().any(|router| {
+            let matching = router.routes.iter().filter(|(prefix, _)| prefix.contains(&address));
+            matches!(
+                matching.max_by_key(|(prefix, _)| prefix.prefix_len()),
+                Some((_, Route::Via(_)))
+            )
         })
     }
 

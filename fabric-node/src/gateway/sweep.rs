@@ -14,45 +14,82 @@ use crate::endpoint::local::LocalEndpoints;
 const TICK: Duration = Duration::from_millis(500);
 /// The least time between full sweeps.
 const REST: Duration = Duration::from_secs(2);
-/// Sweeps take at most this fraction of a core: the full ones, and those after a gateway or load balancer has changed.
+/// Full sweeps take at most this fraction of a core.
 const SHARE: u32 = 20;
-const SHARE_AFTER_CHANGES: u32 = 4;
 /// A sweep spares the translations of the current second, so a change needs sweeps for a whole second.
 const SWEEPS_PER_CHANGE: u8 = 3;
 
 pub(super) async fn run(local: &LocalEndpoints, tables: Arc<NatTables>, measured: watch::Sender<PortUse>) {
-    let (reconcile, now) = (&local.waiter.reconcile, Instant::now());
-    let (mut next_sweep, mut next_rebalance, mut lingering, mut owed) = (now + REST, now, now, 0);
+    let (changes, changed) = watch::channel(None);
+    tokio::select! {
+        () = record_changes(&tables, changes) => {}
+        () = sweep_after_changes(local, &tables, changed.clone()) => {}
+        () = sweep_periodically(local, &tables, changed, measured) => {}
+    }
+}
+
+/// Publishes the time at which a gateway or load balancer last changed.
+async fn record_changes(tables: &NatTables, changes: watch::Sender<Option<Instant>>) {
     loop {
         sleep(TICK).await;
-        let (tables, started) = (tables.clone(), Instant::now());
         if tables.tick() {
-            (owed, lingering) = (SWEEPS_PER_CHANGE, started + NAT_LINGER);
+            changes.send_replace(Some(Instant::now()));
         }
-        let has_edges = || {
-            reconcile
-                .directory
-                .read()
-                .domains
-                .values()
-                .any(|it| !it.edge.is_empty())
-        };
-        // After a restart, a domain's gateways and load balancers are unknown until it is applied.
-        let applied = reconcile.force().borrow().unapplied.is_empty();
-        if started >= next_sweep && (started < lingering || has_edges()) {
-            match spawn_blocking(move || tables.sweep(applied)).await {
-                Ok(Ok(used)) => drop(measured.send_replace(used)),
-                Ok(Err(error)) => tracing::warn!(%error, "cannot remove expired translations"),
-                Err(_) => return,
-            }
-            next_sweep = Instant::now() + REST.max(started.elapsed() * SHARE);
-        } else if owed > 0 && applied && started >= next_rebalance {
+    }
+}
+
+/// Ends outdated translations without waiting for a full sweep, which takes seconds when the tables are large.
+async fn sweep_after_changes(
+    local: &LocalEndpoints,
+    tables: &Arc<NatTables>,
+    mut changed: watch::Receiver<Option<Instant>>,
+) {
+    let mut owed = 0;
+    loop {
+        if owed == 0 || changed.has_changed().unwrap_or(true) {
+            let Ok(()) = changed.changed().await else { return };
+            owed = SWEEPS_PER_CHANGE;
+        }
+        let (tables, started) = (tables.clone(), Instant::now());
+        if is_applied(local) {
             match spawn_blocking(move || tables.rebalance()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::warn!(%error, "cannot end outdated translations"),
                 Err(_) => return,
             }
-            (next_rebalance, owed) = (Instant::now() + started.elapsed() * SHARE_AFTER_CHANGES, owed - 1);
+            owed -= 1;
         }
+        // Continuous changes take at most half of a core.
+        sleep(TICK.max(started.elapsed())).await;
     }
+}
+
+async fn sweep_periodically(
+    local: &LocalEndpoints,
+    tables: &Arc<NatTables>,
+    changed: watch::Receiver<Option<Instant>>,
+    measured: watch::Sender<PortUse>,
+) {
+    let has_edges = || {
+        let content = local.waiter.reconcile.directory.read();
+        content.domains.values().any(|it| !it.edge.is_empty())
+    };
+    let mut pause = REST;
+    loop {
+        sleep(pause).await;
+        let (tables, started, applied) = (tables.clone(), Instant::now(), is_applied(local));
+        if changed.borrow().is_some_and(|at| at.elapsed() < NAT_LINGER) || has_edges() {
+            match spawn_blocking(move || tables.sweep(applied)).await {
+                Ok(Ok(used)) => drop(measured.send_replace(used)),
+                Ok(Err(error)) => tracing::warn!(%error, "cannot remove expired translations"),
+                Err(_) => return,
+            }
+        }
+        pause = REST.max(started.elapsed() * SHARE);
+    }
+}
+
+/// After a restart, a domain's gateways and load balancers are unknown until it is applied.
+fn is_applied(local: &LocalEndpoints) -> bool {
+    local.waiter.reconcile.force().borrow().unapplied.is_empty()
 }

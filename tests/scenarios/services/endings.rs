@@ -1,11 +1,15 @@
 //! When a backend, an address or a host changes, each connection follows or is reset, even if it is silent.
 
+use std::net::IpAddr;
+use std::process::Command;
+
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
-use fabric_tests::netns::output;
+use fabric_tests::fault::pins;
+use fabric_tests::netns::{output, run};
 use fabric_tests::sandbox::contains;
 use fabric_tests::scenario::{Step, step};
-use fabric_tests::tenant::object;
+use fabric_tests::tenant::{Nic, object};
 
 use super::connections::Connections;
 use super::site::{NICS, SELECTOR, SERVICE, Site};
@@ -22,6 +26,7 @@ pub(super) fn steps() -> Vec<Step<World>> {
             "translations_left_by_a_migration_do_not_disturb_later_traffic",
             leftovers,
         ),
+        step("translations_follow_the_last_endpoint_of_a_host", last_endpoint),
     ]
 }
 
@@ -74,7 +79,7 @@ fn floating(world: &World) -> Result<()> {
         udp(&first.netns, (REMOTE[0], PORT))?,
         udp(&first.netns, (REMOTE[1], PORT))?,
     ];
-    let leave_from = |sources: [std::net::IpAddr; 2]| {
+    let leave_from = |sources: [IpAddr; 2]| {
         flows.iter().zip(sources).try_for_each(|(flow, source)| {
             eventually("the UDP flow follows", || {
                 contains(&query(flow)?, &[&format!(" {source}")])
@@ -171,4 +176,48 @@ fn leftovers(world: &World) -> Result<()> {
         .and_then(|_| answered_by("/one "));
     world.lab.sh(&["start", "fab3"])?;
     outcome
+}
+
+fn last_endpoint(world: &World) -> Result<()> {
+    let site = Site::start(world, "alone", "geneve", &["fab2", "fab2", "fab3"])?;
+    let (backend, client) = (&site.vms[0], &site.vms[2]);
+    let balance_to = |nic: Nic| {
+        let backends = format!("addresses: [{}]", items(nic.addresses()));
+        site.tenant.apply(&[site.balancer(&backends, "")])
+    };
+    site.tenant.apply(&[site.gateway("mode: nat")])?;
+    let [mut inbound, mut outbound, mut internal] = <[Connections; 3]>::default();
+    balance_to(client.nic)?;
+    inbound.over(&site.inbound(client, site.public()), 2)?;
+    balance_to(backend.nic)?;
+    let to_service = site.path(&client.netns, client.nic.addresses(), backend, SERVICE.addresses());
+    internal.over(&to_service, 4)?;
+    outbound.over(&site.outbound(client, site.snat()), 4)?;
+
+    // The reset shows that the hosts have swept their translations since the detach.
+    client.endpoint("fab3", "detach")?;
+    inbound.are_reset()?;
+    client.relocate("fab3", "fab1")?;
+    outbound.exchange().context("SNAT after a detach")?;
+    backend.relocate("fab2", "fab3")?;
+    internal.exchange().context("a backend on the client's former host")?;
+
+    ensure!(has_translations(world, "fab1", site.snat()[1])?, "none were imported");
+    eventually("the former host removes the client's translations", || {
+        ensure!(!has_translations(world, "fab3", site.snat()[1])?, "some are left");
+        Ok(())
+    })?;
+    outbound.exchange().and(internal.exchange()).map(drop)
+}
+
+/// Whether a host's `TRANSLATIONS` map contains an address.
+fn has_translations(world: &World, host: &str, address: IpAddr) -> Result<bool> {
+    let map = pins(&world.lab, host)?.join("state/TRANSLATIONS");
+    let dump = run(Command::new("bpftool").args(["-j", "map", "dump", "pinned"]).arg(map))?;
+    let octets = match address {
+        IpAddr::V4(ipv4) => ipv4.octets().to_vec(),
+        IpAddr::V6(ipv6) => ipv6.octets().to_vec(),
+    };
+    let bytes = Vec::from_iter(octets.iter().map(|octet| format!("\"{octet:#04x}\"")));
+    Ok(String::from_utf8(dump.stdout)?.contains(&bytes.join(",")))
 }

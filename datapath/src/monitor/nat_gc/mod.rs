@@ -10,8 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aya::Ebpf;
-use datapath_common::nat::{BlockKey, Choice, PORTS_EXHAUSTED, StationChoice, TRANSLATION_REPLY, Translation};
-use datapath_common::{Connection, ConnectionKey};
+use datapath_common::nat::{
+    BlockKey, Choice, PORTS_EXHAUSTED, StationChoice, TRANSLATION_INBOUND, TRANSLATION_REPLY, Translation,
+};
+use datapath_common::{Address, Connection, ConnectionKey};
 use tokio::time::Instant;
 
 use self::sweep::Sweep;
@@ -24,6 +26,8 @@ use crate::lower::edge::LocalEdge;
 use crate::sys::bpf_syscall::Elements;
 
 pub(crate) const TCP: u32 = 6;
+/// The segment of a translation that was imported from another host.
+pub(crate) const IMPORTED_VNI: u32 = 0;
 /// How long sweeps must go on after the last gateway or load balancer is deleted, to reset its connections.
 pub const NAT_LINGER: Duration = Duration::from_secs(60);
 
@@ -152,7 +156,7 @@ impl NatTables {
     }
 
     /// Removes the translations of expired connections. With `rebalance`, also ends those whose backend or external address is
-    /// gone: a UDP flow gets another translation, and a TCP connection is reset.
+    /// gone: a UDP flow gets another translation, and a TCP connection is reset. Those of migrated endpoints are removed.
     pub fn sweep(&self, rebalance: bool) -> Result<PortUse, Error> {
         Sweep::new(self, rebalance.then(|| self.recent_edges()), true).run()
     }
@@ -180,6 +184,15 @@ pub(crate) fn connection_of(key: &ConnectionKey, entry: &Translation) -> Connect
         real
     } else {
         real.reversed()
+    }
+}
+
+/// The address of the workload on whose host a translation was made.
+pub(crate) fn workload_of(key: &ConnectionKey, entry: &Translation) -> Address {
+    if (entry.flags & TRANSLATION_INBOUND == 0) == (entry.flags & TRANSLATION_REPLY == 0) {
+        key.source
+    } else {
+        entry.opposite.source
     }
 }
 

@@ -14,7 +14,7 @@ use datapath_common::nat::{
 };
 
 use super::targets::Targets;
-use super::{Edges, NatTables, PortUse, TCP, connection_of};
+use super::{Edges, IMPORTED_VNI, NatTables, PortUse, TCP, connection_of, workload_of};
 use crate::bpf::service::PortId;
 use crate::error::Error;
 use crate::monitor::conntrack_gc::{is_over, milliseconds, seconds};
@@ -29,6 +29,8 @@ const TICKLE_TIME: Range<u32> = 5..60;
 /// Above what failed searches reach, `StationChoice::failures` counts the tickles of an outside client.
 const FIRST_TICKLE: u32 = SEARCH_FAILURES + 1;
 const LAST_TICKLE: u32 = FIRST_TICKLE + 3;
+/// The seconds for which imported translations wait for their endpoint to be attached here.
+const ARRIVAL_TIME: u32 = 15;
 
 type Map<V> = Elements<ConnectionKey, V>;
 
@@ -86,8 +88,18 @@ impl<'a> Sweep<'a> {
     fn visit(&mut self, map: &Map<Translation>, key: ConnectionKey, entry: Translation) -> Result<(), Error> {
         let permanent = std::ptr::eq(map, &self.tables.translations);
         let forward = entry.flags & (TRANSLATION_REPLY | TRANSLATION_ORPHAN) == 0;
+        let (targets, workload) = (self.targets(entry.domain), workload_of(&key, &entry));
+        if let Some([older, newer]) = targets.as_deref()
+            && (older.remote.contains(&workload) || newer.remote.contains(&workload))
+        {
+            // The endpoint is moving or has moved. Its former host forwards packets until the gateway node knows, and after that
+            // would misdirect new connections with the same ports.
+            let arriving = entry.vni == IMPORTED_VNI && elapsed(entry.created, self.started) < ARRIVAL_TIME;
+            let left = !arriving && older.remote.contains(&workload) && newer.remote.contains(&workload);
+            return if left { remove(map, key, entry) } else { Ok(()) };
+        }
         // A connection that is newer than the edges may refer to something that they lack.
-        let ended = self.targets(entry.domain).filter(|targets| {
+        let ended = targets.filter(|targets| {
             forward
                 && (entry.flags & TRANSLATION_DEAD != 0
                     || elapsed(entry.created, self.started) > 0 && !targets.iter().any(|it| it.support(&key, &entry)))

@@ -30,6 +30,10 @@ pub(super) struct Targets {
     tables: Tables,
     pools: Pools,
     masquerades: bool,
+    /// The domain has an edge but no segment on this host, so `tables` lacks its addresses.
+    idle: bool,
+    /// The addresses for which another host translates.
+    pub(super) remote: HashSet<Address>,
     pub(super) workloads: HashMap<Address, Workload>,
     stations: HashSet<StationKey>,
 }
@@ -41,6 +45,8 @@ impl Targets {
             tables,
             pools,
             masquerades: local.masquerades(),
+            idle: local.segments.is_empty() && !local.edge.is_empty(),
+            remote: remote_addresses(local),
             ..Self::default()
         };
         for (name, member) in local
@@ -74,7 +80,10 @@ impl Targets {
             _ => (entry.opposite.source, key.destination),
         };
         let (is, workload) = (|flag| entry.flags & flag != 0, self.workloads.get(&inner));
-        if is(TRANSLATION_SERVICE) && is(TRANSLATION_TFTP) {
+        if self.idle && !(is(TRANSLATION_INBOUND) && is(TRANSLATION_SERVICE)) {
+            // The host's last endpoint is detached. Its next host will import its translations.
+            true
+        } else if is(TRANSLATION_SERVICE) && is(TRANSLATION_TFTP) {
             self.workloads.contains_key(&entry.opposite.source)
         } else if is(TRANSLATION_SERVICE) {
             self.serve(key, entry.opposite.source)
@@ -128,4 +137,19 @@ impl Targets {
     fn external(&self, external: Address) -> Option<&External> {
         self.tables.externals.get(&routes::key(&ip(external).into()))
     }
+}
+
+fn remote_addresses(local: &LocalEdge) -> HashSet<Address> {
+    let addresses = |here: bool| {
+        let members = local.edge.members.iter();
+        members
+            .filter(move |(name, _)| local.numbers.endpoints.contains_key(*name) == here)
+            .flat_map(|(_, member)| member.addresses.iter().copied())
+    };
+    // Endpoints on several hosts may share an address.
+    let own: HashSet<_> = addresses(true).collect();
+    addresses(false)
+        .filter(|it| !own.contains(it) && !local.is_behind_next_hop(*it))
+        .map(address)
+        .collect()
 }
