@@ -13,7 +13,7 @@ usage() {
     cat <<'USAGE'
 usage: lab.sh [--id LAB] COMMAND
   up [--hosts 3] [--underlay ipv4|ipv6|routed|cable] [--cluster-version N] [--empty]
-                                          install what is missing, build, make hosts fab1…, show the demo;
+                                          install what is missing, build, make 2 to 50 hosts fab1…, show the demo;
                                           without options, also a gateway, a load balancer and a chain; --empty: no demo
   vm                                      boot a QEMU guest with DHCP and DNS, and live-migrate it during a download;
                                           uses the lab if it is up, otherwise a temporary one
@@ -30,7 +30,8 @@ usage: lab.sh [--id LAB] COMMAND
   heal                                    end cut and loss
   list [-o json]                          hosts and workloads
   down                                    remove all this lab made
-Environment: FABRIC_BIN=DIR uses built binaries; FABRIC_LOG sets the daemons' log level; FABRIC_KEEP=1 keeps a failed lab.
+Environment: FABRIC_BIN=DIR uses built binaries; FABRIC_LOG sets the daemons' log level; FABRIC_KEEP=1 keeps a failed lab;
+FABRIC_TMPFS=1 keeps the hosts' files in memory even where /run is on a disk.
 Each host's files: /run/fabric-lab/LAB/HOST/log, and config.toml (fabric-node needs --config with it, also under exec)
 USAGE
 }
@@ -118,6 +119,7 @@ make_lab() {
     mkdir -p "$STATE_ROOT"
     mkdir -m 0700 "$(state)"
     trap after_up EXIT
+    [[ -z ${FABRIC_TMPFS:-} ]] || mount -t tmpfs -o mode=0700 tmpfs "$(state)"
     printf '%s\n' "$underlay" >"$(state)/underlay"
     build >"$(state)/bin"
     say "making $count hosts on an $underlay underlay"
@@ -141,6 +143,7 @@ lab_down() {
     while read -r host; do
         unmount_bpffs "$host"
     done < <(hosts)
+    ! mountpoint -q "$(state)" || umount --lazy "$(state)"
     rm -rf --one-file-system "$(state)"
     rmdir --ignore-fail-on-non-empty "$STATE_ROOT"
 }

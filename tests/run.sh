@@ -49,7 +49,8 @@ select_stages() {
         suites[$name]=$flag
     done < <(list_suites)
     ((${#suites[@]})) || die "cargo lists no test suite"
-    all+=(kernels ansible scenarios soak demo console clippy ${FABRIC_LONG:+openapi libvirt runtimes nics guests})
+    # The soak test has deadlines, so it follows the stages that run in the background.
+    all+=(kernels ansible scenarios demo console clippy soak ${FABRIC_LONG:+openapi libvirt runtimes nics guests})
     selected=()
     for name in "${all[@]}"; do
         if [[ -z $1 || $1 == "$name" || $1 == "${name%/*}" ]] || { [[ $1 == lint ]] && is_lint "$name"; }; then

@@ -16,21 +16,22 @@ PERMITTED_DROPS = {
     "scale": {"router_port"},
     "replace_backend": ENDPOINT_GONE | {"unrelated", "router_port"},
     "move_floating_ip": {"stale_connection", "no_translation", "gateway_source", "unrelated", "policy"},
-    # The RARP announcement is not IP, so default deny drops it.
-    "migrate": ENDPOINT_GONE | {"standby", "no_translation", "policy", "ether_type", "router_port"},
+    # The RARP announcement is not IP, so default deny drops it. A host removes a domain's VNIs with its last endpoint.
+    "migrate": ENDPOINT_GONE | {"unknown_vni", "standby", "no_translation", "policy", "ether_type", "router_port"},
     "restart_daemons": {"router_port"},
     "run_containers": {"unknown_port", "wrong_vtep"},
     "power_off": ENDPOINT_GONE | {"no_route", "unrelated", "probe_unexpected"},
-    "power_on": {"unknown_port", "unknown_vni", "unknown_vtep", "no_program", "device_transmit", "probe_unexpected"},
+    "power_on": ENDPOINT_GONE | {"unknown_vni", "unknown_vtep", "no_program", "probe_unexpected"},
 }
 # Silent ends of the connections that these events break are prompted for up to a minute, and their answers are dropped.
 BREAKING_EVENTS = {"replace_backend", "move_floating_ip", "power_off"}
 AFTERMATH_SECONDS = 60
 AFTERMATH_DROPS = {"stale_connection", "unrelated"}
-# A migrating guest is paused. Connections to a deleted backend or a moved floating IP time out until they are reset.
+# A migrating guest is paused. Connections to a lost backend or a moved floating IP time out until they are reset.
 PERMITTED_RETRANSMISSIONS = {
     "migrate": set(RETRANSMISSION_COUNTERS),
     "power_off": set(RETRANSMISSION_COUNTERS),
+    "power_on": {"TcpExtTCPTimeouts"},
     "replace_backend": {"TcpExtTCPTimeouts"},
     "move_floating_ip": {"TcpExtTCPTimeouts"},
 }

@@ -29,7 +29,8 @@ class StepError(Exception):
 
 
 async def up():
-    os.environ["FABRIC_BIN"] = str(BINARIES)
+    # On a shared disk, one slow fsync would stall all four hosts at once.
+    os.environ.update(FABRIC_BIN=str(BINARIES), FABRIC_TMPFS="1")
     await lab_sh("up", "--hosts", len(HOSTS), "--empty")
     FILES.mkdir()
 

@@ -60,11 +60,12 @@ class Load:
             await self.burst(path)
 
     async def burst(self, path):
-        self.recorder.log(f"  burst on {path}")
+        started = time.monotonic()
         url = f"http://{path.url_host}/page#[1-{BURST_SIZE}]"
         parallel = ["-Z", "--parallel-immediate", "--parallel-max", BURST_SIZE]
         # At normal priority, a busy machine would spread the burst over seconds.
         results = await self.curl("burst", path, *parallel, url, niceness=-10)
+        self.recorder.log(f"  burst on {path} took {time.monotonic() - started:.1f} s")
         if results != BURST_SIZE:
             raise lab.StepError(f"curl reported {results} requests of a burst on {path}")
 
