@@ -127,32 +127,24 @@ impl Datapath {
         Ok(closed)
     }
 
-    /// Installs them, so that this host reuses their ports as carefully as the former one.
+    /// Installs them, so that this host reuses their ports as carefully as the former one. A newer local record stays.
     pub fn import_closed(&self, closed: &[ClosedConnection]) -> Result<(), Error> {
-        let now = milliseconds();
-        let entries = closed.iter().map(
-            |&ClosedConnection {
-                 age,
-                 addresses,
-                 ports,
-                 sequence,
-                 timestamp,
-             }| {
-                (
-                    TimeWaitKey { addresses, ports },
-                    TcpMark {
-                        time: now.wrapping_sub(age),
-                        sequence,
-                        timestamp,
-                    },
-                )
-            },
-        );
-        self.state
-            .maps
-            .time_wait
-            .put(&Vec::from_iter(entries))
-            .map_err(|stopped| stopped.error)
+        let (map, now, mut entries) = (&self.state.maps.time_wait, milliseconds(), Vec::new());
+        for it in closed {
+            let key = TimeWaitKey {
+                addresses: it.addresses,
+                ports: it.ports,
+            };
+            let fin = TcpMark {
+                time: now.wrapping_sub(it.age),
+                sequence: it.sequence,
+                timestamp: it.timestamp,
+            };
+            if map.get(&key)?.is_none_or(|local| elapsed(local.time, now) > it.age) {
+                entries.push((key, fin));
+            }
+        }
+        map.put(&entries).map_err(|stopped| stopped.error)
     }
 
     /// The steps' flow state of the endpoint with these addresses.

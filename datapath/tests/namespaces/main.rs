@@ -12,6 +12,7 @@ mod kills;
 mod lab;
 mod lifecycle;
 mod load;
+mod migration;
 mod namespace;
 mod probes;
 mod punts;
