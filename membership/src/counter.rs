@@ -1,15 +1,15 @@
-//! Named counters of everything that was refused, dropped or worth a look, shared by all tasks of a peer.
+//! Named counters of refusals, drops and other notable events, shared by all tasks of a peer.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $variant:ident => $name:literal,)*) => {
-        /// What is counted. Names are stable: they are shown and exported.
+        /// A counted event. The names are stable, because they are shown to users and exported.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(crate) enum Counter { $($(#[$doc])* $variant,)* }
 
         impl Counter {
-            /// All of them, in the order of their discriminants.
+            /// All counters, in discriminant order.
             pub(crate) const ALL: &[Self] = &[$(Self::$variant,)*];
 
             /// The stable name.
@@ -21,65 +21,65 @@ macro_rules! counters {
 }
 
 counters! {
-    /// A connection to the mesh came without a certificate.
+    /// Mesh connections without a client certificate.
     RefusedNoCertificate => "refused_no_certificate",
-    /// A certificate that no root of this cluster signed, or that is malformed or out of its time.
+    /// Certificates that are malformed, outside their validity period, or not signed by a root of this cluster.
     RefusedCertificate => "refused_certificate",
-    /// A certificate whose name is not its key's, or that is of another cluster though a root of ours signed it.
+    /// Certificates from a trusted root whose node ID does not match their key, or that name another cluster.
     RefusedIdentity => "refused_identity",
-    /// Another node than the one that was dialled answered.
+    /// Dials answered by a different node than expected.
     RefusedWrongPeer => "refused_wrong_peer",
-    /// A connection of a node that was removed from the cluster.
+    /// Connections from nodes that were removed from the cluster.
     RefusedRemoved => "refused_removed",
-    /// Peers that closed a connection because this node was removed from the cluster.
+    /// Connections that a peer closed because this node was removed from the cluster.
     RefusedAsRemoved => "refused_as_removed",
-    /// A connection with this node's own identity: its key was copied.
+    /// Connections with this node's own identity, which means that its key was copied.
     RefusedOwnIdentity => "refused_own_identity",
-    /// An application protocol that is not spoken here.
+    /// Connections with an unsupported application protocol.
     RefusedProtocol => "refused_protocol",
-    /// No common wire version.
+    /// Connections with no common wire version.
     RefusedWireVersion => "refused_wire_version",
-    /// The handshake or the first frame took too long.
+    /// Connections whose handshake or first frame timed out.
     RefusedTimeout => "refused_timeout",
-    /// More handshakes at once than are served.
+    /// Connections refused by a limit on concurrent handshakes, joins or connections.
     RefusedBusy => "refused_busy",
-    /// A join request with an unknown, used or expired token, or without proof of its key.
+    /// Join requests with an unknown, used or expired token, or without proof of key possession.
     RefusedJoin => "refused_join",
-    /// A peer refused this node's certificate.
+    /// Connections on which the peer refused this node's certificate.
     RefusedByPeer => "refused_by_peer",
-    /// Connections that were set up.
+    /// Connections established.
     LinksUp => "links_up",
-    /// Connections that were lost or closed.
+    /// Connections lost or closed.
     LinksDown => "links_down",
-    /// Second connections of a pair that were closed.
+    /// Duplicate connections to a peer that were closed.
     LinksDuplicate => "links_duplicate",
-    /// Dials that failed.
+    /// Failed connection attempts.
     DialsFailed => "dials_failed",
     /// Frames not sent because a peer's queue was full.
     FramesDropped => "frames_dropped",
     /// Connections closed because a peer broke the protocol or was too slow.
     LinksBroken => "links_broken",
-    /// Gossip messages replaced by later ones before they were sent or read.
+    /// Queued gossip messages displaced by newer ones.
     GossipDropped => "gossip_dropped",
-    /// Gossip messages of a peer that brings more than it may.
+    /// Gossip messages above a peer's rate limit.
     GossipFlood => "gossip_flood",
-    /// Gossip messages that were none.
+    /// Invalid gossip messages.
     GossipInvalid => "gossip_invalid",
-    /// Gossip of nodes that are no members, or muted.
+    /// Gossip messages from non-members or muted peers.
     GossipRefused => "gossip_refused",
-    /// Entries of gossip that were left out: of no member, or what a node does not say of itself.
+    /// Gossip entries dropped because they describe a non-member or contradict the node's own heartbeats.
     GossipUnbelieved => "gossip_unbelieved",
-    /// Times the gossip task ended and was started again.
+    /// Restarts of the gossip task.
     GossipRestarts => "gossip_restarts",
-    /// Calls of other nodes that were answered.
+    /// Incoming RPCs that were answered.
     CallsAnswered => "calls_answered",
-    /// Calls of other nodes that were refused or ran out of time.
+    /// Incoming RPCs that were refused or timed out.
     CallsFailed => "calls_failed",
-    /// Ticks of this node that came late.
+    /// Timer ticks of this node that ran late.
     TicksLate => "ticks_late",
 }
 
-/// One number per counter.
+/// The values of all counters.
 #[derive(Debug)]
 pub(crate) struct Counters(Vec<AtomicU64>);
 
@@ -90,26 +90,23 @@ impl Default for Counters {
 }
 
 impl Counters {
-    /// Counts one.
     pub(crate) fn add(&self, counter: Counter) {
         self.add_many(counter, 1);
     }
 
-    /// Counts `n`.
     pub(crate) fn add_many(&self, counter: Counter, n: u64) {
         if let Some(cell) = self.0.get(counter as usize) {
             cell.fetch_add(n, Ordering::Relaxed);
         }
     }
 
-    /// The number so far.
     pub(crate) fn value(&self, counter: Counter) -> u64 {
         self.0
             .get(counter as usize)
             .map_or(0, |cell| cell.load(Ordering::Relaxed))
     }
 
-    /// All of them with their names.
+    /// The name and value of every counter.
     pub(crate) fn all(&self) -> Vec<(&'static str, u64)> {
         Counter::ALL
             .iter()
@@ -124,7 +121,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn each_counter_has_a_cell_and_a_name_of_its_own() {
+    fn counters_have_distinct_cells_and_names() {
         let counters = Counters::default();
         for counter in Counter::ALL {
             counters.add(*counter);

@@ -1,7 +1,7 @@
-//! Membership: who belongs to the cluster, who is alive, and what all of them agree on.
+//! Cluster membership, failure detection, replication and consensus.
 //!
-//! Start at [`record`], then [`replica`], then [`sync`]; `ALGORITHM.md` tells why it converges. Then [`service`], the
-//! running peer, and below it `mesh`.
+//! Start at [`record`], then [`replica`], then [`sync`]; `ALGORITHM.md` explains why replicas converge. Then read
+//! [`service`], the running peer, and its transport, `mesh`.
 //!
 //! `deploy/guide/architecture.md` has the folder map.
 
@@ -24,7 +24,7 @@ pub mod sync;
 mod wallclock;
 pub mod wire;
 
-// Released paths.
+// Re-exports that keep the module paths of earlier releases.
 pub use self::consensus::claim;
 pub use self::consensus::decree;
 pub use self::join::renewal_schedule as renewal;

@@ -1,4 +1,4 @@
-//! The one place of this crate that reads a clock. Cores never call it: their shells hand the result in.
+//! The crate's only access to clocks. The I/O layer calls it and passes the time to the pure state machines.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -11,12 +11,12 @@ pub(crate) fn since_epoch() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// A point in time that never goes back, for waiting and for measuring. It follows the paused clock of tests.
+/// Monotonic time, for timeouts and measurements. It follows Tokio's paused clock in tests.
 pub(crate) fn monotonic() -> std::time::Instant {
     tokio::time::Instant::now().into_std()
 }
 
-/// The time since the machine was started, suspended or not.
+/// The time since boot, including time spent suspended.
 pub(crate) fn since_boot() -> Duration {
     let time = nix::time::clock_gettime(nix::time::ClockId::CLOCK_BOOTTIME);
     time.map_or(Duration::ZERO, Duration::from)

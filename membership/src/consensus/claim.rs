@@ -1,7 +1,8 @@
-//! Exclusive claims, witnessed by a quorum of anchors.
+//! Exclusive claims, acknowledged by a quorum of anchors.
 //!
-//! A claimant asks each anchor; an anchor acknowledges a key to the first that asks, persists that before it answers,
-//! and from then on refuses all others. What a key means (an address, a block of them) is the caller's affair.
+//! A claimant asks each anchor. An anchor grants a key to the first requester, persists the grant before replying, and
+//! refuses other requesters until the key is released. The caller defines what a key means, such as an address or
+//! block.
 
 use std::collections::BTreeSet;
 
@@ -12,12 +13,12 @@ use crate::record::keyring::Keyring;
 use crate::record::node::Anchors;
 use crate::record::signed::{self, Signer};
 
-/// An anchor's signed word that it gave the key to this holder and to nobody else.
+/// An anchor's signed statement that it granted a key exclusively to one holder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acknowledgement {
-    /// Who says so.
+    /// The signing anchor.
     pub anchor: NodeId,
-    /// The version of the list of anchors that it counts for.
+    /// The version of the anchor list that it applies to.
     pub list: u64,
     /// Ed25519 over (cluster id, scope, key, holder, list), 64 bytes.
     pub signature: Vec<u8>,
@@ -26,31 +27,31 @@ pub struct Acknowledgement {
 /// A key together with the proof that `holder` holds it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
-    /// Within which scope the key is exclusive.
+    /// The scope within which the key is exclusive.
     pub scope: Scope,
     /// The exclusive key, 1 to 200 bytes.
     pub key: Box<str>,
-    /// Who holds it.
+    /// The node that holds the key.
     pub holder: NodeId,
-    /// A majority of the anchors of one list.
+    /// The acknowledgements, which include a quorum of one anchor list.
     pub witnesses: Vec<Acknowledgement>,
 }
 
-/// What an anchor's ledger says to a request.
+/// An anchor's decision on a claim request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Granted {
-    /// The key was free and is the asker's from here on.
+    /// The key was free and is granted to the requester.
     First,
-    /// The asker had it already.
+    /// The requester already holds the key.
     Again,
-    /// This node has it, or may have it.
+    /// This other node holds the key, or may hold it.
     Held(NodeId),
-    /// The key is free, but the asker has as many as a node may have ([`HELD_MAX`]).
+    /// The key is free, but the requester already holds the maximum number of keys ([`HELD_MAX`]).
     TooMany,
 }
 
-/// An anchor's rule: the first that asks gets the key, for good. Where it is not known which of several nodes has it, none of
-/// them gets it before the others gave it back.
+/// Decides a claim request: the first requester gets the key. If `held` lists several possible holders, none of them
+/// gets it until the others have released it.
 #[must_use]
 pub fn grant(held: &BTreeSet<NodeId>, asks: NodeId) -> Granted {
     match held.iter().find(|holder| **holder != asks) {
@@ -60,12 +61,12 @@ pub fn grant(held: &BTreeSet<NodeId>, asks: NodeId) -> Granted {
     }
 }
 
-/// Keys that an anchor gives to one node: all addresses of a /16 are not one host's.
+/// Maximum keys that an anchor grants to one node, so that one host cannot take a whole /16.
 pub const HELD_MAX: usize = 50_000;
 
-/// Most acknowledgements of a claim: more anchors than that there are never.
+/// Maximum acknowledgements in a claim. It exceeds the number of anchors in any two lists.
 const WITNESSES_MAX: usize = 16;
-/// Lists by which a claim is firm: half of those that are remembered.
+/// How many of the newest anchor lists can make a claim firm: half of those retained.
 const RECENT: usize = 32;
 /// Longest key that can be claimed, in bytes.
 pub const KEY_MAX: usize = 200;
@@ -73,7 +74,7 @@ pub const KEY_MAX: usize = 200;
 const CONTEXT: &str = "fabric claim";
 
 impl Acknowledgement {
-    /// The anchor's word, to be signed only after its ledger was written.
+    /// Signs an acknowledgement. Call this only after the grant is persisted in the ledger.
     #[must_use]
     pub fn sign(signer: &dyn Signer, cluster: ClusterId, scope: &Scope, key: &str, holder: NodeId, list: u64) -> Self {
         let payload = payload(cluster, scope, key, holder, list);
@@ -93,7 +94,7 @@ impl Acknowledgement {
     }
 }
 
-/// Texts come with their lengths, so that no two claims have one payload.
+/// The signed payload. Strings are length-prefixed, so that different claims never encode alike.
 fn payload(cluster: ClusterId, scope: &Scope, key: &str, holder: NodeId, list: u64) -> Vec<u8> {
     let (class, scope) = match scope {
         Scope::System => (0, ""),
@@ -109,11 +110,12 @@ fn payload(cluster: ClusterId, scope: &Scope, key: &str, holder: NodeId, list: u
 }
 
 impl Claim {
-    /// Whether a majority of these anchors, or of an earlier list of them, gave the key to the holder, all of them for that
-    /// one list. Each list begins with what the one before witnessed; so no later one gives it to another node, and what
-    /// exists does not depend on who the anchors are at the moment. The word of a node that was removed from the cluster
-    /// does not count. Tells the latest list that proves it: where two have proofs, the one of the later list has the key, for
-    /// whoever was an anchor once can sign for that time still.
+    /// Verifies that a quorum of one anchor list, current or earlier, acknowledged the claim, and returns the version
+    /// of the newest such list. Acknowledgements from removed nodes do not count.
+    ///
+    /// Earlier lists count because each list inherits its predecessor's grants, so a claim does not depend on the
+    /// current anchors. If two nodes have proofs, the later list wins, since former anchors can still sign for their
+    /// old list.
     #[must_use]
     pub fn verify(&self, anchors: &Anchors, keyring: &Keyring, cluster: ClusterId) -> Option<u64> {
         if self.witnesses.len() > WITNESSES_MAX || !(1..=KEY_MAX).contains(&self.key.len()) {
@@ -121,7 +123,7 @@ impl Claim {
         }
         let words: Vec<&Acknowledgement> = self.witnesses.iter().collect();
         let proves = |list: &List<'_>| {
-            // Signatures take long to check: only those are that can decide.
+            // Signature checks are slow, so run them only if this list could reach a quorum.
             let of_list = |word: &&Acknowledgement| word.list == list.version && list.nodes.contains(&word.anchor);
             let is_signed =
                 |word: &&Acknowledgement| word.verify(keyring, cluster, &self.scope, &self.key, self.holder);
@@ -133,9 +135,9 @@ impl Claim {
         lists(anchors).find(proves).map(|list| list.version)
     }
 
-    /// Whether it still counts when any one of its witnesses is removed from the cluster, as far as that can be: so many of one
-    /// list gave their word, or all that there are. Does not look at signatures. What only old lists witnessed is not firm, for
-    /// they are forgotten some day.
+    /// Whether the proof would survive the removal of any one anchor, as far as possible: it has more than a quorum of
+    /// a recent list, or all current anchors. Old lists do not qualify, because they are eventually discarded.
+    /// Signatures are not checked.
     #[must_use]
     pub fn is_firm(&self, anchors: &Anchors) -> bool {
         let words: Vec<&Acknowledgement> = self.witnesses.iter().take(WITNESSES_MAX).collect();
@@ -145,8 +147,8 @@ impl Claim {
             .any(|list| list.given(&words).len() > list.majority)
     }
 
-    /// This claim with further words of the current anchors. Those that it had stay until the others make it firm: each may be
-    /// what still counts when an anchor is removed.
+    /// Returns this claim with `further` acknowledgements from the current anchors. Older acknowledgements are kept
+    /// until the new ones make the claim firm, since they may be needed after an anchor is removed.
     #[must_use]
     pub fn with(&self, anchors: &Anchors, further: Vec<Acknowledgement>) -> Self {
         let (mut witnesses, before): (Vec<_>, Vec<_>) = {
@@ -159,7 +161,7 @@ impl Claim {
             ..self.clone()
         };
         if !claim.is_firm(anchors) {
-            // Of earlier lists one is kept: that which proves the claim, and with the most to spare.
+            // Keep one earlier list: the one that proves the claim with the most acknowledgements.
             let words: Vec<&Acknowledgement> = before.iter().collect();
             let best = lists(anchors).skip(1).max_by_key(|list| {
                 let given = list.given(&words).len();
@@ -174,7 +176,7 @@ impl Claim {
     }
 }
 
-/// A list of anchors as claims are judged by it.
+/// A current or earlier anchor list, with its quorum size.
 struct List<'a> {
     version: u64,
     nodes: &'a [NodeId],
@@ -187,7 +189,7 @@ impl List<'_> {
     }
 }
 
-/// The current list and those before it, the latest first.
+/// The current and earlier anchor lists, newest first.
 fn lists(anchors: &Anchors) -> impl Iterator<Item = List<'_>> {
     let current = List {
         version: anchors.version,
@@ -202,7 +204,7 @@ fn lists(anchors: &Anchors) -> impl Iterator<Item = List<'_>> {
     std::iter::once(current).chain(earlier)
 }
 
-/// Who of these nodes gave their word for a list.
+/// The `nodes` that have an acknowledgement for list `version`.
 fn given(words: &[&Acknowledgement], version: u64, nodes: &[NodeId]) -> BTreeSet<NodeId> {
     let words = words.iter().filter(|word| word.list == version);
     let anchors = words.map(|word| word.anchor);
@@ -212,7 +214,7 @@ fn given(words: &[&Acknowledgement], version: u64, nodes: &[NodeId]) -> BTreeSet
 /// Why a claim was not granted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClaimError {
-    /// Somebody else holds the key; choose another one.
+    /// Another node holds the key; choose a different one.
     #[error("{key} is held by node {holder}")]
     Held {
         /// The key.
@@ -220,15 +222,15 @@ pub enum ClaimError {
         /// Its holder.
         holder: NodeId,
     },
-    /// Not a key: empty, or longer than [`KEY_MAX`] bytes.
+    /// The key is empty, or longer than [`KEY_MAX`] bytes.
     #[error("a key that is claimed has 1 to {KEY_MAX} bytes, not {0}")]
     Key(usize),
     /// Too few anchors answered in time.
     #[error("{answered} of {} anchors answered, {} are needed: {}; check that they run and can be reached", anchors.nodes.len(), anchors.majority(), list(anchors))]
     NoMajority {
-        /// How many did.
+        /// The number of anchors that answered.
         answered: usize,
-        /// The list that was asked.
+        /// The anchors that were asked.
         anchors: Anchors,
     },
 }
@@ -253,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_needs_distinct_words_of_a_majority_for_exactly_this() {
+    fn claim_needs_matching_acknowledgements_from_quorum() {
         let hosts: Vec<Host> = (1..=4).map(Host::new).collect();
         let mut keyring = Keyring::default();
         for host in &hosts {
@@ -271,13 +273,10 @@ mod tests {
         };
         let good = claim(vec![ack(&hosts[0], 2), ack(&hosts[1], 2)]);
         assert!(good.verify(&anchors, &keyring, cluster(1)).is_some());
-        assert!(
-            good.verify(&anchors, &keyring, cluster(2)).is_none(),
-            "of another cluster"
-        );
+        assert!(good.verify(&anchors, &keyring, cluster(2)).is_none(), "another cluster");
         assert!(
             good.verify(&anchors, &Keyring::default(), cluster(1)).is_none(),
-            "of unknown nodes"
+            "unknown signers"
         );
         for (claim, why) in [
             (claim(vec![ack(&hosts[0], 2)]), "one of three"),
@@ -288,7 +287,7 @@ mod tests {
             (claim(vec![ack(&hosts[0], 2), ack(&hosts[3], 2)]), "not an anchor"),
             (
                 claim(vec![ack(&hosts[0], 2), ack(&hosts[1], 1)]),
-                "the words of two lists",
+                "acknowledgements for different lists",
             ),
             (
                 claim(vec![ack(&hosts[0], 2), ack(&hosts[1], 3)]),
@@ -299,7 +298,7 @@ mod tests {
                     holder: hosts[2].id(),
                     ..good.clone()
                 },
-                "somebody else's",
+                "another holder",
             ),
             (
                 Claim {
@@ -318,12 +317,12 @@ mod tests {
         ] {
             assert_eq!(claim.verify(&anchors, &keyring, cluster(1)), None, "{why}");
         }
-        // The list became another one: what the one before witnessed counts, if those who did were not removed.
+        // After a list change, earlier acknowledgements stay valid unless their signers were removed.
         let nodes = anchors.nodes.clone();
         anchors = Anchors::of(5, vec![hosts[2].id(), hosts[3].id()]);
         assert!(
             good.verify(&anchors, &keyring, cluster(1)).is_none(),
-            "nobody says who was an anchor"
+            "the earlier list is unknown"
         );
         let earlier = |nodes: Vec<NodeId>| Earlier {
             version: 2,
@@ -335,17 +334,17 @@ mod tests {
         let later = claim(vec![ack(&hosts[0], 2), ack(&hosts[1], 3)]);
         assert!(
             later.verify(&anchors, &keyring, cluster(1)).is_none(),
-            "it was no anchor by then"
+            "the signer was not an anchor in that list"
         );
         anchors.earlier = vec![earlier(vec![nodes[0], nodes[2]])];
         assert!(
             good.verify(&anchors, &keyring, cluster(1)).is_none(),
-            "one of them was removed"
+            "one signer was removed"
         );
     }
 
     #[test]
-    fn what_outlives_any_one_witness_is_firm_and_is_not_given_up_for_less() {
+    fn claim_keeps_earlier_proof_until_firm() {
         let ids: Vec<NodeId> = (1..=4).map(|n| Host::new(n).id()).collect();
         let word = |anchor: usize, list| Acknowledgement {
             anchor: ids[anchor],
@@ -371,11 +370,11 @@ mod tests {
         );
         assert!(!two_words.is_firm(&three) && all.is_firm(&three));
         assert_eq!(two_words.with(&three, vec![word(2, 5)]), all);
-        // One of the three is an anchor no more, and stays a member: what they said outlives any one of them.
+        // One of the three stops being an anchor but stays a member. The old proof still survives any one removal.
         let mut two = of(6, &[0, 1]);
         two.earlier = vec![earlier(5, &[0, 1, 2], 2)];
         assert!(all.is_firm(&two) && !two_words.is_firm(&two));
-        // A bare majority of four beside two of three: whoever is removed, one of both counts.
+        // Three of four current anchors are only a bare quorum, so the earlier proof (two of three) is kept too.
         let mut four = of(7, &[0, 1, 2, 3]);
         four.earlier = vec![earlier(5, &[0, 1, 2], 2), earlier(1, &[0], 1)];
         let both = two_words.with(&four, vec![word(0, 7), word(2, 7), word(3, 7)]);
@@ -384,13 +383,13 @@ mod tests {
         let mut later = of(9, &[2, 3]);
         later.earlier = vec![earlier(7, &[0, 1, 2, 3], 5), earlier(5, &[0, 1, 2], 2)];
         let proof = both.with(&later, Vec::new());
-        assert_eq!(proof, two_words, "three of nine prove nothing");
-        // The only anchor there was says all that there is to say, until there are more.
+        assert_eq!(proof, two_words, "three of nine are no quorum");
+        // A sole anchor's acknowledgement is firm until more anchors are added.
         let first = claim(vec![word(0, 1)]);
         assert!(first.is_firm(&of(1, &[0])) && !first.is_firm(&four));
         let firm = first.with(&four, (0..4).map(|at| word(at, 7)).collect());
-        assert_eq!(firm.witnesses.len(), 4, "what is firm needs nothing else");
-        // Lists are forgotten some day.
+        assert_eq!(firm.witnesses.len(), 4, "a firm claim drops older acknowledgements");
+        // An old list does not make a claim firm, because it will be discarded.
         let mut late = of(99, &[3]);
         late.earlier = (0..40).map(|n| earlier(98 - n, &[3], 1)).collect();
         late.earlier.push(earlier(5, &[0, 1, 2], 2));
@@ -398,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_that_asks_gets_the_key() {
+    fn first_requester_gets_key() {
         let [a, b] = [Host::new(1).id(), Host::new(2).id()];
         assert_eq!(grant(&BTreeSet::new(), a), Granted::First);
         assert_eq!(grant(&BTreeSet::from([a]), a), Granted::Again);

@@ -1,6 +1,5 @@
-//! What takes bytes from outside, as functions of bytes alone: for fuzzers (`tests/fuzz`) and for the test that replays
-//! their corpus. Nothing else uses it. A target must neither panic nor take memory that its input does not pay for; what
-//! it reads it writes again and reads the same.
+//! Fuzz targets for all code that parses external input, used only by the fuzzers (`tests/fuzz`) and the corpus replay
+//! test. A target must not panic or allocate out of proportion to its input, and decoded values must round-trip.
 
 use std::time::Duration;
 
@@ -37,10 +36,10 @@ use crate::sync::{Event, Sync};
 use crate::wire::versions::Hello;
 use crate::wire::{self, Message, RawBatch, Versions};
 
-/// A function of any bytes.
+/// A fuzz target.
 pub type Target = fn(&[u8]);
 
-/// All of them with the names of their corpora.
+/// All targets, with the names of their corpora.
 pub const TARGETS: &[(&str, Target)] = &[
     ("membership-frame", frame),
     ("membership-sync", sync),
@@ -56,7 +55,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("membership-files", files),
 ];
 
-/// A node whose certificate is just its key.
+/// A certifier that treats the certificate's bytes as the public key.
 struct Trusting;
 
 impl Certify for Trusting {
@@ -65,19 +64,19 @@ impl Certify for Trusting {
     }
 }
 
-/// Frames between replicas, and the batches in them.
+/// Fuzzes replication frames and the batches in them.
 pub fn frame(bytes: &[u8]) {
     let Ok(message) = wire::decode(bytes) else { return };
     if let Ok(again) = wire::encode(&message) {
         assert_eq!(wire::decode(&again).as_ref(), Ok(&message));
     }
     if let Message::Push(RawBatch::Facts(facts)) = message {
-        // Whatever is wrong with it is an error.
+        // Verification may fail, but must not panic.
         let _checked = facts.verify(&Keyring::default(), &Trusting);
     }
 }
 
-/// Frames to a replica that knows nobody: up to a kilobyte each, as many as the bytes hold.
+/// Feeds the input, in frames of up to 1 KiB, to a replica that has no members.
 pub fn sync(bytes: &[u8]) {
     let (own, peer) = ([1; 32], NodeId::of_key(&[2; 32]));
     let (mut sync, mut rng) = (
@@ -92,8 +91,8 @@ pub fn sync(bytes: &[u8]) {
     }
 }
 
-/// What a member with a good key says of itself: two bytes each for a batch as an honest node makes it, and for what is wrong
-/// with it. Whatever is taken in must be such that the next node takes it from this one.
+/// Fuzzes validly signed fact batches from a malicious member. Each pair of input bytes selects an honest batch and how
+/// to corrupt it. Any set that the replica accepts must also be acceptable to the next node.
 pub fn member(bytes: &[u8]) {
     let (enemy, own) = (NodeKey::from_seed(&[2; 32]), [1; 32]);
     let mut known = Replica::default();
@@ -121,7 +120,7 @@ pub fn member(bytes: &[u8]) {
     }
 }
 
-/// A batch, and its head bent in the ways that the bits of `wrong` say.
+/// Builds a batch from `what`, then corrupts it as selected by the bits of `wrong`.
 fn says(enemy: &NodeKey, book: &mut Replica, n: u64, what: u8, wrong: u8) -> Option<RawFacts> {
     let stamp = Stamp { millis: n, logical: 0 };
     let write = |place: u8| writer::Write {
@@ -133,7 +132,7 @@ fn says(enemy: &NodeKey, book: &mut Replica, n: u64, what: u8, wrong: u8) -> Opt
     };
     let writes = (0..=u8::from(what & 1 != 0)).map(|place| write(place * 3)).collect();
     let made = writer::facts(book, enemy, &Scope::System, writes, stamp).ok()?;
-    // What it keeps to itself is missing behind it.
+    // If the sender skips merging this batch, its next batch will not include these facts.
     if what & 2 == 0 {
         let _merged = book.merge(&made.batch);
     }
@@ -157,7 +156,7 @@ fn says(enemy: &NodeKey, book: &mut Replica, n: u64, what: u8, wrong: u8) -> Opt
     Some(RawFacts { head, facts })
 }
 
-/// Signed records, as they travel and as they lie on disk.
+/// Fuzzes signed records in their wire and disk form.
 pub fn record(bytes: &[u8]) {
     fn of<T: Content>(bytes: &[u8]) {
         if let Ok(raw) = Raw::new(Bytes::copy_from_slice(bytes)) {
@@ -169,7 +168,7 @@ pub fn record(bytes: &[u8]) {
     of::<Intent>(bytes);
 }
 
-/// Rows of a store: number of the table, length (u16, little-endian), and what stands there; and so on.
+/// Fuzzes loading a store. The input is a sequence of rows: table selector, length (u16, little-endian) and value.
 pub fn store(mut bytes: &[u8]) {
     let rows = std::iter::from_fn(|| {
         let ([table, low, high], rest) = bytes.split_first_chunk()?;
@@ -179,7 +178,7 @@ pub fn store(mut bytes: &[u8]) {
         Some((*table, row))
     });
     if let Ok(store) = Store::planted(rows) {
-        // What does not fit together is forgotten; a second start finds no more of that.
+        // The first load drops inconsistent rows, so a second load must give the same state.
         let first = store.load(NodeId::of_key(&[1; 32]));
         let second = store.load(NodeId::of_key(&[1; 32]));
         if let (Ok(first), Ok(second)) = (first, second) {
@@ -188,7 +187,7 @@ pub fn store(mut bytes: &[u8]) {
     }
 }
 
-/// Bodies of the records that membership itself reads, calls of other nodes, and what these answer.
+/// Fuzzes the record bodies that this crate decodes, and RPC requests and responses.
 pub fn bodies(bytes: &[u8]) {
     same::<NodeRecord>(bytes);
     same::<Cluster>(bytes);
@@ -200,13 +199,13 @@ pub fn bodies(bytes: &[u8]) {
     same::<Claim>(bytes);
     same::<Seen>(bytes);
     same::<handover::Page>(bytes);
-    // Whose key is given is known before.
+    // The receiver of a CA key already knows the root certificate, so take that from the input too.
     if let Ok((_, root)) = postcard::from_bytes::<(&str, &[u8])>(bytes) {
         let _key = authority::read(bytes, &Bytes::copy_from_slice(root));
     }
 }
 
-/// What is read is written and read again.
+/// Checks that a value that decodes also round-trips.
 fn same<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(bytes: &[u8]) {
     let Ok(value) = postcard::from_bytes::<T>(bytes) else {
         return;
@@ -216,7 +215,7 @@ fn same<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(bytes: &[
     assert_eq!(again, Some(value));
 }
 
-/// Join tokens as people paste them.
+/// Fuzzes the text form of join tokens.
 pub fn token(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     if let Ok(token) = text.parse::<Token>() {
@@ -224,25 +223,25 @@ pub fn token(bytes: &[u8]) {
     }
 }
 
-/// What a joiner, or a member at the door, asks and what an anchor answers.
+/// Fuzzes join and renewal requests and responses.
 pub fn join(bytes: &[u8]) {
     let _request = join::read_request(bytes);
     let _answer = join::read_answer(bytes);
     let _renewed = postcard::from_bytes::<Result<Renewed, Denied>>(bytes);
 }
 
-/// The first frame of a connection, and the head of a call.
+/// Fuzzes a connection's first frame and the RPC header.
 pub fn mesh(bytes: &[u8]) {
     let _common = Hello::read(bytes).map(|theirs| Versions::OWN.common(theirs, 1));
     let _call = mesh::read_call(&Bytes::copy_from_slice(bytes));
 }
 
-/// Gossip before chitchat gets it.
+/// Fuzzes the gossip filter in front of chitchat.
 pub fn gossip(bytes: &[u8]) {
     gossip::check_sieve(bytes);
 }
 
-/// Certificates of peers, and requests for those of users.
+/// Fuzzes node certificates and users' certificate signing requests.
 pub fn certificate(bytes: &[u8]) {
     let _leaf = Leaf::parse(bytes);
     if let Ok(text) = std::str::from_utf8(bytes) {
@@ -250,7 +249,7 @@ pub fn certificate(bytes: &[u8]) {
     }
 }
 
-/// Files of a data directory, and rows of the store that are no records.
+/// Fuzzes the data directory's files and the store's non-record rows.
 pub fn files(bytes: &[u8]) {
     let _bootstrap = postcard::from_bytes::<Bootstrap>(bytes);
     let _older = postcard::from_bytes::<Unchained>(bytes);

@@ -1,4 +1,4 @@
-//! Valid inputs of all targets, and their replay.
+//! Generates valid inputs for every fuzz target, and replays them with the corpus.
 
 use super::replay::replay;
 use super::*;
@@ -17,7 +17,7 @@ use crate::store::ClaimRow;
 use crate::store::data_dir::Home;
 use crate::wire::{self, Have, Item, Listed, Part, Pull};
 
-/// Messages of each kind, as one honest node makes them.
+/// Valid messages of each kind.
 fn frames() -> Vec<Vec<u8>> {
     let (host, red) = (Host::new(1), domain("red"));
     let mut book = Replica::default();
@@ -92,7 +92,7 @@ fn records() -> Vec<Vec<u8>> {
     ]
 }
 
-/// What `init` writes.
+/// Runs `init` and returns the key, certificate, bootstrap data and manifest that it writes.
 fn made() -> (NodeKey, Vec<u8>, Bootstrap, Vec<u8>) {
     let dir = tempfile::tempdir().unwrap();
     let config = Config {
@@ -122,7 +122,7 @@ fn claimed(holder: NodeId) -> ClaimRow {
     }
 }
 
-/// What an anchor tells another one of a root: its key, which signs for nobody here, and its certificate.
+/// A test CA's key and certificate, as one anchor sends them to another.
 fn authority() -> Vec<u8> {
     let (cluster, key) = (ClusterId::from_random([1; 16]), NodeKey::from_seed(&[1; 32]));
     let made = Authority::create(cluster, key, Duration::from_secs(1_800_000_000)).unwrap();
@@ -214,7 +214,7 @@ fn valid(target: &str) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn no_target_fails_on_its_corpus_nor_near_it() {
+fn targets_pass_on_corpus_and_its_mutations() {
     for (name, target) in TARGETS {
         let made = valid(name);
         replay(name, *target, made);

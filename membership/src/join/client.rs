@@ -1,4 +1,4 @@
-//! The joiner's side.
+//! The client side of the join protocol.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -16,41 +16,40 @@ use crate::pki::{self, PkiError, Roots};
 use crate::wallclock;
 use crate::wire::Versions;
 
-/// How long one address may take, from the first packet to the answer. A connection that never comes about ends by itself long
-/// before; an anchor may take this long until enough of the others answered it.
+/// Timeout for one seed address, from the first packet to the response. A failed connection attempt times out much
+/// earlier, but an anchor may need this long to hear from a quorum.
 const ADDRESS_DEADLINE: Duration = Duration::from_secs(18);
 
-/// How long an anchor that lets in others at the moment is asked again: as long as a few hundred hosts take that are set up by
-/// one command.
+/// How long to keep retrying a busy anchor: long enough for a few hundred hosts to join at once.
 const BUSY_PATIENCE: Duration = Duration::from_secs(90);
-/// Longest pause before that.
+/// Maximum pause between those retries.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Why a host did not join.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
-    /// The anchor said no.
+    /// The anchor denied the request.
     #[error("{0}")]
     Denied(#[from] Denied),
-    /// No address answered as the anchor.
+    /// The anchor could not be reached at any address.
     #[error("{0}")]
     Unreachable(String),
-    /// An address answered, but not as a node of the token's cluster.
+    /// An address responded, but not as a node of the token's cluster.
     #[error("{0}")]
     Stranger(String),
-    /// The token's root is none, or what the anchor issued is not good.
+    /// The token's root or the issued certificate is invalid.
     #[error("{0}")]
     Certificate(#[from] PkiError),
-    /// The anchor lets in as many others as it can at once.
+    /// The anchor is at its limit of concurrent joins.
     #[error("busy, try again")]
     Busy,
-    /// The endpoint cannot be set up.
+    /// A problem on this host, such as an endpoint that cannot be set up.
     #[error("{0}")]
     Local(String),
 }
 
-/// Redeems a token for this key. `from` is the address to dial from, if it is a certain one; `now` is the time since
-/// 1970-01-01 UTC.
+/// Redeems a token to get a certificate for `key`. `from` is the source address and may be unspecified; `now` is the
+/// time since 1970-01-01 UTC.
 pub(crate) async fn join(
     token: &Token,
     key: &NodeKey,
@@ -91,7 +90,8 @@ pub(crate) async fn join(
     })
 }
 
-/// The anchor is known by the token's root; what it issued may be of another one, as its record says.
+/// Validates a grant against the roots that it contains. The token's root only authenticates the anchor, which may
+/// issue from a different root.
 fn check(token: &Token, key: &NodeKey, name: &Label, grant: Grant, now: Duration) -> Result<Grant, JoinError> {
     let roots = Roots::new(token.cluster, &grant.bootstrap.cluster.roots)?;
     let leaf = roots.check(&grant.certificate, now)?;
@@ -140,8 +140,8 @@ async fn ask(
     Ok(answer??)
 }
 
-/// Tells a host that is not there from one that is of another cluster: its handshake ends in a TLS alert, which QUIC
-/// carries as an error from 0x100 on (RFC 9001 section 4.8).
+/// Classifies a connection failure. With a host of another cluster, the handshake ends in a TLS alert, which QUIC
+/// reports as an error code from 0x100 up (RFC 9001 section 4.8).
 fn not_connected(error: &ConnectionError) -> JoinError {
     match error {
         ConnectionError::TransportError(failed) if (0x100..0x200).contains(&u64::from(failed.code)) => {
@@ -154,7 +154,7 @@ fn not_connected(error: &ConnectionError) -> JoinError {
     }
 }
 
-/// A certain address is kept where it is of the seed's family.
+/// Chooses the local address: `from` if its family and scope suit the seed, otherwise the unspecified address.
 fn source(from: IpAddr, seed: SocketAddr) -> SocketAddr {
     let any = if seed.is_ipv4() {
         IpAddr::from(Ipv4Addr::UNSPECIFIED)

@@ -1,17 +1,19 @@
-//! Joining: how a host with a token becomes a node, and how a member gets back whose certificate has ended. The only
-//! exchange with somebody who has no good certificate, on a protocol of its own. The joiner shows the token's secret and proves that it holds the key it wants certified, by a
-//! signature over keying material of this very TLS session (RFC 8446 section 7.5), so that nobody can pass the proof
-//! on. The anchor answers with a certificate and with what it knows of the cluster.
+//! The join protocol: a host with a token becomes a node, or a member renews an expired certificate.
+//!
+//! This is the only exchange with clients that lack a valid certificate, and it has its own ALPN protocol. The client
+//! presents the token's secret. It proves possession of its key by signing keying material exported from this TLS
+//! session (RFC 8446 section 7.5), so the proof cannot be relayed. The anchor responds with a certificate and bootstrap
+//! data about the cluster.
 //!
 //! ```text
 //!  joiner                                          anchor
-//!    bidi stream: Request, wire versions      ──►    token? proof? name free? do we understand each other?
+//!    bidi stream: Request, wire versions      ──►    token? proof? name free? common wire version?
 //!                                                    issue, write to disk
 //!    Grant | Denied                           ◄──
 //!
-//!  member                                          an anchor, or another member, known by its key
+//!  member                                          an anchor, or another member, authenticated by its key
 //!    bidi stream: Renewal                     ──►    proof? a member, and not removed?
-//!    Renewed | Denied                         ◄──    no anchor any more: who is, and the decrees that say so
+//!    Renewed | Denied                         ◄──    a non-anchor sends the anchors and the missed changes
 //! ```
 
 mod client;
@@ -37,23 +39,23 @@ use crate::consensus::decree::Sealed;
 use crate::id::{Label, NodeId};
 use crate::store::data_dir::{Bootstrap, Unchained};
 
-/// Version of the exchange.
+/// The version of the join protocol.
 const VERSION: u16 = 1;
-/// The number by which a renewal is told from a join.
+/// The version number that marks a request as a renewal.
 const RENEWAL_VERSION: u16 = 2;
-/// Largest request.
+/// Maximum request size, in bytes.
 const REQUEST_MAX: usize = 4 * 1024;
-/// Largest answer: a cell of 800 nodes knows less than that.
+/// Maximum response size, in bytes: enough for the bootstrap data of 800 nodes.
 const ANSWER_MAX: usize = 2 * 1024 * 1024;
 
 /// RFC 5705 label of the keying material that the proof signs.
 const EXPORTER: &[u8] = b"EXPORTER-fabric-join";
-/// In front of what the proof signs; no other signature begins with it.
+/// Domain separation prefix of a join proof.
 const PROOF: &[u8] = b"fabric join proof\0";
-/// The same for a renewal.
+/// Domain separation prefix of a renewal proof.
 const RENEWAL_PROOF: &[u8] = b"fabric renewal proof\0";
 
-/// What a joiner asks with.
+/// A request to join the cluster.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub(crate) version: u16,
@@ -61,27 +63,27 @@ pub(crate) struct Request {
     pub(crate) secret: Secret,
     pub(crate) name: Label,
     pub(crate) key: [u8; 32],
-    /// Ed25519 by `key` over [`PROOF`] and the session's keying material.
+    /// Ed25519 signature by `key` over [`PROOF`] and the session's keying material.
     pub(crate) proof: Bytes,
 }
 
-/// What a joiner gets.
+/// The response to a successful join.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Grant {
-    /// Its certificate (DER).
+    /// The new node's certificate (DER).
     pub(crate) certificate: Bytes,
     /// The cluster and its nodes.
     pub(crate) bootstrap: Bootstrap,
 }
 
-/// The same from an anchor that knows no decrees.
+/// A [`Grant`] from an older anchor that has no chain of configuration changes.
 #[derive(Debug, Serialize, Deserialize)]
 struct UnchainedGrant {
     certificate: Bytes,
     bootstrap: Unchained,
 }
 
-/// Reads an answer.
+/// Decodes a join response in the current or the older format.
 pub(crate) fn read_answer(bytes: &[u8]) -> Option<Result<Grant, Denied>> {
     if let Ok(answer) = postcard::from_bytes(bytes) {
         return Some(answer);
@@ -93,53 +95,53 @@ pub(crate) fn read_answer(bytes: &[u8]) -> Option<Result<Grant, Denied>> {
     }))
 }
 
-/// Why a joiner gets nothing.
+/// Why a join or renewal was denied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub(crate) enum Denied {
-    /// The token does not let it in.
+    /// The token was refused.
     #[error("{0}")]
     Token(#[from] Refusal),
-    /// It does not hold the key.
+    /// The proof of key possession is invalid.
     #[error("the proof of the node's key is wrong")]
     Proof,
-    /// Two nodes must not answer to one name.
+    /// Another node has this name.
     #[error(
         "node {1} has the name {0:?}: give this one another --name; or if it is the same host, set up anew, first run `fabricctl node \
          remove {1}` on an anchor, or wait 10 minutes if that one never started"
     )]
     NameTaken(Label, NodeId),
-    /// The digest of more nodes would not fit gossip.
+    /// The cluster is full: a gossip digest of more nodes would be too large.
     #[error("the cluster has {0} nodes, which is the maximum")]
     CellFull(usize),
-    /// The anchor runs other software.
+    /// The anchor uses a different version of the join protocol.
     #[error("the anchor uses version {VERSION} of the join protocol, not {0}: use the same software on both")]
     Version(u16),
-    /// The anchor's disk, or its authority.
+    /// The anchor failed, for example on a disk or CA error.
     #[error("the anchor could not do it: {0}")]
     Failed(String),
-    /// The others must know whom they let in.
+    /// Fewer than a quorum of anchors approved the admission.
     #[error(
         "{0} of {1} anchors agreed, {needed} are needed: try again when more of them run and can be reached; the token stays good",
         needed = .1 / 2 + 1
     )]
     NoMajority(usize, usize),
-    /// Ids never return.
+    /// The node was removed, and its ID cannot be used again.
     #[error("node {0} was removed from the cluster: remove its data directory with `fabric-node reset` and join again")]
     Removed(NodeId),
-    /// Only members renew.
+    /// Only members can renew.
     #[error("node {0} is not known here as a member: join with a token made by `fabricctl token create`")]
     NotMember(NodeId),
-    /// A member asked that is no anchor, or none any more. It tells who is.
+    /// The contacted member is not an anchor. It refers the client to the current anchors.
     #[error("that node is not an anchor")]
     NoAnchor(Box<Anchors>),
 }
 
-/// What a member that is no anchor tells another one that the mesh does not take.
+/// A referral to the current anchors, which a non-anchor sends in response to a renewal request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Anchors {
-    /// The decrees that the asker missed, to be checked as all are.
+    /// The configuration changes that the client missed. It verifies them as usual.
     pub(crate) decrees: Vec<Sealed>,
-    /// Where the anchors may be found, who are known by their keys.
+    /// The anchors' possible addresses. The client authenticates each anchor by its key.
     pub(crate) addresses: BTreeMap<NodeId, Vec<SocketAddr>>,
 }
 
@@ -151,7 +153,7 @@ fn renewal_message(material: &[u8; 32]) -> Vec<u8> {
     [RENEWAL_PROOF, material].concat()
 }
 
-/// Both ends get the same bytes, and no other session does.
+/// Exports keying material that is the same at both ends and unique to this TLS session.
 fn keying_material(connection: &quinn::Connection, key: &[u8; 32]) -> Option<[u8; 32]> {
     let mut material = [0; 32];
     connection.export_keying_material(&mut material, EXPORTER, key).ok()?;

@@ -1,6 +1,8 @@
-//! The asker's side of a renewal at the door: a member whom the mesh does not take, since its certificate has ended or
-//! the roots changed while it was away. It has no token and needs none: its key is in the record that the cluster has of
-//! it, and it proves that it holds that key, as a joiner does. It gets a certificate, and nothing else is opened by this.
+//! The client side of certificate renewal through the join listener, for a member that the mesh rejects because its
+//! certificate expired or it missed a CA rotation.
+//!
+//! No token is needed: the member proves possession of the key in its node record, as in a join. The exchange yields a
+//! certificate and grants no other access.
 
 use std::time::Duration;
 
@@ -15,35 +17,35 @@ use crate::id::ClusterId;
 use crate::mesh::{Close, tls};
 use crate::pki::identity::NodeKey;
 
-/// How long one anchor may take.
+/// Timeout for the exchange with one anchor.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// What a member asks with.
+/// A member's request for a new certificate.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Renewal {
     pub(crate) version: u16,
     pub(crate) key: [u8; 32],
-    /// The version of the cluster record that it has.
+    /// The version of the member's cluster configuration.
     pub(crate) since: u64,
-    /// Ed25519 by `key` over a word of its own and the session's keying material.
+    /// Ed25519 signature by `key` over the renewal prefix and the session's keying material.
     pub(crate) proof: Bytes,
 }
 
-/// What it gets.
+/// The response to a successful renewal.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Renewed {
-    /// Its certificate (DER).
+    /// The new certificate (DER).
     pub(crate) certificate: Bytes,
-    /// The decrees that it missed, to be checked as all are.
+    /// The configuration changes that the member missed. It verifies them as usual.
     pub(crate) decrees: Vec<Sealed>,
 }
 
-/// What dials the anchor that has this key.
+/// Builds the client configuration for connecting to the anchor with this public key.
 pub(crate) fn renewing(cluster: ClusterId, anchor: &[u8; 32]) -> Result<quinn::ClientConfig, JoinError> {
     tls::renewer(cluster, *anchor).map_err(|error| JoinError::Local(error.to_string()))
 }
 
-/// Asks over a connection to an anchor, and closes it.
+/// Requests a renewal over a connection to an anchor, then closes the connection.
 pub(crate) async fn renew(connection: &Connection, key: &NodeKey, since: u64) -> Result<Renewed, JoinError> {
     let answer = timeout(DEADLINE, exchange(connection, key, since)).await;
     Close::Done.close(connection);

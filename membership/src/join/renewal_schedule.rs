@@ -1,7 +1,7 @@
 //! Decides when a node renews its certificate.
 //!
-//! No I/O, no clock: the shell asks each tick, tries, and tells how it went. Times are since 1970-01-01 UTC, as those
-//! in certificates are.
+//! No I/O and no clock: the caller polls on each tick, attempts the renewal and reports the result. Times are since
+//! 1970-01-01 UTC, as in certificates.
 //!
 //! ```text
 //!  issued                              due, with jitter   alarm        end
@@ -13,85 +13,85 @@ use std::time::Duration;
 
 use rand::Rng;
 
-/// A leaf is renewed when this part of its life is left.
+/// A certificate is renewed when 1/N of its lifetime is left.
 const LEFT_AT_RENEWAL: u32 = 3;
-/// Somebody should look when this part of its life is left, and still nobody renewed it.
+/// An alarm is due when 1/N of the lifetime is left and the certificate has not been renewed.
 const LEFT_AT_ALARM: u32 = 4;
-/// Up to this part of its life earlier, so that nodes that joined together do not come together.
+/// Renewal starts up to 1/N of the lifetime early, so that nodes that joined together do not renew together.
 const JITTER: u32 = 30;
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(10 * 60);
-/// A leaf that lives shortly is tried for more often: so many times in its life at least.
+/// Caps the backoff at 1/N of the lifetime, so that short-lived certificates are retried more often.
 const TRIES_IN_LIFE: u32 = 20;
-/// A node is cut off if so many certificates were refused, on either side, since it last had an anchor to talk to.
+/// A node is cut off after this many certificate rejections, by either side, since it was last connected to an anchor.
 const REFUSALS: u64 = 3;
 
-/// A leaf, as far as it matters here.
+/// The properties of the node's current certificate that determine its renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Held {
-    /// How long it was to live when it was issued.
+    /// The lifetime that it was issued with.
     pub life: Duration,
-    /// Its end.
+    /// Its expiry time.
     pub not_after: Duration,
-    /// Whether the root signed it that issues at the moment.
+    /// Whether it was signed by the root that currently issues certificates.
     pub of_issuing_root: bool,
 }
 
 impl Held {
-    /// What is left of its life; zero behind its end.
+    /// The remaining lifetime; zero after expiry.
     #[must_use]
     pub fn left(&self, now: Duration) -> Duration {
         self.not_after.saturating_sub(now)
     }
 
-    /// Whether it should have been renewed by now.
+    /// Whether renewal is overdue.
     #[must_use]
     pub fn is_expiring(&self, now: Duration) -> bool {
         self.left(now) < self.life / LEFT_AT_ALARM
     }
 
-    /// Whether it is good for nothing but to be renewed.
+    /// Whether it has expired.
     #[must_use]
     pub fn is_over(&self, now: Duration) -> bool {
         self.left(now) == Duration::ZERO
     }
 }
 
-/// Why a leaf is to be renewed.
+/// Why a certificate is due for renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Why {
-    /// A third of its life is left, or less.
+    /// About a third of its lifetime or less is left.
     Age,
-    /// Another root issues.
+    /// A different root issues certificates.
     Root,
-    /// This node and the anchors do not take each other's certificates.
+    /// This node and the anchors reject each other's certificates.
     CutOff,
 }
 
-/// What a node sees of the anchors.
+/// A node's connectivity to the anchors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sight {
-    /// Whether it is connected to one, or needs none.
+    /// Whether it is connected to an anchor, or needs none.
     pub connected: bool,
-    /// Certificates that were refused so far, by it or by others.
+    /// The total number of certificate rejections, by this node or its peers.
     pub refusals: u64,
 }
 
-/// When the next try is.
+/// Schedules renewal attempts, with jitter and backoff.
 #[derive(Debug, Default)]
 pub struct Renewal {
-    /// For which leaf, and when its time comes.
+    /// The certificate that the schedule was computed for, and its renewal time.
     plan: Option<(Held, Duration)>,
     failures: u32,
     next: Duration,
-    /// Refusals when an anchor was last connected.
+    /// The rejection count when an anchor was last connected.
     before: u64,
-    /// Renewals because of being cut off, since then.
+    /// Renewals for [`Why::CutOff`] since an anchor was last connected.
     knocks: u32,
 }
 
 impl Renewal {
-    /// Whether to try at this moment. After a change of the root all nodes come within `spread`.
+    /// Returns the reason to attempt a renewal at `now`, if any. After a root change, nodes renew within `spread`.
     pub fn due(
         &mut self,
         held: Held,
@@ -104,7 +104,7 @@ impl Renewal {
             (self.before, self.knocks) = (sight.refusals, 0);
         }
         let at = self.planned(held, spread, now, rng);
-        // What is further off than any pause was set by a clock that went back since.
+        // A retry time beyond the maximum backoff means that the clock was set back, so it is ignored.
         if now < self.next && self.next <= now.saturating_add(BACKOFF_MAX) {
             return None;
         }
@@ -132,18 +132,18 @@ impl Renewal {
         at
     }
 
-    /// There is another leaf.
+    /// Records a successful renewal.
     pub fn renewed(&mut self, why: Why, now: Duration, rng: &mut impl Rng) {
         self.failures = 0;
         self.next = now;
         if why == Why::CutOff {
-            // It may not have helped.
+            // The node may still be cut off, so back off anyway.
             self.next = now.saturating_add(pause(self.knocks, BACKOFF_MAX, rng));
             self.knocks = self.knocks.saturating_add(1);
         }
     }
 
-    /// Nobody renewed it.
+    /// Records a failed attempt and backs off.
     pub fn failed(&mut self, held: Held, now: Duration, rng: &mut impl Rng) {
         let most = (held.life / TRIES_IN_LIFE).clamp(BACKOFF_MIN, BACKOFF_MAX);
         self.next = now.saturating_add(pause(self.failures, most, rng));
@@ -151,7 +151,7 @@ impl Renewal {
     }
 }
 
-/// Doubles from a second on; between half of it and all.
+/// Exponential backoff from one second up to `most`, with jitter between 50% and 100%.
 fn pause(failures: u32, most: Duration, rng: &mut impl Rng) -> Duration {
     let doubled = BACKOFF_MIN.saturating_mul(1 << failures.min(16)).min(most);
     doubled.mul_f64(0.5 + rng.random::<f64>() / 2.0)
@@ -181,20 +181,20 @@ mod tests {
         }
     }
 
-    /// The first moment, of those `step` apart, at which it is due.
+    /// Polls every `step` and returns the first time at which renewal is due.
     fn first(renewal: &mut Renewal, held: Held, from: Duration, step: Duration, rng: &mut StdRng) -> (Duration, Why) {
         let mut now = from;
         loop {
             if let Some(why) = renewal.due(held, CALM, SPREAD, now, rng) {
                 return (now, why);
             }
-            assert!(now < from + 2 * LIFE, "it never comes");
+            assert!(now < from + 2 * LIFE, "renewal never became due");
             now += step;
         }
     }
 
     #[test]
-    fn a_leaf_is_renewed_when_a_third_is_left_and_not_all_at_once() {
+    fn renews_with_jitter_when_third_of_lifetime_is_left() {
         let mut times = Vec::new();
         for seed in 0..1_000 {
             let rng = &mut StdRng::seed_from_u64(seed);
@@ -208,11 +208,11 @@ mod tests {
         }
         times.sort_unstable();
         times.dedup();
-        assert!(times.len() > 10, "they come on different days: {}", times.len());
+        assert!(times.len() > 10, "renewals should be spread out: {}", times.len());
     }
 
     #[test]
-    fn a_year_of_renewals_is_one_every_two_months() {
+    fn renews_six_times_a_year() {
         let rng = &mut StdRng::seed_from_u64(7);
         let (mut renewal, mut leaf, mut now, mut count) = (Renewal::default(), held(ISSUED), ISSUED, 0);
         while now < ISSUED + 365 * DAY {
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_back_off_up_to_ten_minutes_and_never_end() {
+    fn failures_back_off_to_ten_minutes_and_keep_retrying() {
         let rng = &mut StdRng::seed_from_u64(1);
         let (mut renewal, leaf) = (Renewal::default(), held(ISSUED));
         let (mut now, mut tries) = (ISSUED + 60 * DAY, Vec::new());
@@ -244,14 +244,14 @@ mod tests {
         let longest = pauses.iter().max().copied();
         assert!(longest <= Some(BACKOFF_MAX + DAY / 86_400), "{longest:?}");
         assert!(tries.len() < 24 * 12 + 20, "{}", tries.len());
-        // Behind its end it goes on.
+        // Retries continue after expiry.
         now = leaf.not_after + DAY;
         assert!(leaf.is_over(now));
         assert_eq!(renewal.due(leaf, CALM, SPREAD, now, rng), Some(Why::Age));
     }
 
     #[test]
-    fn another_root_is_followed_within_the_spread() {
+    fn root_change_triggers_renewal_within_spread() {
         for seed in 0..200 {
             let rng = &mut StdRng::seed_from_u64(seed);
             let (mut renewal, leaf) = (Renewal::default(), held(ISSUED));
@@ -267,11 +267,11 @@ mod tests {
     }
 
     #[test]
-    fn who_is_cut_off_knocks_ever_less_often_until_it_is_let_in() {
+    fn cut_off_node_backs_off_until_reconnected() {
         let rng = &mut StdRng::seed_from_u64(3);
         let (mut renewal, leaf) = (Renewal::default(), held(ISSUED));
         let sight = |connected, refusals| Sight { connected, refusals };
-        // Strangers that are refused while anchors are there say nothing.
+        // Rejections while an anchor is connected do not count.
         assert_eq!(renewal.due(leaf, sight(true, 50), SPREAD, ISSUED, rng), None);
         assert_eq!(renewal.due(leaf, sight(false, 52), SPREAD, ISSUED, rng), None);
         let (mut now, mut knocks) = (ISSUED, 0);
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_set_back_delays_no_more_than_a_pause() {
+    fn clock_set_back_does_not_delay_retry() {
         let rng = &mut StdRng::seed_from_u64(4);
         let (mut renewal, leaf) = (Renewal::default(), held(ISSUED));
         let ahead = ISSUED + 80 * DAY;
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn the_alarm_comes_after_the_renewal_was_due() {
+    fn alarm_threshold_follows_renewal_time() {
         let leaf = held(ISSUED);
         assert!(!leaf.is_expiring(ISSUED + 67 * DAY));
         assert!(leaf.is_expiring(ISSUED + 68 * DAY) && !leaf.is_over(ISSUED + 89 * DAY));

@@ -1,4 +1,4 @@
-//! The anchor's side.
+//! The server side of the join protocol, which runs on anchors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,60 +20,59 @@ use crate::pki::identity;
 use crate::store::data_dir::Bootstrap;
 use crate::wire::versions::{FIRST, Versions};
 
-/// How long a request may be in coming. There are few places for strangers, and who has no token must not keep them.
+/// Timeout for receiving a request. Slots for unauthenticated clients are few, and idle clients must not hold them.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(3);
-/// How long a joiner may take to read its answer.
+/// Timeout for the client to read a successful response.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
-/// The same for who gets nothing.
+/// Timeout for the client to read a denial.
 const DENIAL_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Who wants to join, with what.
+/// A host that asks to join, and its credentials.
 #[derive(Debug, Clone)]
 pub(crate) struct Applicant {
-    /// The name it shall have.
+    /// The requested node name.
     pub(crate) name: Label,
-    /// Its public key; it was proven that it holds the private one.
+    /// Its public key. Possession of the private key has been verified.
     pub(crate) key: [u8; 32],
-    /// The token.
     pub(crate) token: TokenId,
-    /// And its secret.
     pub(crate) secret: Secret,
-    /// What it speaks.
+    /// The wire versions that it supports.
     pub(crate) wire: Versions,
 }
 
-/// What the exchange needs of the anchor.
+/// The anchor's enrollment service, as used by the join protocol.
 pub(crate) trait Registrar: Send + Sync {
-    /// Spends the token on a key whose holder was proven, and gives its certificate (DER). All of it is on disk when
+    /// Spends one use of the token on the applicant's key and returns its certificate (DER). Both are persisted before
     /// this returns.
     fn admit(&self, applicant: Applicant) -> BoxFuture<'_, Result<Bytes, Denied>>;
 
-    /// A further certificate (DER) for a member whose key was proven, and the decrees above a version.
+    /// Issues a new certificate (DER) to a member that has proved possession of `key`, and returns it with the
+    /// configuration changes after version `since`.
     fn renew(&self, key: &[u8; 32], since: u64) -> Result<Renewed, Denied>;
 
-    /// What a joiner needs to know.
+    /// The cluster state that a new node starts from.
     fn bootstrap(&self) -> Bootstrap;
 }
 
-/// What somebody asks.
+/// A decoded request.
 #[derive(Debug)]
 pub(crate) enum Asked {
-    /// To become a node.
+    /// Join the cluster.
     Join(Request, Versions),
-    /// To get a further certificate.
+    /// Renew a member's certificate.
     Renew(Renewal),
 }
 
-/// Who got what.
+/// The outcome of a successful request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Served {
     /// A node joined.
     Joined(NodeId),
-    /// A member got a further certificate.
+    /// A member renewed its certificate.
     Renewed(NodeId),
 }
 
-/// Serves one connection; the reason, where it was denied.
+/// Serves one connection and returns the outcome, or the reason for the denial.
 pub(crate) async fn serve(connection: &Connection, registrar: &Arc<dyn Registrar>) -> Result<Served, Denied> {
     let lost = |_| Denied::Failed("the connection was lost".to_owned());
     let asked = async {
@@ -97,7 +96,7 @@ pub(crate) async fn serve(connection: &Connection, registrar: &Arc<dyn Registrar
     if let Ok(bytes) = answer {
         let written = timeout(patience, send.write_all(&bytes)).await;
         if matches!(written, Ok(Ok(()))) && send.finish().is_ok() {
-            // The joiner closes once it has read all.
+            // The client closes the connection once it has read the response.
             let _late = timeout(patience, connection.closed()).await;
         }
     }
@@ -127,7 +126,7 @@ fn said<T: Serialize>(answer: &Result<T, Denied>) -> Result<Vec<u8>, Denied> {
     postcard::to_stdvec(answer).map_err(|error| Denied::Failed(error.to_string()))
 }
 
-/// Whether who asks holds the key that it names.
+/// Verifies the client's proof of possession of `key`.
 fn prove(
     connection: &Connection,
     key: &[u8; 32],
@@ -176,10 +175,10 @@ async fn admit(
     ))
 }
 
-/// Reads what somebody asks with. What a joiner speaks stands behind; software from before there was a choice does not
-/// say.
+/// Decodes a request. A join request is followed by the client's wire versions; clients that predate version
+/// negotiation omit them.
 pub(crate) fn read(bytes: &[u8]) -> Result<Asked, Denied> {
-    // The version comes first, so that a later one can be told from junk.
+    // The version comes first, so that a newer protocol can be distinguished from garbage.
     let (version, _) = postcard::take_from_bytes::<u16>(bytes).map_err(|_| Denied::Version(0))?;
     let unreadable = || Denied::Failed("the request cannot be read".to_owned());
     if version == RENEWAL_VERSION {

@@ -1,6 +1,6 @@
 //! Join tokens and the anchor's record of them.
 //!
-//! The book holds hashes only. It does no I/O: its owner writes it to disk before it answers.
+//! [`Tokens`] stores only hashes of the secrets. It does no I/O: its owner must persist it before responding.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,23 +19,23 @@ use zeroize::Zeroize;
 use crate::id::{ClusterId, Label, NodeId};
 
 const PREFIX: &str = "fabric1.";
-/// Longest text that is looked at.
+/// Maximum length of an encoded token.
 const TEXT_MAX: usize = 8 * 1024;
-/// Longest life of a token.
+/// Maximum lifetime of a token.
 const TTL_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-/// Most tokens an anchor keeps, spent and expired ones included.
+/// Maximum tokens that an anchor stores, including used and expired ones.
 const TOKENS_MAX: usize = 1_000;
-/// Most nodes that one token lets in.
+/// Maximum nodes that one token admits.
 const USES_MAX: u32 = 800;
-/// How long an expired token is remembered, so that its refusal can say why.
+/// How long an expired token is kept, so that it is refused as expired rather than unknown.
 const REMEMBERED: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// Most names that are kept for nodes that other anchors let in.
+/// Maximum names reserved for nodes that other anchors admit.
 const PROMISED_MAX: usize = 800;
-/// How long a node may take from its certificate to its first start before others may have its name.
+/// How long an admitted node's name stays reserved while it has yet to start.
 const FRESH: Duration = Duration::from_secs(10 * 60);
 
-/// Names a token; no secret.
+/// The public identifier of a token.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TokenId(pub(crate) [u8; 8]);
 
@@ -45,7 +45,7 @@ impl fmt::Debug for TokenId {
     }
 }
 
-/// The secret half of a token. Wiped when dropped, never shown.
+/// The secret part of a token. It is zeroized on drop and hidden in debug output.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret(pub(crate) [u8; 32]);
 
@@ -61,30 +61,30 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// What lets a host into a cluster, redeemable at the anchor that made it.
+/// A credential for joining a cluster, redeemable at the anchor that created it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     /// The cluster it is for.
     pub cluster: ClusterId,
-    /// The anchor that made it.
+    /// The anchor that created it.
     pub anchor: NodeId,
-    /// Where that anchor is reached, best first.
+    /// That anchor's addresses, in order of preference.
     pub seeds: Vec<SocketAddr>,
-    /// The root certificate (DER) by which the anchor is known.
+    /// The root certificate (DER) that authenticates the anchor.
     pub root: Bytes,
-    /// Which token.
+    /// The token's identifier.
     pub id: TokenId,
-    /// The proof.
+    /// The secret that authorises the join.
     pub secret: Secret,
 }
 
-/// Why a text is not a token.
+/// Why a string is not a valid token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenTextError {
-    /// It starts in another way.
+    /// The prefix is missing.
     #[error("it does not start with {PREFIX}")]
     Prefix,
-    /// A part of it was lost, or something was added.
+    /// It is truncated, corrupted or has trailing data.
     #[error("it is damaged; copy all of it")]
     Damaged,
 }
@@ -114,40 +114,40 @@ impl FromStr for Token {
     }
 }
 
-/// Why a token does not let in.
+/// Why a token was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Refusal {
-    /// No such token, or another secret.
+    /// The token does not exist, or the secret is wrong.
     #[error("this anchor does not know the token")]
     Unknown,
-    /// Other nodes used it.
+    /// Other nodes have spent all its uses.
     #[error("the token is used up")]
     UsedUp,
-    /// Its time is over.
+    /// The token has expired.
     #[error("the token has expired")]
     Expired,
 }
 
-/// Why no token was made.
+/// Why a token could not be created.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CreateError {
-    /// It could never be used, or for too many nodes.
+    /// The number of uses is zero or above the maximum.
     #[error("a token is for 1 to {USES_MAX} nodes, not {0}")]
     Uses(u32),
-    /// It would be over at once, or last too long.
+    /// The lifetime is too short or too long.
     #[error("a token lasts at least a second and at most 30 days, not {}s", .0.as_secs())]
     Ttl(Duration),
-    /// The book is full.
+    /// The anchor stores the maximum number of tokens.
     #[error("there are {TOKENS_MAX} tokens already; wait until some have expired")]
     Full,
 }
 
-/// What a redeemed token gives.
+/// The result of redeeming a valid token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Redeemed {
-    /// This key was let in before, with this certificate (DER).
+    /// This key was already admitted, with this certificate (DER).
     Again(Bytes),
-    /// There is a use left for it.
+    /// The key is new, and the token has a use left.
     Fresh,
 }
 
@@ -157,30 +157,30 @@ struct Entry {
     uses: u32,
     /// Since 1970-01-01 UTC.
     expires: Duration,
-    /// Keys that were let in.
+    /// The keys admitted with this token.
     bound: Vec<Bound>,
 }
 
-/// A key that was let in.
+/// A key admitted with a token.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Bound {
     key: [u8; 32],
-    /// The name it asked for.
+    /// The requested node name.
     name: Label,
     certificate: Bytes,
     /// Since 1970-01-01 UTC.
     at: Duration,
 }
 
-/// The tokens an anchor gave out.
+/// The tokens that an anchor has issued.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Tokens {
     entries: BTreeMap<TokenId, Entry>,
-    /// Names kept for nodes that another anchor lets in.
+    /// Names reserved for nodes that another anchor is admitting.
     promised: Vec<Promised>,
 }
 
-/// A name that is kept for a while.
+/// A temporary reservation of a node name.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Promised {
     node: NodeId,
@@ -190,7 +190,7 @@ struct Promised {
 }
 
 impl Tokens {
-    /// Notes a token that lets in `uses` nodes until `now + ttl`. `id` and `secret` are random.
+    /// Records a token that admits `uses` nodes until `now + ttl`. `id` and `secret` must be random.
     pub fn create(
         &mut self,
         id: TokenId,
@@ -221,8 +221,8 @@ impl Tokens {
         Ok(())
     }
 
-    /// Whether the token lets the holder of this key in. A key that was let in before gets its certificate again,
-    /// because the first reply may have been lost.
+    /// Checks whether the token admits `key`. A key that was already admitted gets the same certificate again, because
+    /// the first response may have been lost.
     pub fn redeem(&self, id: TokenId, secret: &Secret, key: &[u8; 32], now: Duration) -> Result<Redeemed, Refusal> {
         let entry = self.entries.get(&id).ok_or(Refusal::Unknown)?;
         if !bool::from(entry.secret_hash.ct_eq(&hash(secret))) {
@@ -240,7 +240,7 @@ impl Tokens {
         Ok(Redeemed::Fresh)
     }
 
-    /// Spends one use on a key that `redeem` called fresh.
+    /// Spends one use on a key for which `redeem` returned [`Redeemed::Fresh`].
     pub fn bind(&mut self, id: TokenId, key: [u8; 32], name: Label, certificate: Bytes, now: Duration) {
         if let Some(entry) = self.entries.get_mut(&id) {
             let at = now;
@@ -253,7 +253,7 @@ impl Tokens {
         }
     }
 
-    /// Keeps a name for a node that another anchor is about to let in.
+    /// Reserves a name for a node that another anchor is about to admit.
     pub fn promise(&mut self, node: NodeId, name: Label, now: Duration) {
         self.promised
             .retain(|promised| promised.node != node && is_fresh(promised.at, now));
@@ -262,8 +262,8 @@ impl Tokens {
         }
     }
 
-    /// The nodes let in within the last ten minutes, here or on another anchor, which may not have been heard of yet, and
-    /// their names.
+    /// The IDs and names of the nodes that any anchor admitted in the last ten minutes. Their node records may not have
+    /// arrived yet.
     pub fn fresh(&self, now: Duration) -> impl Iterator<Item = (NodeId, &Label)> {
         let bound = self.entries.values().flat_map(|entry| &entry.bound);
         let bound = bound.map(|bound| (NodeId::of_key(&bound.key), &bound.name, bound.at));
@@ -275,7 +275,7 @@ impl Tokens {
         all.map(|(node, name, _)| (node, name))
     }
 
-    /// Reads what was written, also before names were kept for other anchors.
+    /// Decodes the stored form, or the older one without name reservations.
     pub fn read(bytes: &[u8]) -> Result<Self, postcard::Error> {
         let before = || {
             let entries = postcard::from_bytes(bytes)?;
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_survives_its_text_and_does_not_show_its_secret() {
+    fn token_round_trips_and_debug_hides_secret() {
         let token = Token {
             cluster: ClusterId::from_random([3; 16]),
             anchor: NodeId::of_key(&[4; 32]),
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn each_key_spends_one_use_and_gets_the_same_certificate_again() {
+    fn key_spends_one_use_and_retry_returns_same_certificate() {
         let mut tokens = book(1);
         assert_eq!(tokens.redeem(ID, &SECRET, &[7; 32], NOW), Ok(Redeemed::Fresh));
         let name: Label = "seven".parse().unwrap();
@@ -350,10 +350,14 @@ mod tests {
     }
 
     #[test]
-    fn names_are_kept_for_other_anchors_for_a_while() {
+    fn name_reservations_persist_and_expire() {
         let (mut tokens, node) = (book(1), NodeId::of_key(&[9; 32]));
         let before = postcard::to_stdvec(&tokens.entries).unwrap();
-        assert_eq!(Tokens::read(&before).unwrap().entries.len(), 1, "of an earlier release");
+        assert_eq!(
+            Tokens::read(&before).unwrap().entries.len(),
+            1,
+            "the older format is readable"
+        );
         let names = ["nine".parse::<Label>().unwrap(), "ten".parse().unwrap()];
         for name in &names {
             tokens.promise(node, name.clone(), NOW);
@@ -362,13 +366,13 @@ mod tests {
         assert_eq!(
             tokens.fresh(NOW).collect::<Vec<_>>(),
             [(node, &names[1])],
-            "one name for each"
+            "one reservation per node"
         );
         assert_eq!(tokens.fresh(NOW + FRESH).count(), 0);
     }
 
     #[test]
-    fn wrong_and_late_tokens_are_refused() {
+    fn unknown_and_expired_tokens_are_refused() {
         let tokens = book(2);
         assert_eq!(
             tokens.redeem(ID, &Secret([9; 32]), &[7; 32], NOW),
@@ -382,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_bounded() {
+    fn token_limits_are_enforced() {
         let mut tokens = Tokens::default();
         assert_eq!(tokens.create(ID, &SECRET, 0, HOUR, NOW), Err(CreateError::Uses(0)));
         assert_eq!(
@@ -402,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn the_book_holds_no_secret() {
+    fn stored_tokens_contain_no_secret() {
         let bytes = postcard::to_stdvec(&book(1)).unwrap();
         assert!(!bytes.windows(SECRET.0.len()).any(|window| window == SECRET.0));
     }

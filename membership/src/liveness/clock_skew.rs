@@ -1,13 +1,14 @@
 //! Estimates this node's clock skew.
 //!
-//! Pure: it is told what others said and when, and says whom to ask and whether this clock is wrong. Nothing is set by
-//! it, and no order of records follows from it: stamps only order what was written at once. Who is wrong by more than
-//! [`OFF_MAX`] takes no writes of users, whose versions would win or lose by that against all others'.
+//! No I/O: the caller feeds in peers' clock readings, and this module chooses the next peer to query and detects skew.
+//! It never sets the clock. Timestamps only order concurrent versions, but a skewed node's versions would always win or
+//! lose, so a node that is off by more than [`OFF_MAX`] refuses user writes.
 //!
-//! A clock of another node is kept as what it shows at the start of this node's monotonic clock, so that a step of this
-//! node's own clock counts at once. Wrong is who differs from the median of all, himself included: of two nodes neither,
-//! of three the one that the two others contradict. Who knows all others is stopped by no minority of wrong clocks or liars;
-//! of a large cluster a node knows some dozen others at a time, whose majority may be wrong by chance where many are.
+//! Each reading is stored as an offset from this node's monotonic clock, so that a step of the local wall clock is
+//! detected immediately. Skew is measured from the median of all clocks, including this one: with two nodes neither is
+//! skewed, and with three the outlier is. If all peers are sampled, a minority of wrong or dishonest clocks cannot
+//! block a node. In a large cluster only about a dozen are sampled at a time, so a sample's majority can be wrong by
+//! chance if many clocks are.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,23 +19,23 @@ use rand::seq::IteratorRandom as _;
 
 use crate::id::NodeId;
 
-/// What is no fault of a clock yet.
+/// The maximum tolerated skew.
 const OFF_MAX: Duration = Duration::from_secs(5);
-/// An answer that took longer says too little.
+/// Samples with a longer round trip are too imprecise, and are discarded.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
-/// How often another node is asked, and while fewer than `FEW` are known.
+/// The interval between queries. `AT_FIRST` applies instead while there are fewer than `FEW` samples.
 const EVERY: Duration = Duration::from_secs(5);
 const AT_FIRST: Duration = Duration::from_millis(500);
 const FEW: usize = 3;
-/// How long an answer counts: of a large cluster, some dozen members are known then.
+/// How long a sample stays valid. In a large cluster, this keeps about a dozen samples.
 const LIFE: Duration = Duration::from_secs(60);
 
-/// By how much this node's clock differs from the median.
+/// The offset of this node's clock from the median.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Off {
-    /// It shows a later time than most.
+    /// This clock is ahead of the median.
     Ahead(Duration),
-    /// An earlier one.
+    /// This clock is behind the median.
     Behind(Duration),
 }
 
@@ -53,28 +54,28 @@ impl fmt::Display for Off {
     }
 }
 
-/// An answer.
+/// One reading of a peer's clock.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Heard {
-    /// When it was asked, and when it answered, by this node's monotonic clock.
+    /// When the query was sent and the response arrived, on this node's monotonic clock.
     pub(crate) asked: Duration,
     pub(crate) answered: Duration,
-    /// Its time since 1970-01-01.
+    /// The peer's time since 1970-01-01.
     pub(crate) shows: Duration,
 }
 
-/// Milliseconds that a clock would have shown at the start of this node's monotonic clock, and when that was heard.
+/// A peer's wall clock minus this node's monotonic clock, in milliseconds, and the time of the sample.
 #[derive(Debug, Clone, Copy)]
 struct Start {
     millis: i128,
     heard: Duration,
 }
 
-/// What is known of the clocks of others.
+/// Recent samples of the peers' clocks.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Clocks {
     starts: BTreeMap<NodeId, Start>,
-    /// Whom it asked of late, whether they answered or not: earlier releases do not.
+    /// The peers queried recently, including those that did not respond, such as older releases.
     asked: BTreeMap<NodeId, Duration>,
     last: Option<Duration>,
 }
@@ -84,8 +85,8 @@ fn millis(time: Duration) -> i128 {
 }
 
 impl Clocks {
-    /// Whom to ask at this moment, of those that can be asked: somebody who was not asked of late first, and soon while
-    /// little is known.
+    /// The peer among `can` to query, if a query is due. Peers not queried recently are preferred, and queries are more
+    /// frequent while there are few samples.
     pub(crate) fn due(&mut self, can: &[NodeId], now: Duration, rng: &mut impl Rng) -> Option<NodeId> {
         let recent = |then: Duration| now.saturating_sub(then) < LIFE;
         self.starts.retain(|_, start| recent(start.heard));
@@ -105,7 +106,7 @@ impl Clocks {
         Some(node)
     }
 
-    /// What one said.
+    /// Records a peer's clock reading.
     pub(crate) fn heard(&mut self, node: NodeId, heard: Heard) {
         let took = heard.answered.saturating_sub(heard.asked);
         if took > ROUND_TRIP_MAX {
@@ -119,7 +120,7 @@ impl Clocks {
         self.starts.insert(node, start);
     }
 
-    /// How far this node's clock is off, if that is too far. `shows` is its time since 1970-01-01 at `now`.
+    /// This node's skew, if it exceeds the limit. `shows` is its time since 1970-01-01 at monotonic time `now`.
     pub(crate) fn off(&self, shows: Duration, now: Duration) -> Option<Off> {
         let own = millis(shows).saturating_sub(millis(now));
         let fresh = self
@@ -129,7 +130,7 @@ impl Clocks {
         let mut differ: Vec<i128> = fresh.map(|start| own.saturating_sub(start.millis)).collect();
         differ.push(0);
         differ.sort_unstable();
-        // Of the two in the middle of an even number, the one that speaks for this node.
+        // With an even count, use the middle value that is closer to this node's clock.
         let middle = [differ[(differ.len() - 1) / 2], differ[differ.len() / 2]];
         let off = middle.into_iter().min_by_key(|by| by.unsigned_abs())?;
         let by = Duration::from_millis(u64::try_from(off.unsigned_abs()).unwrap_or(u64::MAX));
@@ -140,7 +141,7 @@ impl Clocks {
         }
     }
 
-    /// Of how many others something is known.
+    /// The number of sampled peers.
     #[cfg(test)]
     pub(crate) fn known(&self) -> usize {
         self.starts.len()
@@ -157,7 +158,7 @@ mod tests {
     use crate::record::signed::Signer as _;
     use crate::sim::fixture::Host;
 
-    /// 2026.
+    /// The true time at `NOW`: a date in 2026.
     const EPOCH: Duration = Duration::from_secs(1_780_000_000);
     const NOW: Duration = Duration::from_secs(1000);
 
@@ -165,7 +166,7 @@ mod tests {
         Host::new(number).id()
     }
 
-    /// Others whose clocks differ from the true time by so many seconds, heard at `NOW`.
+    /// Samples taken at `NOW` of peers whose clocks are off by these numbers of seconds.
     fn others(differ: &[i64]) -> Clocks {
         let mut clocks = Clocks::default();
         for (number, by) in (1..).zip(differ) {
@@ -179,7 +180,7 @@ mod tests {
         clocks
     }
 
-    /// The time that a clock shows at `NOW` that differs by so many seconds.
+    /// The reading at `NOW` of a clock that is off by `differs` seconds.
     fn shown(differs: i64) -> Duration {
         let by = Duration::from_secs(differs.unsigned_abs());
         if differs < 0 {
@@ -194,20 +195,20 @@ mod tests {
     }
 
     #[test]
-    fn wrong_is_who_most_contradict() {
+    fn skew_is_measured_from_median() {
         let hour = 3600;
         assert_eq!(off(&[], hour), None, "alone");
-        assert_eq!(off(&[0], hour), None, "of two, neither");
+        assert_eq!(off(&[0], hour), None, "with two nodes, neither is skewed");
         assert_eq!(off(&[0, 0], hour), Some(Off::Ahead(Duration::from_secs(3600))));
         assert_eq!(off(&[0, 0], -hour), Some(Off::Behind(Duration::from_secs(3600))));
-        assert_eq!(off(&[0, hour], 0), None, "the other is wrong");
+        assert_eq!(off(&[0, hour], 0), None, "only the peer is skewed");
         assert_eq!(off(&[0, hour, -hour, 2], 1), None);
         assert_eq!(off(&[0, 0], 5), None);
         assert_eq!(off(&[0, 0], 6), Some(Off::Ahead(Duration::from_secs(6))));
     }
 
     #[test]
-    fn a_step_of_the_own_clock_counts_at_once_and_old_answers_do_not() {
+    fn local_clock_step_is_detected_until_samples_expire() {
         let clocks = others(&[0, 0, 0]);
         let later = Duration::from_secs(50);
         assert_eq!(clocks.off(EPOCH + later, NOW + later), None);
@@ -216,11 +217,11 @@ mod tests {
             clocks.off(stepped, NOW + later),
             Some(Off::Ahead(Duration::from_secs(60)))
         );
-        assert_eq!(clocks.off(stepped, NOW + LIFE), None, "too long ago");
+        assert_eq!(clocks.off(stepped, NOW + LIFE), None, "the samples have expired");
     }
 
     #[test]
-    fn answers_that_took_long_say_nothing() {
+    fn samples_with_long_round_trip_are_discarded() {
         let mut clocks = Clocks::default();
         for number in 1..4 {
             let heard = Heard {
@@ -234,12 +235,12 @@ mod tests {
     }
 
     #[test]
-    fn all_are_asked_in_turns() {
+    fn all_peers_are_queried_in_turn() {
         let (mut clocks, mut rng) = (Clocks::default(), StdRng::seed_from_u64(1));
         let can: Vec<NodeId> = (1..9).map(node).collect();
         let mut now = NOW;
         for _ in 0..can.len() {
-            let asked = clocks.due(&can, now, &mut rng).expect("it is time");
+            let asked = clocks.due(&can, now, &mut rng).expect("a query is due");
             assert_eq!(clocks.due(&can, now, &mut rng), None, "one at a time");
             let soon = clocks.known() + 1 < FEW;
             let heard = Heard {
@@ -252,7 +253,7 @@ mod tests {
             assert_eq!(
                 clocks.clone().due(&can, next, &mut rng).is_some(),
                 soon,
-                "soon while little is known"
+                "queries are faster while there are few samples"
             );
             now += EVERY;
         }
@@ -261,9 +262,9 @@ mod tests {
     }
 
     proptest! {
-        /// Whoever lies or is wrong: fewer than half stop nobody whose clock is right.
+        /// A minority of wrong clocks never makes a correct clock appear skewed.
         #[test]
-        fn a_minority_stops_nobody(right in 1_usize..8, wrong in prop::collection::vec(any::<i32>(), 0..8)) {
+        fn minority_of_wrong_clocks_is_outvoted(right in 1_usize..8, wrong in prop::collection::vec(any::<i32>(), 0..8)) {
             prop_assume!(wrong.len() <= right);
             let mut differ: Vec<i64> = wrong.into_iter().map(i64::from).collect();
             differ.extend(std::iter::repeat_n(0, right - 1));

@@ -1,51 +1,52 @@
 //! Decides whether this node can trust its own failure detector.
 //!
-//! A node that was stopped, starved or cut off sees all others die at once, and is itself the likeliest reason. It owns
-//! no looks and changes none: it only says that nothing may be decided by them. Sans-I/O: time comes as an argument.
+//! A node that was paused, starved of CPU or cut off sees all its peers die at once, and is itself the likeliest cause.
+//! This module does not change any peer's liveness; it only signals *doubt*, during which no decision may rely on
+//! liveness. No I/O: the time is passed in.
 //!
 //! | doubt begins | and ends |
 //! |---|---|
-//! | one of this node's own ticks came late | after 10 s of ticks in time |
-//! | within 10 s gossip lost at least three and more than 30 % of the peers it had, or all of two or more | the same |
+//! | one of this node's own ticks was late | after 10 s of timely ticks |
+//! | within 10 s gossip lost at least three and more than 30 % of its peers, or all of two or more | the same |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use crate::id::NodeId;
 
-/// A tick that is later than this says that the node is not well.
+/// A tick that is late by more than this indicates a local stall.
 const LATE: Duration = Duration::from_secs(1);
-/// How long ticks must come in time again.
+/// How long ticks must be on time before the doubt ends.
 const RECOVERY: Duration = Duration::from_secs(10);
-/// Deaths within this time belong together.
+/// Peer losses within this window are counted together.
 const WINDOW: Duration = Duration::from_secs(10);
-/// So many deaths, and more than so many of a hundred peers, are more than chance.
+/// A mass failure is at least this many lost peers, and more than `MASS_PERCENT` percent of all.
 const MASS_LEAST: usize = 3;
 const MASS_PERCENT: usize = 30;
-/// Where all peers are gone, two are enough.
+/// Losing all peers is a mass failure if there were at least this many.
 const ALL_LEAST: usize = 2;
 
-/// Why nothing may be decided by how others look.
+/// Why this node's view of its peers' liveness cannot be trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Doubt {
-    /// This node was stopped, or has too little processor time.
+    /// This node was paused or starved of CPU.
     Late,
-    /// So many at once are more likely to be cut off from here than dead.
+    /// So many peers were lost at once that this node is probably cut off.
     MassDeath {
         /// Peers that were lost within the window.
         died: usize,
-        /// Peers that it had at the start of the window.
+        /// Peers that were live at the start of the window.
         knew: usize,
     },
 }
 
-/// What one node knows of its own health.
+/// Tracks whether this node's failure detector can be trusted.
 #[derive(Debug)]
 pub(crate) struct Health {
-    /// Time between two ticks.
+    /// The expected time between ticks.
     every: Duration,
     last: Option<Instant>,
-    /// Why it doubts itself, and since when all ticks came in time.
+    /// The current doubt, and when it was last triggered.
     doubt: Option<(Doubt, Instant)>,
     heard: BTreeSet<NodeId>,
     /// Peers that were lost within the window, and when.
@@ -53,7 +54,7 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    /// Well, until something says otherwise. A tick is due every `every`.
+    /// Starts without doubt. `every` is the expected time between ticks.
     pub(crate) fn new(every: Duration) -> Self {
         Self {
             every,
@@ -64,7 +65,7 @@ impl Health {
         }
     }
 
-    /// A tick came. Says whether it was late.
+    /// Records a tick, and returns whether it was late.
     pub(crate) fn beat(&mut self, now: Instant) -> bool {
         let late = self.is_late(now);
         if late {
@@ -77,7 +78,7 @@ impl Health {
         late
     }
 
-    /// Takes which of the members gossip hears, this node left out.
+    /// Updates the peers that gossip considers alive, excluding this node.
     pub(crate) fn hears(&mut self, heard: BTreeSet<NodeId>, members: impl Fn(NodeId) -> bool, now: Instant) {
         self.lost
             .retain(|id, at| now.saturating_duration_since(*at) < WINDOW && members(*id));
@@ -96,7 +97,7 @@ impl Health {
         let knew = self.heard.len() + died - returned;
         let many = died >= MASS_LEAST && died * 100 > knew * MASS_PERCENT;
         if many || (died >= ALL_LEAST && died == knew) {
-            // Who was late has lost them by that.
+            // After a local stall, the stall is the cause of the losses.
             let late = self.is_late(now) || matches!(self.doubt, Some((Doubt::Late, _)));
             let doubt = if late {
                 Doubt::Late
@@ -107,7 +108,7 @@ impl Health {
         }
     }
 
-    /// Why nothing may be decided by how others look, if so. A tick that is overdue at this moment counts.
+    /// The current reason to distrust liveness, if any. A tick that is overdue at `now` also counts.
     pub(crate) fn doubt(&self, now: Instant) -> Option<Doubt> {
         if self.is_late(now) {
             return Some(Doubt::Late);
@@ -138,7 +139,7 @@ mod tests {
         Instant::now()
     }
 
-    /// A node that hears so many peers and has ticked once.
+    /// A node that has `peers` live peers and has ticked once.
     fn hearing(peers: usize, now: Instant) -> Health {
         let mut health = Health::new(EVERY);
         health.beat(now);
@@ -147,7 +148,7 @@ mod tests {
         health
     }
 
-    /// Ticks in time for so long; when that was.
+    /// Ticks on time for `long`, and returns the end time.
     fn ticks(health: &mut Health, from: Instant, long: Duration) -> Instant {
         let mut now = from;
         while now < from + long {
@@ -158,11 +159,15 @@ mod tests {
     }
 
     #[test]
-    fn a_late_tick_is_doubted_until_ten_seconds_came_in_time() {
+    fn late_tick_causes_doubt_for_ten_seconds() {
         let now = start();
         let mut health = hearing(5, now);
         let resumed = now + Duration::from_secs(6);
-        assert_eq!(health.doubt(resumed), Some(Doubt::Late), "before the tick itself came");
+        assert_eq!(
+            health.doubt(resumed),
+            Some(Doubt::Late),
+            "an overdue tick already counts"
+        );
         assert!(health.beat(resumed));
         let soon = ticks(&mut health, resumed, RECOVERY - EVERY);
         assert_eq!(health.doubt(soon), Some(Doubt::Late));
@@ -171,13 +176,13 @@ mod tests {
     }
 
     #[test]
-    fn stopped_again_it_has_to_recover_anew() {
+    fn second_stall_restarts_recovery() {
         let now = start();
         let mut health = hearing(5, now);
         let first = now + Duration::from_secs(5);
         assert!(health.beat(first));
         let half = ticks(&mut health, first, RECOVERY / 2);
-        // Longer than the recovery, and no tick of it in time.
+        // The gap is longer than the recovery time, but has no timely ticks.
         let second = half + 2 * RECOVERY;
         assert!(health.beat(second));
         let soon = ticks(&mut health, second, RECOVERY / 2);
@@ -185,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn many_deaths_at_once_are_doubted_and_few_are_not() {
+    fn only_mass_failures_cause_doubt() {
         for (peers, dead, doubted) in [
             (1, 1, false),
             (2, 1, false),
@@ -200,7 +205,7 @@ mod tests {
         ] {
             let now = start();
             let mut health = hearing(peers, now);
-            // One after the other, as they are noticed.
+            // The failures are detected one at a time.
             let step = WINDOW / 250;
             for gone in 1..=dead {
                 let at = now + step * u32::try_from(gone).unwrap();
@@ -211,12 +216,12 @@ mod tests {
             let expected = doubted.then_some(true);
             assert_eq!(health.doubt(end).map(|_| true), expected, "{dead} of {peers}");
             let well = ticks(&mut health, end, RECOVERY);
-            assert_eq!(health.doubt(well), None, "then they are taken for dead");
+            assert_eq!(health.doubt(well), None, "the doubt ends after the recovery time");
         }
     }
 
     #[test]
-    fn deaths_far_apart_and_members_that_left_are_no_mass_death() {
+    fn spread_out_failures_and_removed_members_cause_no_doubt() {
         let now = start();
         let mut health = hearing(5, now);
         let mut at = now;
@@ -232,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_late_says_so_and_not_that_others_died() {
+    fn stall_takes_precedence_over_mass_failure() {
         let now = start();
         let resumed = now + Duration::from_secs(6);
         for tick_first in [true, false] {
@@ -245,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_and_goes_counts_once() {
+    fn flapping_peer_counts_once() {
         let now = start();
         let mut health = hearing(6, now);
         for _ in 0..10 {
@@ -256,9 +261,9 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever came before: a stall is doubted, and after ten seconds in time with the same peers nothing is.
+        /// After any history, a stall causes doubt, and ten seconds of timely ticks with stable peers end it.
         #[test]
-        fn doubt_follows_each_stall_and_ends(gaps in proptest::collection::vec((0u64..4_000, 0usize..20), 1..80)) {
+        fn every_stall_causes_doubt_that_eventually_ends(gaps in proptest::collection::vec((0u64..4_000, 0usize..20), 1..80)) {
             let mut now = start();
             let mut health = hearing(20, now);
             for (gap, heard) in gaps {

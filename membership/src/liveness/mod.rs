@@ -1,5 +1,5 @@
-//! How each member looks from here, out of two witnesses that fail in different ways: gossip, which hears of a node
-//! through others, and the mesh, which holds a connection to it. Sans-I/O: time comes as an argument.
+//! Derives each member's liveness from two signals that fail in different ways: gossip, which also learns of a node
+//! through others, and the direct mesh connection. No I/O: the time is passed in.
 //!
 //! | gossip | mesh | |
 //! |---|---|---|
@@ -18,12 +18,12 @@ use std::time::{Duration, Instant};
 
 use crate::id::NodeId;
 
-/// A node that neither witness has is only suspect that long.
+/// How long a disconnected node stays suspect after gossip loses it, before it is considered dead.
 const SUSPECT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy)]
 struct Peer {
-    /// Since when gossip does not have it; `None` while it does.
+    /// When gossip lost the node; `None` while gossip considers it alive.
     lost: Option<Instant>,
     connected: bool,
 }
@@ -39,7 +39,7 @@ impl Peer {
     }
 }
 
-/// How the members look.
+/// Tracks the liveness of all members.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
     peers: BTreeMap<NodeId, Peer>,
@@ -48,7 +48,7 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// Takes the members, this node left out. One that is not known yet counts as lost a moment ago.
+    /// Sets the members, excluding this node. A new member that gossip has not seen counts as lost at `now`.
     pub(crate) fn members(&mut self, members: &BTreeSet<NodeId>, now: Instant) {
         self.peers.retain(|id, _| members.contains(id));
         for id in members {
@@ -58,7 +58,7 @@ impl Watch {
         }
     }
 
-    /// Takes whom gossip takes for alive.
+    /// Updates the nodes that gossip considers alive.
     pub(crate) fn gossip(&mut self, live: BTreeSet<NodeId>, now: Instant) {
         for (id, peer) in &mut self.peers {
             peer.lost = match (live.contains(id), peer.lost) {
@@ -70,7 +70,7 @@ impl Watch {
         self.live = live;
     }
 
-    /// A connection came up.
+    /// Records that a connection came up.
     pub(crate) fn connected(&mut self, id: NodeId) {
         self.connected.insert(id);
         if let Some(peer) = self.peers.get_mut(&id) {
@@ -78,7 +78,7 @@ impl Watch {
         }
     }
 
-    /// The connection was lost.
+    /// Records that the connection was lost.
     pub(crate) fn disconnected(&mut self, id: NodeId) {
         self.connected.remove(&id);
         if let Some(peer) = self.peers.get_mut(&id) {
@@ -86,7 +86,7 @@ impl Watch {
         }
     }
 
-    /// The members that gossip takes for alive.
+    /// The members that gossip considers alive.
     pub(crate) fn heard(&self) -> BTreeSet<NodeId> {
         let heard = self.peers.iter().filter(|(_, peer)| peer.lost.is_none());
         heard.map(|(id, _)| *id).collect()
@@ -97,21 +97,21 @@ impl Watch {
         self.peers.contains_key(&id)
     }
 
-    /// How every member looks.
+    /// The liveness of every member.
     pub(crate) fn all(&self, now: Instant) -> BTreeMap<NodeId, Liveness> {
         self.peers.iter().map(|(id, peer)| (*id, peer.liveness(now))).collect()
     }
 }
 
-/// How a member looks from here.
+/// A member's liveness, as seen from this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Liveness {
-    /// Gossip hears of it in time.
+    /// It is connected, and gossip considers it alive.
     Live,
-    /// Gossip lost it a moment ago, or only the mesh connection is lost.
+    /// Only gossip or only the mesh connection has lost it, or gossip lost it less than 5 s ago.
     Suspect,
-    /// Neither gossip nor the mesh has it.
+    /// Both gossip and the mesh connection have lost it.
     Dead,
 }
 
@@ -128,7 +128,7 @@ mod tests {
         Instant::now()
     }
 
-    /// One member that both witnesses have.
+    /// A tracker with one live member.
     fn live_peer(now: Instant) -> Watch {
         let mut watch = Watch::default();
         watch.members(&BTreeSet::from([node(1)]), now);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn one_lost_witness_makes_suspect() {
+    fn losing_one_signal_makes_peer_suspect() {
         let now = start();
         let mut watch = live_peer(now);
         watch.disconnected(node(1));
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_without_power_is_dead_soon_and_comes_back() {
+    fn losing_both_signals_makes_peer_dead_until_they_return() {
         let now = start();
         let mut watch = live_peer(now);
         let gossip_lost = now + Duration::from_secs(2);
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_never_seen_is_dead_after_a_moment_and_one_seen_before_is_not() {
+    fn new_member_inherits_earlier_signals_or_times_out() {
         let now = start();
         let mut watch = Watch::default();
         watch.gossip(BTreeSet::from([node(2)]), now);

@@ -1,6 +1,6 @@
-//! Who may speak after a handshake. TLS has checked that a certificate, if there is one, chains to a root of the
-//! cluster; here its content is compared with what the connection claims to be. Every refusal has a code that the
-//! other side sees, and a counter.
+//! Admission checks after the TLS handshake. TLS has verified that the certificate, if any, chains to a cluster root;
+//! this module checks its contents against the connection's protocol and expected peer. Every refusal has a counter and
+//! a close code that the peer sees.
 
 use std::time::Duration;
 
@@ -17,30 +17,30 @@ use crate::wire;
 /// Application error codes (RFC 9000 section 20.2) with which connections are closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Close {
-    /// The node stops.
+    /// The node is shutting down.
     Shutdown = 0x01,
-    /// The pair has another connection.
+    /// The two nodes have another connection.
     Duplicate = 0x02,
-    /// A member must show a certificate.
+    /// The mesh protocol requires a certificate.
     NoCertificate = 0x03,
-    /// The certificate is not of a member.
+    /// The certificate does not belong to a member.
     Certificate = 0x04,
-    /// Something was said that the protocol does not have.
+    /// The peer violated the protocol.
     Protocol = 0x05,
-    /// It took too long.
+    /// A deadline passed.
     Slow = 0x06,
-    /// All was said.
+    /// The connection ended normally.
     Done = 0x07,
     /// No wire version in common.
     WireVersion = 0x08,
-    /// Too many at once; come again.
+    /// A concurrency limit was reached; retry later.
     Busy = 0x09,
     /// The node was removed from the cluster.
     Removed = 0x0a,
 }
 
 impl Close {
-    /// The reason as the other side may log it.
+    /// The reason phrase sent to the peer.
     fn words(self) -> &'static [u8] {
         match self {
             Self::Shutdown => b"the node stops",
@@ -61,7 +61,7 @@ impl Close {
         self.close_saying(connection, self.words());
     }
 
-    /// The same in other words.
+    /// Closes a connection with this code and a custom reason phrase.
     pub(super) fn close_saying(self, connection: &Connection, words: &[u8]) {
         connection.close(VarInt::from_u32(self as u32), words);
     }
@@ -72,12 +72,12 @@ impl Close {
     }
 }
 
-/// Whether the other side says that this node was removed.
+/// Whether the peer closed the connection because this node was removed.
 pub(crate) fn removed_us(error: &ConnectionError) -> bool {
     Close::Removed.is_reason(error)
 }
 
-/// What the other side says if it speaks other wire versions than this node.
+/// The peer's reason phrase, if it closed the connection for lack of a common wire version.
 pub(super) fn other_wire(error: &ConnectionError) -> Option<String> {
     match error {
         ConnectionError::ApplicationClosed(close) if Close::WireVersion.is_reason(error) => {
@@ -87,16 +87,16 @@ pub(super) fn other_wire(error: &ConnectionError) -> Option<String> {
     }
 }
 
-/// Whether the other side refused this node's certificate: a client learns that only after its own handshake is done.
+/// Whether the peer refused this node's certificate. A client learns this only after its own handshake completes.
 pub(crate) fn refused_us(error: &ConnectionError) -> bool {
     let by_tls = matches!(error, ConnectionError::ConnectionClosed(_)) && failed(error) == Counter::RefusedCertificate;
     by_tls || Close::Certificate.is_reason(error) || Close::NoCertificate.is_reason(error)
 }
 
-/// Why a handshake failed, for people: TLS names certificates, not what is wrong with the cluster.
+/// Describes a handshake failure for operators, replacing a TLS name mismatch with its likely cause.
 pub(super) fn told(error: &ConnectionError) -> String {
     let words = error.to_string();
-    // rustls says so, and the other side closes with it.
+    // This is rustls's wording, which also appears in the peer's close reason.
     match words.contains("not valid for name") {
         true => {
             "an unexpected node answers at that address: two nodes advertise the same address, or a node was reset and \
@@ -107,40 +107,40 @@ pub(super) fn told(error: &ConnectionError) -> String {
     }
 }
 
-/// What a connection is for.
+/// The application protocol of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Protocol {
-    /// Between members.
+    /// Traffic between members.
     Mesh,
-    /// From a node without a certificate.
+    /// A join or renewal, from a node without a valid certificate.
     Join,
 }
 
-/// Why a connection is not let in.
+/// Why a connection is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refused {
     /// An unknown application protocol.
     #[error("it uses another protocol")]
     Protocol,
-    /// The mesh without a certificate.
+    /// The peer uses the mesh protocol without a certificate.
     #[error("it showed no certificate")]
     NoCertificate,
-    /// Not a member's.
+    /// The certificate does not belong to a member.
     #[error("{0}")]
     Certificate(#[from] PkiError),
-    /// This node's own.
+    /// The peer presented this node's own identity.
     #[error("it has this node's own identity: the key was copied to another machine")]
     OwnIdentity,
-    /// It was removed from the cluster.
+    /// The peer was removed from the cluster.
     #[error("node {0} was removed from the cluster")]
     Removed(NodeId),
-    /// Not the one that was dialled.
+    /// A different node than the dialled one answered.
     #[error("node {0} answered in place of the one that was dialled")]
     WrongPeer(NodeId),
 }
 
 impl Refused {
-    /// What is counted.
+    /// The counter for this refusal.
     pub(crate) fn counter(&self) -> Counter {
         match self {
             Self::Protocol => Counter::RefusedProtocol,
@@ -153,7 +153,7 @@ impl Refused {
         }
     }
 
-    /// What the other side is told.
+    /// The close code sent to the peer.
     pub(crate) fn close(&self) -> Close {
         match self {
             Self::Protocol => Close::Protocol,
@@ -164,7 +164,7 @@ impl Refused {
     }
 }
 
-/// What a connection speaks.
+/// The protocol that a connection negotiated through ALPN.
 pub(crate) fn protocol(connection: &Connection) -> Result<Protocol, Refused> {
     let data = connection
         .handshake_data()
@@ -176,7 +176,7 @@ pub(crate) fn protocol(connection: &Connection) -> Result<Protocol, Refused> {
     }
 }
 
-/// Who is at the other end of a connection of the mesh. `now` is the time since 1970-01-01 UTC.
+/// Authenticates the peer of a mesh connection. `now` is the time since 1970-01-01 UTC.
 pub(crate) fn peer(connection: &Connection, roots: &Roots, own: NodeId, now: Duration) -> Result<NodeId, Refused> {
     let node = leaf(connection, roots, now)?.node;
     if node == own {
@@ -186,13 +186,13 @@ pub(crate) fn peer(connection: &Connection, roots: &Roots, own: NodeId, now: Dur
     }
 }
 
-/// The checked certificate of the other end.
+/// Verifies and returns the peer's certificate.
 pub(crate) fn leaf(connection: &Connection, roots: &Roots, now: Duration) -> Result<Leaf, Refused> {
     let shown = shown(connection).ok_or(Refused::NoCertificate)?;
     Ok(roots.check(&shown, now)?)
 }
 
-/// Whether one of these roots signed the certificate of the other end, at whatever time it is good.
+/// Whether one of `roots` signed the peer's certificate, ignoring expiry.
 pub(crate) fn is_of(connection: &Connection, roots: &Roots) -> bool {
     shown(connection).is_some_and(|shown| roots.check_record(&shown).is_ok())
 }
@@ -203,7 +203,7 @@ fn shown(connection: &Connection) -> Option<CertificateDer<'static>> {
     chain.into_iter().next()
 }
 
-/// What to count for a handshake that failed at the TLS level.
+/// The counter for a failed handshake.
 pub(crate) fn failed(error: &ConnectionError) -> Counter {
     const NO_APPLICATION_PROTOCOL: u64 = 0x178;
     const CRYPTO: std::ops::RangeInclusive<u64> = 0x100..=0x1ff;

@@ -1,4 +1,4 @@
-//! Calls: one request and one answer on a stream of its own, bounded in bytes and time on both sides.
+//! RPCs between nodes: one request and one response per stream, with size and time limits on both sides.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,26 +13,26 @@ use super::frame::{self, FRAME_MAX, FrameError, Outgoing};
 use crate::counter::Counter;
 use crate::id::NodeId;
 
-/// Longest a caller may wait.
+/// Maximum timeout of a call.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// How long a request may be in coming.
+/// Timeout for receiving a request.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
-/// Most characters of a refusal's reason.
+/// Maximum characters shown of a refusal's reason.
 const REASON_MAX: usize = 1_000;
-/// Calls go before records, like gossip.
+/// Like gossip, calls have priority over records.
 const PRIORITY: i32 = 1;
 
-/// Bytes in front of what is asked.
+/// Size of the request header: class (u8) and timeout in milliseconds (u32).
 const HEADER: usize = 5;
 const ANSWERED: u8 = 0;
 const REFUSED: u8 = 1;
 
-/// Who answers.
+/// Selects the handler of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Class {
-    /// Membership itself.
+    /// This crate's own handler.
     Internal = 1,
-    /// The owner of the peer.
+    /// The handler of the application that embeds the peer.
     Application = 2,
 }
 
@@ -44,7 +44,7 @@ impl Class {
     }
 }
 
-/// Asks the node at the other end of a connection.
+/// Calls the peer of `connection` and waits up to `wait` for the response.
 pub(super) async fn ask(
     connection: &Connection,
     to: NodeId,
@@ -71,7 +71,7 @@ pub(super) async fn ask(
     }
 }
 
-/// Another node's words, as far as they are worth showing.
+/// Sanitises a peer's reason for display: strips control characters and truncates it.
 fn reason(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes)
         .chars()
@@ -88,7 +88,7 @@ async fn exchange(connection: &Connection, class: Class, request: Bytes, wait: D
     frame::read_rest(&mut receive, FRAME_MAX + 1, wait).await
 }
 
-/// Answers the calls of a connection until it ends. QUIC bounds how many the peer can have open.
+/// Serves a connection's calls until it ends. QUIC's stream limit bounds how many run concurrently.
 pub(super) async fn serve(shared: &Arc<Shared>, peer: NodeId, connection: &Connection) {
     let mut calls = JoinSet::new();
     loop {
@@ -115,7 +115,7 @@ async fn one(shared: Arc<Shared>, peer: NodeId, send: SendStream, mut receive: R
     };
     shared.counters.add(counter);
     let sent = Outgoing::new(send, PRIORITY).send(Bytes::copy_from_slice(&[status]), body);
-    // Who asked may have gone, or reads too slowly.
+    // The caller may have disconnected, or may read too slowly.
     let _sent = timeout(frame::FRAME_DEADLINE, sent).await;
 }
 
@@ -130,7 +130,7 @@ async fn answer(shared: &Shared, peer: NodeId, receive: &mut RecvStream) -> Resu
     }
 }
 
-/// What a call is for, how long its caller waits, and what it asks.
+/// Splits a request into its class, the caller's timeout and the body.
 pub(crate) fn read(request: &Bytes) -> Result<(Class, Duration, Bytes), String> {
     let Some((header, _)) = request.split_first_chunk::<HEADER>() else {
         return Err("the request cannot be read".to_owned());
@@ -144,13 +144,13 @@ pub(crate) fn read(request: &Bytes) -> Result<(Class, Duration, Bytes), String> 
 /// Why a call to another node failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// There is no connection to it now.
+    /// There is no connection to the node.
     #[error("node {0} is not connected")]
     NotConnected(NodeId),
-    /// It did not answer in time.
+    /// The node did not respond in time.
     #[error("node {0} did not answer in time")]
     Timeout(NodeId),
-    /// It answered that it cannot.
+    /// The node refused the call, for this reason.
     #[error("node {0} refused: {1}")]
     Refused(NodeId, String),
 }

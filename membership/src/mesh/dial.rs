@@ -1,4 +1,4 @@
-//! The dialling side of the endpoint: does what the [`Dialer`] says and tells it how it went.
+//! Outgoing connections: makes the attempts that the [`Dialer`] schedules, and reports their results to it.
 //!
 //! [`Dialer`]: super::dialer::Dialer
 
@@ -77,7 +77,7 @@ async fn connect(shared: &Shared, peer: NodeId, address: SocketAddr) -> Result<C
     }
 }
 
-/// A connection for something else than the mesh's own business, whose other end `client` judges.
+/// Opens a connection outside the mesh protocol. `client` determines how the server is verified.
 pub(super) async fn other(
     shared: &Shared,
     client: quinn::ClientConfig,
@@ -93,7 +93,7 @@ pub(super) async fn other(
     }
 }
 
-/// An answer from somebody who cannot prove to be a member is more than a dead address.
+/// Records a certificate failure as a refusal, since it is more significant than an unreachable address.
 fn note_refusal(shared: &Shared, address: SocketAddr, error: &quinn::ConnectionError) {
     let counter = admission::failed(error);
     if counter == Counter::RefusedCertificate {

@@ -1,6 +1,6 @@
-//! Whom to dial and when. Of each pair the node with the lower id dials; the other one waits a few seconds and then
-//! dials too, in case only one direction works. Attempts back off with jitter, and all of them together stay below a
-//! budget, so that a fleet that lost its links does not drown itself. Sans-I/O: the shell dials and reports.
+//! Decides which peers to dial and when. In each pair the node with the lower ID dials first; the other dials after a
+//! few seconds, in case only one direction works. Attempts back off with jitter and share a rate limit, so that a
+//! cluster that loses its links does not overload itself. No I/O: the caller dials and reports the results.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,20 +10,20 @@ use rand::Rng;
 
 use crate::id::NodeId;
 
-/// Most dials within one second.
+/// Maximum dials per second, to all peers together.
 const DIALS_PER_SECOND: u32 = 50;
-/// How long the higher id waits for the lower one.
+/// After a disconnect, how long the node with the higher ID waits for the other to dial.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// The same right after a peer became known, when the other side may not know this node yet.
+/// The shorter wait for a newly known peer, which may not know this node yet.
 const FIRST_PATIENCE: Duration = Duration::from_millis(300);
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// Most hints for one peer that are tried.
+/// Maximum address hints tried per peer.
 const HINTS_MAX: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// Dial when this time has come.
+    /// Dial at this time.
     Waiting(Instant),
     Dialling,
     Connected,
@@ -32,15 +32,15 @@ enum State {
 #[derive(Debug)]
 struct Peer {
     addresses: Vec<SocketAddr>,
-    /// Which address comes next: those of its record, then the hints.
+    /// The index of the next address to try, among the node record's addresses and then the hints.
     next: usize,
-    /// Failures in a row.
+    /// Consecutive failures.
     failures: u32,
     state: State,
 }
 
 impl Peer {
-    /// Hints come last: they are for a peer that does not answer where its record says.
+    /// The next address to dial. Hints come last, as a fallback for when the node record's addresses fail.
     fn address(&self, hints: &[SocketAddr]) -> Option<SocketAddr> {
         let hints = hints.iter().take(HINTS_MAX);
         let hints = hints.filter(|hint| !self.addresses.contains(hint));
@@ -49,19 +49,18 @@ impl Peer {
     }
 }
 
-/// The policy of one node.
+/// The dialling state of one node.
 #[derive(Debug)]
 pub(crate) struct Dialer {
     own: NodeId,
     peers: BTreeMap<NodeId, Peer>,
     hints: BTreeMap<NodeId, Vec<SocketAddr>>,
-    /// The second that the budget counts, and what it counted.
+    /// The start of the current one-second rate limit window, in which `dialled` counts.
     window: Option<Instant>,
     dialled: u32,
 }
 
 impl Dialer {
-    /// Knows nobody yet.
     pub(crate) fn new(own: NodeId) -> Self {
         Self {
             own,
@@ -72,7 +71,7 @@ impl Dialer {
         }
     }
 
-    /// Takes the members and where they are reached; this node itself is skipped.
+    /// Sets the members and their addresses. This node itself is skipped.
     pub(crate) fn members(&mut self, members: BTreeMap<NodeId, Vec<SocketAddr>>, now: Instant) {
         self.peers.retain(|id, _| members.contains_key(id));
         for (id, addresses) in members {
@@ -97,12 +96,12 @@ impl Dialer {
         }
     }
 
-    /// Takes where peers may be reached besides, in place of what was taken before.
+    /// Replaces the hints: extra addresses at which peers may be reachable.
     pub(crate) fn hints(&mut self, hints: BTreeMap<NodeId, Vec<SocketAddr>>) {
         self.hints = hints;
     }
 
-    /// A connection to the peer stands, whoever dialled it.
+    /// Records that a connection to the peer is up, whichever side dialled.
     pub(crate) fn connected(&mut self, id: NodeId) {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.state = State::Connected;
@@ -111,7 +110,7 @@ impl Dialer {
         }
     }
 
-    /// The last connection to the peer is gone.
+    /// Records that the peer's last connection ended.
     pub(crate) fn disconnected(&mut self, id: NodeId, now: Instant, rng: &mut impl Rng) {
         let patience = if self.own < id { Duration::ZERO } else { PATIENCE };
         if let Some(peer) = self.peers.get_mut(&id) {
@@ -119,7 +118,7 @@ impl Dialer {
         }
     }
 
-    /// A dial ended without a connection.
+    /// Records a failed dial and backs off.
     pub(crate) fn failed(&mut self, id: NodeId, now: Instant, rng: &mut impl Rng) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         if peer.state != State::Dialling {
@@ -130,7 +129,7 @@ impl Dialer {
         peer.state = State::Waiting(now + ceiling / 2 + jitter(ceiling / 2, rng));
     }
 
-    /// Whom to dial at once.
+    /// The peers to dial at `now`, each with the address to try.
     pub(crate) fn due(&mut self, now: Instant) -> Vec<(NodeId, SocketAddr)> {
         let mut due = Vec::new();
         if self
@@ -188,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lower_dials_at_once_and_the_higher_waits() {
+    fn lower_id_dials_immediately_and_higher_id_waits() {
         let now = start();
         let mut dialer = knows(1, &[0, 1, 2], now);
         assert_eq!(dialer.due(now), [(node(2), address(2))]);
@@ -211,7 +210,7 @@ mod tests {
             dialer.failed(node(1), now, &mut rng);
             assert_eq!(dialer.due(now), []);
             let State::Waiting(at) = dialer.peers[&node(1)].state else {
-                panic!("it waits")
+                panic!("the peer should be backing off")
             };
             now = at;
             waits.push(now - since);
@@ -221,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn hints_are_tried_after_the_record_and_only_for_members() {
+    fn hints_are_fallback_and_only_for_members() {
         let (mut now, mut rng) = (start(), StdRng::seed_from_u64(3));
         let mut dialer = knows(0, &[1], now);
         let many = (1..=9).map(address).collect();
@@ -237,11 +236,15 @@ mod tests {
         }
         dialer.connected(node(1));
         dialer.disconnected(node(1), now - BACKOFF_MAX, &mut StdRng::seed_from_u64(4));
-        assert_eq!(dialer.due(now), [(node(1), address(1))], "the record comes first again");
+        assert_eq!(
+            dialer.due(now),
+            [(node(1), address(1))],
+            "the record's address comes first again"
+        );
     }
 
     #[test]
-    fn dials_stay_below_the_budget() {
+    fn dials_are_rate_limited() {
         let now = start();
         let mut dialer = Dialer::new(node(0));
         let many = (1..=120)
@@ -255,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn those_who_left_are_forgotten() {
+    fn former_members_are_not_dialled() {
         let now = start();
         let mut dialer = knows(0, &[1], now);
         dialer.members(BTreeMap::new(), now);

@@ -1,4 +1,4 @@
-//! What goes over the streams of a connection, and its limits.
+//! The framing and limits of a connection's streams and datagrams.
 //!
 //! ```text
 //!  uni stream  0x01 | { length u32 | frame }…      records, in order; the first frame is a Hello; one per connection
@@ -16,37 +16,37 @@ use tokio::time::timeout;
 
 /// Largest frame, request or answer.
 pub(crate) const FRAME_MAX: usize = 1024 * 1024;
-/// Largest gossip message: what chitchat can make, a UDP datagram over IPv4.
+/// Largest gossip message: chitchat's maximum, which is the payload of a UDP datagram over IPv4.
 pub(crate) const GOSSIP_MAX: usize = 65_507;
-/// Largest gossip message sent as a datagram: fits any path that QUIC runs on.
+/// Largest gossip message sent as a QUIC datagram. It fits on any path that supports QUIC.
 pub(crate) const DATAGRAM_MAX: usize = 1_150;
-/// How long one frame may take, in either direction.
+/// Timeout for sending or receiving one frame.
 pub(crate) const FRAME_DEADLINE: Duration = Duration::from_secs(20);
 
-/// First byte of the stream of records.
+/// The first byte of the record stream.
 pub(crate) const RECORDS: u8 = 0x01;
 /// First byte of a stream with one gossip message.
 pub(crate) const GOSSIP: u8 = 0x02;
 
-/// Why a stream is not read on.
+/// Why reading or writing a frame failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
     /// The stream or its connection ended.
     #[error("the stream ended")]
     Ended,
-    /// More than the limit.
+    /// The frame exceeds the size limit.
     #[error("a frame of {0} bytes is too large")]
     TooLarge(usize),
-    /// It took longer than it may.
+    /// The deadline passed.
     #[error("a frame took too long")]
     TooSlow,
-    /// Not what is expected there.
+    /// The content is not valid for this stream.
     #[error("a frame is malformed")]
     Malformed,
 }
 
-/// A stream that ends as a whole message or as none: dropped before its end, the other side sees a reset, where quinn
-/// alone would end it as if all had been said.
+/// A send stream that delivers a whole message or none. If dropped early it resets the stream; quinn would finish it,
+/// and the peer would take the truncated message as complete.
 #[derive(Debug)]
 pub(crate) struct Outgoing {
     stream: SendStream,
@@ -54,9 +54,9 @@ pub(crate) struct Outgoing {
 }
 
 impl Outgoing {
-    /// Takes a stream of `priority`; higher ones are sent first.
+    /// Wraps a stream. Streams with a higher `priority` are sent first.
     pub(crate) fn new(stream: SendStream, priority: i32) -> Self {
-        // It fails only for a stream that was closed, which shows at the first write.
+        // This fails only for a closed stream, which the first write reports.
         let _closed = stream.set_priority(priority);
         Self {
             stream,
@@ -64,7 +64,7 @@ impl Outgoing {
         }
     }
 
-    /// Writes these parts as all that there is to say.
+    /// Writes `head` and `body`, then finishes the stream.
     pub(crate) async fn send(mut self, head: Bytes, body: Bytes) -> Result<(), FrameError> {
         self.stream
             .write_all_chunks(&mut [head, body])
@@ -79,7 +79,7 @@ impl Outgoing {
 impl Drop for Outgoing {
     fn drop(&mut self) {
         if !self.finished {
-            // It fails only for a stream that the other side has stopped.
+            // This fails only if the peer has already stopped the stream.
             let _stopped = self.stream.reset(VarInt::from_u32(0));
         }
     }
@@ -99,7 +99,7 @@ pub(crate) async fn write(stream: &mut SendStream, frame: Bytes) -> Result<(), F
     }
 }
 
-/// Reads one length-prefixed frame. It may be long in coming, but not once it has begun.
+/// Reads one length-prefixed frame. The deadline starts only once the length has arrived.
 pub(crate) async fn read(stream: &mut RecvStream) -> Result<Bytes, FrameError> {
     let mut length = [0; 4];
     stream.read_exact(&mut length).await.map_err(|_| FrameError::Ended)?;
@@ -115,7 +115,7 @@ pub(crate) async fn read(stream: &mut RecvStream) -> Result<Bytes, FrameError> {
     }
 }
 
-/// Reads the byte that says what a stream carries.
+/// Reads the first byte of a stream, which identifies its type.
 pub(crate) async fn read_tag(stream: &mut RecvStream) -> Result<u8, FrameError> {
     let mut tag = [0];
     match timeout(FRAME_DEADLINE, stream.read_exact(&mut tag)).await {

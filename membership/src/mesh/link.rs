@@ -1,10 +1,9 @@
-//! One connection between two members, from the first frame to its end: a task with one loop per class of traffic, so
-//! that no class and no peer waits for another. The connection ends with the first of them.
+//! Runs one connection between two members. Each connection is a task with one loop per traffic class, so that no class
+//! or peer blocks another. The connection closes when any loop ends.
 //!
-//! What does not decode costs what it came in: a frame of records that frame, a stream of gossip or of a call that stream,
-//! while there are few of them.
-//! Only the stream of records cannot go on without the connection: behind a length that no frame has it is not known
-//! where the next one starts, so the connection ends and is made again.
+//! Undecodable input discards only the record frame, gossip stream or call that carried it, up to a limit on invalid
+//! gossip streams. The exception is an invalid length on the record stream: the next frame boundary is then unknown, so
+//! the connection is closed and reopened.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,16 +21,16 @@ use crate::counter::Counter;
 use crate::id::NodeId;
 use crate::wire::versions::{Hello, NoCommon, Versions};
 
-/// How long the first frames may take.
+/// Timeout for the exchange of hellos.
 const HELLO_DEADLINE: Duration = Duration::from_secs(5);
-/// How long one gossip message may take: the next one is under way then.
+/// Timeout for one gossip message. By then the next round has superseded it.
 const GOSSIP_DEADLINE: Duration = Duration::from_millis(250);
-/// So many streams of no gossip one connection may bring.
+/// Invalid gossip streams tolerated before the connection is closed.
 const INVALID_STREAMS: u32 = 16;
-/// Gossip goes before records.
+/// Gossip has priority over records.
 const GOSSIP_PRIORITY: i32 = 1;
 
-/// Serves a connection whose other end is known to be `peer`. Returns when it is over; says whether it ever stood.
+/// Serves a connection to the authenticated `peer` until it ends. Returns whether the peer was ever connected.
 pub(super) async fn serve(shared: &Arc<Shared>, peer: NodeId, dialled: Dialled, connection: Connection) -> bool {
     let (send, receive, theirs) = match timeout(HELLO_DEADLINE, greet(shared, &connection)).await {
         Ok(Ok(greeted)) => greeted,
@@ -52,7 +51,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, peer: NodeId, dialled: Dialled, 
     true
 }
 
-/// Says whether it stood: who has another connection does.
+/// Closes a connection that was not registered. Returns true for a duplicate, since the peer is then connected anyway.
 fn no_place(shared: &Shared, peer: NodeId, connection: &Connection, close: Close) -> bool {
     let counter = match close {
         Close::Removed => Some(Counter::RefusedRemoved),
@@ -71,7 +70,7 @@ fn no_place(shared: &Shared, peer: NodeId, connection: &Connection, close: Close
     counter.is_none()
 }
 
-/// Tells both sides who speaks what.
+/// Closes a connection with no common wire version, and reports both ranges on both sides.
 fn speaks_otherwise(shared: &Shared, peer: NodeId, connection: &Connection, apart: &NoCommon) -> bool {
     let NoCommon { ours, theirs, agreed } = apart;
     let (own, older) = (shared.own, if apart.they_are_older() { peer } else { shared.own });
@@ -108,7 +107,7 @@ fn turn_away(shared: &Shared, peer: NodeId, connection: &Connection, close: Clos
             let words = "it refuses this node's certificate: has it expired, or is that another cluster's address?";
             Some((Counter::RefusedByPeer, words))
         }
-        // It closed the connection itself, and knows why.
+        // The peer closed the connection, and reports the reason itself.
         _ => None,
     };
     if let Some((counter, words)) = reason {
@@ -118,7 +117,7 @@ fn turn_away(shared: &Shared, peer: NodeId, connection: &Connection, close: Clos
     false
 }
 
-/// Opens the stream of records on both sides; what the other one speaks.
+/// Exchanges hellos, which opens the record stream in both directions. Also returns the peer's wire versions.
 async fn greet(shared: &Shared, connection: &Connection) -> Result<(SendStream, RecvStream, Versions), Close> {
     let offer = shared.wire.offered(shared.agreed());
     let (send, heard) = tokio::join!(say_hello(connection, offer), hear_hello(connection));
@@ -198,13 +197,13 @@ async fn receive_records(shared: &Shared, peer: NodeId, mut stream: RecvStream) 
     }
 }
 
-/// Ends when the connection does.
+/// Sends queued gossip until the connection ends.
 async fn send_gossip(queues: &Queues, connection: &Connection) {
     loop {
         let message = queues.gossip.next().await;
         let datagrams = connection.max_datagram_size().unwrap_or(0).min(frame::DATAGRAM_MAX);
         if message.len() <= datagrams {
-            // It fails only if the path's size just shrank, or with the connection.
+            // This fails only if the path MTU just shrank or the connection is lost.
             let _lost = connection.send_datagram(message);
         } else if timeout(GOSSIP_DEADLINE, send_gossip_stream(connection, message))
             .await
@@ -228,7 +227,7 @@ async fn receive_datagrams(shared: &Shared, peer: NodeId, connection: &Connectio
     }
 }
 
-/// The number of streams that are read at once is bounded by what QUIC lets the peer open. Ends when the connection does.
+/// Receives gossip streams until the connection ends. QUIC's stream limit bounds how many are read at once.
 async fn receive_gossip_streams(shared: &Arc<Shared>, peer: NodeId, connection: &Connection) -> Close {
     let mut invalid = 0;
     let mut readers: JoinSet<Result<Bytes, FrameError>> = JoinSet::new();

@@ -1,4 +1,4 @@
-//! The accepting side of the endpoint: handshakes, who is let in, and what happens to those who are not.
+//! Incoming connections: limits handshakes, and admits or refuses each connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,23 +14,23 @@ use super::{Shared, link};
 use crate::counter::Counter;
 use crate::wallclock;
 
-/// Handshakes at once.
+/// Maximum concurrent handshakes.
 const HANDSHAKES: usize = 64;
-/// How many of those may be under way before senders must prove their address.
+/// With this many handshakes in progress, new clients must validate their address through a QUIC Retry.
 const UNPROVEN: usize = 16;
-/// Joins at once.
+/// Maximum concurrent joins.
 const JOINS: usize = 8;
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 const JOIN_DEADLINE: Duration = Duration::from_secs(20);
 
-/// What bounds the work for strangers.
+/// Concurrency limits for unauthenticated clients.
 #[derive(Debug)]
 struct Doors {
     handshakes: Arc<Semaphore>,
     joins: Arc<Semaphore>,
 }
 
-/// Accepts until the endpoint is closed.
+/// Accepts connections until the endpoint is closed.
 pub(super) async fn accept(shared: Arc<Shared>) {
     let doors = Arc::new(Doors {
         handshakes: Arc::new(Semaphore::new(HANDSHAKES)),
@@ -39,7 +39,7 @@ pub(super) async fn accept(shared: Arc<Shared>) {
     while let Some(incoming) = shared.endpoint.accept().await {
         let from = incoming.remote_address();
         if doors.handshakes.available_permits() <= HANDSHAKES - UNPROVEN && incoming.may_retry() {
-            // It was just said that it may.
+            // This cannot fail, because `may_retry` was just checked.
             let _impossible = incoming.retry();
             continue;
         }

@@ -1,9 +1,9 @@
-//! The mesh: one QUIC endpoint that dials and listens, one permanent connection per pair of members, and on each the
-//! classes of traffic of [`frame`]. It moves bytes between nodes whose identity it has checked, and refuses to look
-//! into them.
+//! The mesh transport: one QUIC endpoint that dials and listens, and one permanent connection per pair of members. Each
+//! connection carries the traffic classes described in [`frame`]. The mesh authenticates peers, and treats payloads as
+//! opaque.
 //!
-//! Start with [`link`], the life of one connection; [`dialer`] and [`table`] decide which connections there are,
-//! [`admission`] who may have one.
+//! Start with [`link`], which runs one connection. [`dialer`] and [`table`] decide which connections exist, and
+//! [`admission`] decides which peers are accepted.
 
 mod admission;
 pub(crate) mod call;
@@ -55,35 +55,35 @@ use crate::pki::{self, Roots};
 use crate::wallclock;
 use crate::wire::Versions;
 
-/// Gossip that waits to be read.
+/// Limits of the gossip receive queue.
 const GOSSIP_WAITING: Bounds = Bounds {
     items: 256,
     bytes: 4 * 1024 * 1024,
 };
-/// How long a removed node stays connected, so that it hears that it is one. What it says meanwhile counts for nothing.
+/// How long a removed node stays connected, so that it can learn of its removal. Its records are ignored meanwhile.
 const LAST_WORDS: Duration = Duration::from_millis(200);
-/// How long closing may take: long enough to tell the peers.
+/// Timeout for closing, which is long enough to notify the peers.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(2);
 
-/// What the mesh tells its owner. Connections and frames of one peer come in order, but the end of one connection may
-/// come after the start of the next: [`Mesh::has`] tells what holds.
+/// An event for the mesh's owner. One peer's connections and frames are reported in order, but the end of a connection
+/// may be reported after the start of the next. [`Mesh::has`] gives the current state.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Event {
-    /// A connection to the peer stands, on which this wire version is spoken. Comes again when another connection takes
-    /// over; frames sent on the one before may be lost.
+    /// A connection to the peer is up, with this wire version. Repeated when another connection replaces it; frames
+    /// sent on the old one may be lost.
     Up(NodeId, u16),
-    /// There is no connection to the peer any more.
+    /// The peer's last connection ended.
     Down(NodeId),
     /// A frame of records from the peer.
     Frame(NodeId, Bytes),
 }
 
-/// Answers a call. `Err` is told to the caller.
+/// Handles a call. An `Err` is sent to the caller as the reason for refusal.
 pub(crate) type Answer = dyn Fn(Class, NodeId, Bytes) -> BoxFuture<'static, Result<Bytes, String>> + Send + Sync;
 /// Serves a connection of a node that wants to join.
 pub(crate) type ServeJoin = dyn Fn(Connection) -> BoxFuture<'static, ()> + Send + Sync;
 
-/// What the mesh calls.
+/// The owner's callbacks.
 #[derive(Clone)]
 pub(crate) struct Handlers {
     /// Answers calls of members.
@@ -98,32 +98,32 @@ impl fmt::Debug for Handlers {
     }
 }
 
-/// As whom and where the mesh runs.
+/// The identity and configuration of the mesh.
 #[derive(Debug)]
 pub(crate) struct Settings<'a> {
     /// This node's key.
     pub(crate) key: &'a NodeKey,
     /// Its certificate (DER).
     pub(crate) certificate: &'a Bytes,
-    /// Whom it trusts.
+    /// The trusted roots.
     pub(crate) roots: Roots,
     /// The UDP address of the endpoint.
     pub(crate) listen: SocketAddr,
-    /// Where it counts.
+    /// The counters to update.
     pub(crate) counters: Arc<Counters>,
-    /// What it speaks.
+    /// The wire versions that this node supports.
     pub(crate) wire: Versions,
-    /// What the cluster agreed on.
+    /// The cluster's wire version.
     pub(crate) agreed: u16,
 }
 
-/// Why there is no mesh.
+/// Why the mesh could not start.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MeshError {
-    /// Key, certificate and roots do not make a TLS configuration.
+    /// The key, certificate and roots do not form a valid TLS configuration.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The address is taken, or not of this host.
+    /// The address is in use, or does not belong to this host.
     #[error("UDP {0} cannot be bound: {1}; choose another --listen address, or stop what uses it")]
     Bind(SocketAddr, std::io::Error),
 }
@@ -132,18 +132,18 @@ pub(crate) enum MeshError {
 #[derive(Debug, Clone)]
 pub(crate) struct Mesh(Arc<Shared>);
 
-/// A handle that does not keep the mesh: for its own handlers.
+/// A weak handle, so that the mesh's own handlers do not keep it alive.
 #[derive(Debug, Clone)]
 pub(crate) struct WeakMesh(Weak<Shared>);
 
 impl WeakMesh {
-    /// The mesh, while there is one.
+    /// Returns the mesh, if it still exists.
     pub(crate) fn upgrade(&self) -> Option<Mesh> {
         self.0.upgrade().map(Mesh)
     }
 }
 
-/// Whom this node trusts, and as whom it dials. Replaced as a whole.
+/// The trusted roots and the client TLS configuration, which are replaced together.
 #[derive(Debug)]
 struct Face {
     roots: Roots,
@@ -166,9 +166,9 @@ struct Shared {
     counters: Arc<Counters>,
     refusals: Refusals,
     table: Mutex<Table>,
-    /// Nodes that were removed from the cluster; a valid certificate does not help them.
+    /// Nodes that were removed from the cluster. They are refused even with a valid certificate.
     banished: Mutex<BTreeSet<NodeId>>,
-    /// Who refused this node as one that was removed, and was not connected since.
+    /// Peers that refused this node as removed, and have not connected since.
     refused_by: Mutex<BTreeSet<NodeId>>,
     wire: Versions,
     agreed: AtomicU16,
@@ -182,7 +182,7 @@ struct Shared {
 }
 
 impl Mesh {
-    /// Binds the endpoint and starts to listen. Nobody is dialled before [`Mesh::members`] is called.
+    /// Binds the endpoint and starts listening. No peer is dialled until [`Mesh::members`] is called.
     pub(crate) fn start(
         settings: Settings<'_>,
         handlers: Handlers,
@@ -226,7 +226,7 @@ impl Mesh {
         Ok(Self(shared))
     }
 
-    /// Shows another certificate from here on, and trusts these roots. Connections that stand go on until
+    /// Replaces this node's certificate and the trusted roots. Existing connections are unaffected until
     /// [`Mesh::recheck`].
     pub(crate) fn show(&self, key: &NodeKey, certificate: &Bytes, roots: Roots) -> Result<(), TlsError> {
         let server = tls::server(key, certificate, &roots)?;
@@ -236,8 +236,8 @@ impl Mesh {
         Ok(())
     }
 
-    /// Disconnects those whose certificate is of none of these roots, which are trusted since [`Mesh::show`]. Who has one of
-    /// them by now, for the same key, is `vouched` for and stays connected.
+    /// Disconnects peers whose handshake certificate was not signed by `roots`, the roots passed to [`Mesh::show`].
+    /// Peers in `vouched` stay connected, since they have a newer, trusted certificate for the same key.
     pub(crate) fn recheck(&self, roots: &Roots, vouched: &BTreeSet<NodeId>) {
         let connections = self.0.table().connections();
         for (peer, connection) in connections {
@@ -251,17 +251,16 @@ impl Mesh {
         }
     }
 
-    /// A handle that does not keep it.
     pub(crate) fn downgrade(&self) -> WeakMesh {
         WeakMesh(Arc::downgrade(&self.0))
     }
 
-    /// Where the endpoint is bound.
+    /// The address that the endpoint is bound to.
     pub(crate) fn local_addr(&self) -> Option<SocketAddr> {
         self.0.endpoint.local_addr().ok()
     }
 
-    /// Dials a node from the mesh's own socket, with other credentials than the mesh's.
+    /// Dials a node from the mesh's socket, with a different TLS configuration.
     pub(crate) async fn connect(
         &self,
         client: quinn::ClientConfig,
@@ -272,18 +271,18 @@ impl Mesh {
         dial::other(&self.0, client, address, &pki::dns_name(node, cluster)).await
     }
 
-    /// Takes the members and where they are reached. This node itself may be among them.
+    /// Sets the members and their addresses. This node itself may be included.
     pub(crate) fn members(&self, members: BTreeMap<NodeId, Vec<SocketAddr>>) {
         self.0.dialer().members(members, wallclock::monotonic());
     }
 
-    /// Takes where members may be reached if not where their records say, in place of what was taken before.
+    /// Replaces the hints: fallback addresses for members that are unreachable at those in their records.
     pub(crate) fn hint(&self, hints: BTreeMap<NodeId, Vec<SocketAddr>>) {
         self.0.dialer().hints(hints);
     }
 
-    /// Takes the nodes that were removed from the cluster: they are refused from here on, and disconnected as soon as they
-    /// could be told why.
+    /// Sets the removed nodes. New connections from them are refused, and existing ones are closed after a short grace
+    /// period in which they can learn of the removal.
     pub(crate) fn banish(&self, nodes: BTreeSet<NodeId>) {
         let connections: Vec<Connection> = {
             let table = self.0.table();
@@ -298,7 +297,7 @@ impl Mesh {
         }
     }
 
-    /// Takes the wire version that the cluster agreed on: who does not speak it is refused from here on, and disconnected.
+    /// Sets the cluster's wire version. Peers that do not support it are disconnected and refused.
     pub(crate) fn agree(&self, version: u16) {
         if self.0.agreed.swap(version, Ordering::Relaxed) == version {
             return;
@@ -307,8 +306,8 @@ impl Mesh {
         older.iter().for_each(|connection| Close::WireVersion.close(connection));
     }
 
-    /// Queues a frame of records, at most [`frame::FRAME_MAX`] bytes, and returns at once. Where there is no
-    /// connection or no room it is dropped, and said so.
+    /// Queues a record frame of at most [`frame::FRAME_MAX`] bytes, without blocking. Drops it and returns false if
+    /// there is no connection or the queue is full.
     pub(crate) fn send(&self, to: NodeId, frame: Bytes) -> bool {
         let queue = self.0.table().queues(to).map(|queues| queues.records.clone());
         let Some(queue) = queue else { return false };
@@ -319,7 +318,7 @@ impl Mesh {
         queued
     }
 
-    /// Queues a gossip message, in place of older ones where the peer is slow, and returns at once.
+    /// Queues a gossip message without blocking. If the peer is slow, the oldest queued messages are dropped.
     pub(crate) fn gossip(&self, to: NodeId, message: Bytes) {
         let queue = self.0.table().queues(to).map(|queues| queues.gossip.clone());
         if let Some(queue) = queue {
@@ -329,12 +328,12 @@ impl Mesh {
         }
     }
 
-    /// Gossip messages with the node whose connection brought them.
+    /// The queue of received gossip messages, each with its authenticated sender.
     pub(crate) fn gossip_inbox(&self) -> Arc<Queue<(NodeId, Bytes)>> {
         self.0.gossip.clone()
     }
 
-    /// Asks another node.
+    /// Makes an RPC to a connected node.
     pub(crate) async fn call(
         &self,
         to: NodeId,
@@ -351,26 +350,26 @@ impl Mesh {
         self.0.table().queues(peer).is_some()
     }
 
-    /// Whether one of these says that this node was removed, and none of them is connected.
+    /// Whether one of `nodes` refused this node as removed, and none of them is connected.
     pub(crate) fn is_shut_out_by(&self, nodes: &[NodeId]) -> bool {
-        // One lock after the other: whoever connects holds both.
+        // Release the table lock before taking the next one: `Shared::up` holds both at once.
         let connected = self.0.table().peers();
         let refused_by = self.0.refused_by();
         let is_there = |node| connected.contains_key(node);
         !nodes.iter().any(is_there) && nodes.iter().any(|node| refused_by.contains(node))
     }
 
-    /// Whom this node is connected to, with smoothed round-trip times.
+    /// The connected peers, with their smoothed round-trip times.
     pub(crate) fn peers(&self) -> BTreeMap<NodeId, Duration> {
         self.0.table().peers()
     }
 
-    /// The last refusal of each reason, of the last minutes.
+    /// The latest recent refusal for each reason, as (reason, message, age).
     pub(crate) fn refusals(&self) -> Vec<(&'static str, String, Duration)> {
         self.0.refusals.recent(wallclock::monotonic())
     }
 
-    /// Notes a refusal that was decided elsewhere.
+    /// Records a refusal made outside the mesh.
     pub(crate) fn refuse(&self, counter: Counter, from: SocketAddr, words: &str) {
         self.0.refuse(counter, from, words);
     }
@@ -384,7 +383,7 @@ impl Mesh {
             .close((Close::Shutdown as u32).into(), b"the node stops");
     }
 
-    /// Tells the peers and closes the endpoint. Bounded by 2 s.
+    /// Notifies the peers and closes the endpoint, waiting at most 2 s.
     pub(crate) async fn close(&self) {
         let shared = &self.0;
         shared.stop.cancel();
@@ -405,7 +404,7 @@ impl Shared {
         self.face.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What the cluster agreed on.
+    /// The cluster's wire version.
     fn agreed(&self) -> u16 {
         self.agreed.load(Ordering::Relaxed)
     }
@@ -430,13 +429,14 @@ impl Shared {
         self.refusals.note(counter, from, words, wallclock::monotonic());
     }
 
-    /// Gives a connection its place, unless the pair has one that counts more, or what it was let in by holds no more. The
-    /// dialer learns it under the same lock, or it would take the end of one connection for that of the next.
+    /// Registers a connection, unless the peer has a preferred one or an admission condition has changed since the
+    /// handshake. The dialer is updated under the table lock, so that it cannot mistake the end of an old connection
+    /// for the end of this one.
     async fn up(&self, peer: NodeId, dialled: Dialled, connection: Connection, wire: u16) -> Result<Seat, Close> {
         let seat = {
             let mut table = self.table();
-            // Whoever changes one of these looks for connections in the table afterwards: this one is there by then, or
-            // sees the change.
+            // Code that changes one of these conditions scans the table afterwards, so either it finds this connection
+            // or this check sees the change.
             if self.banished().contains(&peer) {
                 return Err(Close::Removed);
             }
@@ -456,7 +456,7 @@ impl Shared {
         Ok(seat)
     }
 
-    /// Frees the place, unless another connection has it.
+    /// Unregisters a connection, unless another one has replaced it.
     async fn down(&self, peer: NodeId, serial: u64) {
         {
             let mut table = self.table();
@@ -470,7 +470,8 @@ impl Shared {
         self.tell(Event::Down(peer)).await;
     }
 
-    /// Waits while the owner is busy, so that QUIC slows the peer down. An owner that is gone needs no telling.
+    /// Sends an event to the owner. Waits while the owner is busy, which applies backpressure to the peer through QUIC.
+    /// The event is dropped if the owner is gone.
     async fn tell(&self, event: Event) {
         tokio::select! {
             _gone = self.events.send(event) => {}

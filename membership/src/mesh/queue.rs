@@ -1,23 +1,23 @@
-//! A bounded queue between tasks. What happens when it is full depends on what it carries: records are refused (repair
-//! brings them later), gossip replaces what is older.
+//! A bounded queue between tasks. When it is full, new records are refused, since repair delivers them later, while new
+//! gossip displaces the oldest messages.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::Notify;
 
-/// What a queue may hold.
+/// The capacity of a queue.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Bounds {
-    /// Most items.
+    /// Maximum number of items.
     pub(crate) items: usize,
-    /// Most bytes; a single item is always taken when the queue is empty.
+    /// Maximum total size. An empty queue accepts one item of any size.
     pub(crate) bytes: usize,
 }
 
-/// Something with a size in bytes.
+/// An item with a size in bytes.
 pub(crate) trait Weighed {
-    /// Bytes it keeps in memory.
+    /// The memory that it occupies, in bytes.
     fn size(&self) -> usize;
 }
 
@@ -48,7 +48,6 @@ pub(crate) struct Queue<T> {
 }
 
 impl<T: Weighed> Queue<T> {
-    /// An empty queue.
     pub(crate) fn new(bounds: Bounds) -> Self {
         let state = State {
             items: VecDeque::new(),
@@ -61,7 +60,7 @@ impl<T: Weighed> Queue<T> {
         }
     }
 
-    /// Adds an item unless the queue is full. Says whether it did.
+    /// Adds an item, or returns false if the queue is full.
     #[must_use]
     pub(crate) fn offer(&self, item: T) -> bool {
         let mut state = self.lock();
@@ -74,7 +73,7 @@ impl<T: Weighed> Queue<T> {
         true
     }
 
-    /// Adds an item in place of the oldest ones where the queue is full. Says how many those were.
+    /// Adds an item, dropping the oldest ones to make room. Returns the number dropped.
     pub(crate) fn push_newest(&self, item: T) -> u64 {
         let mut state = self.lock();
         let mut dropped = 0;
@@ -87,7 +86,7 @@ impl<T: Weighed> Queue<T> {
         dropped
     }
 
-    /// The oldest item, when there is one. Cancelling it loses nothing.
+    /// Waits for an item and removes the oldest. Cancel-safe.
     pub(crate) async fn next(&self) -> T {
         loop {
             if let Some(item) = self.lock().pop() {
@@ -97,7 +96,6 @@ impl<T: Weighed> Queue<T> {
         }
     }
 
-    /// Forgets everything.
     pub(crate) fn clear(&self) {
         while self.lock().pop().is_some() {}
     }
@@ -108,7 +106,7 @@ impl<T: Weighed> Queue<T> {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, State<T>> {
-        // No panic can happen while it is held; if one did, the queue is still whole.
+        // Nothing panics while holding the lock, and the queue would stay consistent if it did.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -136,7 +134,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_queue_refuses() {
+    async fn offer_refuses_when_full() {
         let queue = Queue::new(Bounds { items: 2, bytes: 10 });
         assert!(queue.offer(item(1, 20)), "one item always fits");
         assert!(!queue.offer(item(2, 1)));
@@ -147,7 +145,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_newest_wins() {
+    async fn push_newest_drops_oldest_when_full() {
         let queue = Queue::new(Bounds { items: 2, bytes: 10 });
         assert_eq!([1, 2, 3].map(|n| queue.push_newest(item(n, 1))), [0, 0, 1]);
         assert_eq!(queue.push_newest(item(4, 10)), 2);

@@ -1,4 +1,4 @@
-//! Who was refused: counted always, logged rarely, and remembered for a while so that an operator sees it.
+//! Tracks refused connections: counts each one, rate-limits the log lines, and keeps the latest for operators.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use crate::counter::{Counter, Counters};
 
-/// Least time between two log lines of one reason.
+/// Minimum time between log lines for the same reason.
 const LOG_EVERY: Duration = Duration::from_secs(10);
-/// How long a refusal is shown.
+/// How long a refusal stays visible to operators.
 const SHOWN: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
@@ -28,7 +28,6 @@ pub(crate) struct Refusals {
 }
 
 impl Refusals {
-    /// None yet.
     pub(crate) fn new(counters: Arc<Counters>) -> Self {
         Self {
             counters,
@@ -36,7 +35,7 @@ impl Refusals {
         }
     }
 
-    /// Notes one.
+    /// Counts a refusal, and logs it subject to the rate limit.
     pub(crate) fn note(&self, reason: Counter, from: SocketAddr, words: &str, now: Instant) {
         self.counters.add(reason);
         if let Some(unlogged) = self.remember(reason, from, words, now) {
@@ -44,7 +43,7 @@ impl Refusals {
         }
     }
 
-    /// Keeps it and says how many went unlogged before, if it is to be logged.
+    /// Stores the refusal. If it should be logged, returns the number of log lines suppressed since the last one.
     fn remember(&self, reason: Counter, from: SocketAddr, words: &str, now: Instant) -> Option<u64> {
         let mut all = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let words = format!("{from}: {words}");
@@ -69,7 +68,7 @@ impl Refusals {
         Some(std::mem::take(&mut last.unlogged))
     }
 
-    /// The last refusal of each reason that is still worth showing, and how long ago it was.
+    /// The latest recent refusal for each reason, as (reason, message, age).
     pub(crate) fn recent(&self, now: Instant) -> Vec<(&'static str, String, Duration)> {
         let all = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let aged = all
@@ -85,7 +84,7 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "a test needs some point in time to count from")]
-    fn logs_rarely_counts_always_and_forgets() {
+    fn refusals_are_counted_rate_limited_and_expired() {
         let (start, from) = (Instant::now(), SocketAddr::from(([192, 0, 2, 1], 1)));
         let counters = Arc::new(Counters::default());
         let refusals = Refusals::new(counters.clone());

@@ -5,7 +5,8 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use socket2::{Domain, Socket, Type};
 
-/// The IPv6 wildcard stands for both families, whatever `net.ipv6.bindv6only` says, and for IPv4 on a kernel without IPv6.
+/// Binds a socket. The IPv6 wildcard is dual-stack regardless of `net.ipv6.bindv6only`, and falls back to IPv4 on a
+/// kernel without IPv6.
 pub(super) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     if address.ip() != Ipv6Addr::UNSPECIFIED {
         return UdpSocket::bind(address);

@@ -1,6 +1,6 @@
-//! The connections this node has, one per peer. When both sides dialled at once both must keep the same one without
-//! talking about it: the one dialled by the lower id. Of two dialled by the same side the later one counts, because the
-//! other is of a process that is gone.
+//! The connection table, with one connection per peer. If both sides dial at once, each independently keeps the
+//! connection dialled by the lower ID. Of two dialled by the same side the newer wins, because the older belongs to a
+//! process that has exited.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use tokio_util::sync::CancellationToken;
 use super::queue::{Bounds, Queue};
 use crate::id::NodeId;
 
-/// Records that wait for a slow peer; repair brings what does not fit.
+/// Limits of a peer's send queue for records. Repair delivers any that are dropped.
 const RECORDS_WAITING: Bounds = Bounds {
     items: 1_024,
     bytes: 4 * 1024 * 1024,
 };
-/// Gossip that waits; older messages are worthless.
+/// Limits of a peer's send queue for gossip. It is short, because old messages are worthless.
 const GOSSIP_WAITING: Bounds = Bounds {
     items: 8,
     bytes: 4 * 65_536,
@@ -33,7 +33,7 @@ pub(crate) enum Dialled {
     There,
 }
 
-/// What a connection's writers take from.
+/// A connection's send queues.
 #[derive(Debug, Clone)]
 pub(crate) struct Queues {
     pub(crate) records: Arc<Queue<Bytes>>,
@@ -49,16 +49,15 @@ impl Queues {
     }
 }
 
-/// A place in the table.
+/// A connection's entry in the table.
 #[derive(Debug, Clone)]
 pub(crate) struct Seat {
-    /// Told apart from earlier and later ones of the same peer.
+    /// Distinguishes this connection from earlier and later ones to the same peer.
     pub(crate) serial: u64,
-    /// What it sends.
     pub(crate) queues: Queues,
-    /// Cancelled when another connection takes the place.
+    /// Cancelled when another connection replaces this one.
     pub(crate) replaced: CancellationToken,
-    /// The wire version that both ends speak.
+    /// The negotiated wire version.
     wire: u16,
     by_lower: bool,
     connection: Connection,
@@ -73,7 +72,6 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// No connections.
     pub(crate) fn new(own: NodeId) -> Self {
         Self {
             own,
@@ -82,7 +80,7 @@ impl Table {
         }
     }
 
-    /// Gives a connection its place, unless the pair has one that counts more.
+    /// Registers a connection, replacing any existing one. Returns `None` if the existing one is preferred.
     pub(crate) fn take(&mut self, peer: NodeId, dialled: Dialled, connection: Connection, wire: u16) -> Option<Seat> {
         let by_lower = by_lower(self.own, peer, dialled);
         if !takes(self.seats.get(&peer).map(|seat| seat.by_lower), by_lower) {
@@ -104,7 +102,7 @@ impl Table {
         Some(seat)
     }
 
-    /// Frees the place of a connection that ended. Says whether it was still its own.
+    /// Removes a connection that ended. Returns false if it had already been replaced.
     pub(crate) fn free(&mut self, peer: NodeId, serial: u64) -> bool {
         let own = self.seats.get(&peer).is_some_and(|seat| seat.serial == serial);
         if own {
@@ -124,18 +122,18 @@ impl Table {
         seats.map(|(peer, seat)| (*peer, seat.connection.clone())).collect()
     }
 
-    /// The connections on which an older version is spoken.
+    /// The connections whose wire version is below `wire`.
     pub(crate) fn older(&self, wire: u16) -> Vec<Connection> {
         let older = self.seats.values().filter(|seat| seat.wire < wire);
         older.map(|seat| seat.connection.clone()).collect()
     }
 
-    /// What is sent to a peer.
+    /// The send queues of a connected peer.
     pub(crate) fn queues(&self, peer: NodeId) -> Option<&Queues> {
         self.seats.get(&peer).map(|seat| &seat.queues)
     }
 
-    /// Whom this node is connected to, with smoothed round-trip times.
+    /// The connected peers, with their smoothed round-trip times.
     pub(crate) fn peers(&self) -> BTreeMap<NodeId, Duration> {
         self.seats
             .iter()
@@ -151,7 +149,7 @@ fn by_lower(own: NodeId, peer: NodeId, dialled: Dialled) -> bool {
     }
 }
 
-/// Whether a connection takes the place that another one may have.
+/// Whether a new connection wins against the existing one, if any.
 fn takes(existing_by_lower: Option<bool>, by_lower: bool) -> bool {
     match existing_by_lower {
         None => true,
@@ -165,7 +163,7 @@ mod tests {
 
     /// Both ends see both connections, in any order, and must keep the same one.
     #[test]
-    fn crossed_dials_leave_the_one_of_the_lower_id() {
+    fn simultaneous_dials_keep_connection_from_lower_id() {
         let (low, high): (NodeId, NodeId) = ("aaaaaaaaaaaa".parse().unwrap(), "bbbbbbbbbbbb".parse().unwrap());
         let low_dialled = [by_lower(low, high, Dialled::Here), by_lower(high, low, Dialled::There)];
         let high_dialled = [by_lower(low, high, Dialled::There), by_lower(high, low, Dialled::Here)];
@@ -173,17 +171,17 @@ mod tests {
         for end in 0..2 {
             assert!(
                 takes(Some(high_dialled[end]), low_dialled[end]),
-                "the lower's comes second and replaces"
+                "the lower ID's connection replaces the other"
             );
             assert!(
                 !takes(Some(low_dialled[end]), high_dialled[end]),
-                "the higher's comes second and is refused"
+                "the higher ID's connection is refused"
             );
         }
     }
 
     #[test]
-    fn a_later_connection_of_the_same_side_replaces() {
+    fn newer_connection_from_same_side_replaces_older() {
         assert!(takes(None, false) && takes(None, true));
         assert!(takes(Some(false), false) && takes(Some(true), true));
     }

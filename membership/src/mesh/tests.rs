@@ -1,4 +1,4 @@
-//! What of a connection is judged again, when what it was let in by changes.
+//! Tests that connections are rechecked when the trusted roots or the cluster version change.
 
 use super::*;
 use crate::pki::{Authority, LEAF_LIFE};
@@ -24,7 +24,7 @@ fn leaf(authority: &Authority, seed: u8) -> Bytes {
     authority.issue(None, &key(seed).public(), LEAF_LIFE, now).unwrap()
 }
 
-/// A mesh with a certificate of that authority, which trusts both.
+/// Starts a mesh with a certificate issued by `by`, trusting the roots in `both`.
 fn started(by: &Authority, both: &Roots, seed: u8) -> (Mesh, mpsc::Receiver<Event>) {
     let handlers = Handlers {
         answer: Arc::new(|_, _, _| Box::pin(std::future::ready(Ok(Bytes::new())))),
@@ -51,12 +51,12 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     };
     assert!(
         timeout(Duration::from_secs(30), waits).await.is_ok(),
-        "not in time: {what}"
+        "timed out waiting until {what}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_end_with_the_root_and_the_version_that_they_came_under() {
+async fn root_and_version_changes_reject_outdated_connections() {
     let [former, latter] = authorities();
     let both = roots(&[&former, &latter]);
     let by = [&latter, &former, &former, &latter];
@@ -75,19 +75,19 @@ async fn connections_end_with_the_root_and_the_version_that_they_came_under() {
     let only = roots(&[&latter]);
     one.show(&key(SEEDS[0]), &leaf(&latter, SEEDS[0]), only.clone())
         .unwrap();
-    // The one whose handshake was done a moment before comes too late.
+    // A connection whose handshake finished just before the root was dropped is refused too.
     let late = one.0.up(thief, Dialled::There, old, 1).await;
     assert_eq!(late.err(), Some(Close::Certificate));
     one.recheck(&only, &BTreeSet::from([renewed]));
-    until("it is disconnected", || !one.has(thief)).await;
-    assert!(one.has(renewed) && one.has(member), "they are members still");
+    until("the untrusted peer is disconnected", || !one.has(thief)).await;
+    assert!(one.has(renewed) && one.has(member), "trusted peers stay connected");
     assert!(
         one.refusals()
             .iter()
             .any(|(_, words, _)| words.contains(thief.as_str()))
     );
 
-    // So does one that greeted before another version was agreed on.
+    // So is one that exchanged hellos just before the cluster version was raised.
     let spoken = of(member);
     one.agree(2);
     let late = one.0.up(member, Dialled::There, spoken, 1).await;

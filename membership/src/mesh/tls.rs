@@ -1,8 +1,8 @@
-//! The endpoint's cryptography and limits: TLS 1.3 only, both sides with certificates of the cluster, no resumption
-//! (which would skip the check of the certificate), small windows.
+//! TLS and QUIC configuration of the endpoint: mutual TLS 1.3 with cluster certificates, no resumption (which would
+//! skip the certificate check), and small flow control windows.
 //!
-//! One endpoint serves two protocols. A client certificate is optional at this level, because a joining node has none;
-//! [`admission`] closes what speaks the mesh's protocol without one.
+//! One endpoint serves both the mesh and the join protocol. A client certificate is optional in TLS, because a joining
+//! node has none; [`admission`] closes mesh connections without one.
 //!
 //! [`admission`]: super::admission
 
@@ -20,19 +20,19 @@ use crate::id::ClusterId;
 use crate::pki::identity::NodeKey;
 use crate::pki::{Pinned, Roots};
 
-/// The application protocol of members. Its number is not the wire version, which the first frame is about.
+/// The ALPN protocol between members. Its number is not the wire version, which the first frame negotiates.
 pub(crate) const MESH_ALPN: &[u8] = b"fabric/1";
-/// The application protocol of those who want to be one.
+/// The ALPN protocol for joins and renewals.
 pub(crate) const JOIN_ALPN: &[u8] = b"fabric-join/1";
 
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 const IDLE_MILLIS: u32 = 8_000;
-/// Streams that a peer may have open; each may make us hold a frame.
+/// Maximum streams that a peer may open. Each can make this node buffer one frame.
 const STREAMS: u32 = 16;
 const STREAM_WINDOW: u32 = 256 * 1024;
 const CONNECTION_WINDOW: u32 = 1024 * 1024;
 const DATAGRAM_BUFFER: usize = 64 * 1024;
-/// Handshakes that may wait to be looked at.
+/// Maximum incoming connections waiting to be accepted.
 const INCOMING: usize = 256;
 /// Bytes of a connection id.
 const CONNECTION_ID_LEN: usize = 8;
@@ -40,7 +40,7 @@ const CONNECTION_ID_LEN: usize = 8;
 /// Why the endpoint cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TlsError {
-    /// Key and certificate do not fit, or the library lacks a cipher.
+    /// The key does not match the certificate, or the library lacks a cipher suite.
     #[error("TLS cannot be set up: {0}")]
     Config(String),
 }
@@ -49,7 +49,7 @@ fn config(error: impl std::fmt::Display) -> TlsError {
     TlsError::Config(error.to_string())
 }
 
-/// What serves both protocols, as the holder of `certificate` (DER).
+/// The server configuration for both protocols, presenting `certificate` (DER).
 pub(crate) fn server(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Result<quinn::ServerConfig, TlsError> {
     let mut tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_protocol_versions(&[&TLS13])
@@ -65,7 +65,7 @@ pub(crate) fn server(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Resul
     Ok(server)
 }
 
-/// What dials members.
+/// The client configuration for dialling members.
 pub(crate) fn member(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Result<quinn::ClientConfig, TlsError> {
     let tls = client(roots.store())?
         .with_client_auth_cert(chain(certificate), private(key)?)
@@ -73,12 +73,12 @@ pub(crate) fn member(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Resul
     dialling(tls, MESH_ALPN)
 }
 
-/// What dials an anchor to join: it knows the cluster's roots, and has no certificate yet.
+/// The client configuration for joining: it trusts the cluster's roots, and presents no certificate.
 pub(crate) fn joiner(roots: &Roots) -> Result<quinn::ClientConfig, TlsError> {
     dialling(client(roots.store())?.with_no_client_auth(), JOIN_ALPN)
 }
 
-/// What dials an anchor to renew a certificate: it knows the anchor's key, and has no good certificate any more.
+/// The client configuration for renewing: it pins the anchor's key, and presents no certificate.
 pub(crate) fn renewer(cluster: ClusterId, anchor: [u8; 32]) -> Result<quinn::ClientConfig, TlsError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let tls = ClientConfig::builder_with_provider(provider.clone())
@@ -133,8 +133,8 @@ fn transport() -> TransportConfig {
     transport
 }
 
-/// Settings of the endpoint itself. The key of stateless resets (RFC 9000 section 10.3) comes from the node's, so that
-/// peers learn at once that this node was restarted.
+/// The endpoint configuration. The stateless reset key (RFC 9000 section 10.3) is derived from the node's key, so that
+/// peers detect a restart of this node immediately.
 pub(crate) fn endpoint(key: &NodeKey) -> EndpointConfig {
     let reset = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, key.derive("stateless reset").as_slice());
     let mut endpoint = EndpointConfig::new(Arc::new(reset));
@@ -142,7 +142,8 @@ pub(crate) fn endpoint(key: &NodeKey) -> EndpointConfig {
     endpoint
 }
 
-/// Random connection ids that any restart of this node takes for its own: the default ones are dropped unanswered.
+/// Generates random connection IDs, which stay valid across restarts. With the default generator, packets for earlier
+/// IDs would be dropped instead of answered with a stateless reset.
 struct RandomIds;
 
 impl ConnectionIdGenerator for RandomIds {

@@ -1,5 +1,5 @@
-//! The authority: makes its own certificate once, and leaves for public keys whose holders proved that they have the
-//! private half. Checking that proof is the caller's task.
+//! The certificate authority: creates the root certificate and issues leaf certificates. The caller must first verify
+//! that the subject holds the private key.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use super::identity::NodeKey;
 use super::{PkiError, Role, any_peer_name, dns_name, spiffe_uri, user};
 use crate::id::{ClusterId, Label, NodeId};
 
-/// A leaf's life, unless somebody says otherwise.
+/// The default lifetime of a node's certificate.
 pub const LEAF_LIFE: Duration = Duration::from_secs(90 * DAY);
-/// Longest life of a user's certificate.
+/// The maximum lifetime of a user's certificate.
 pub const USER_LIFE_MAX: Duration = Duration::from_secs(90 * DAY);
-/// How far a certificate reaches back, for hosts whose clock is behind.
+/// How far certificates are backdated, for hosts whose clock is behind.
 pub(crate) const BACKDATE: Duration = Duration::from_secs(DAY);
 const ROOT_LIFE: Duration = Duration::from_secs(10 * 365 * DAY);
 const DAY: u64 = 24 * 60 * 60;
@@ -32,7 +32,7 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Makes the authority of a cluster. `now` is the time since 1970-01-01 UTC.
+    /// Creates a CA with a self-signed root certificate. `now` is the time since 1970-01-01 UTC.
     pub fn create(cluster: ClusterId, key: NodeKey, now: Duration) -> Result<Self, PkiError> {
         let mut params = params(now, ROOT_LIFE)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -46,7 +46,7 @@ impl Authority {
         })
     }
 
-    /// The authority as it was stored: its key and its certificate (DER).
+    /// Restores a CA from its stored key and certificate (DER).
     #[must_use]
     pub fn restore(cluster: ClusterId, key: NodeKey, certificate: Bytes) -> Self {
         Self {
@@ -56,25 +56,24 @@ impl Authority {
         }
     }
 
-    /// Its own certificate (DER), the cluster's root.
+    /// The CA's root certificate (DER).
     #[must_use]
     pub fn certificate(&self) -> &Bytes {
         &self.certificate
     }
 
-    /// Its key.
     pub(crate) fn key(&self) -> &NodeKey {
         &self.key
     }
 
-    /// Its key, to be stored.
+    /// Returns the CA's private key, for storing it.
     #[must_use]
     pub fn into_key(self) -> NodeKey {
         self.key
     }
 
-    /// The certificate (DER) of the node with this public key, good from a day before `now` until `life` after it. It says what
-    /// the node is called, if that is its name alone.
+    /// Issues a certificate (DER) to the node with this public key, valid from a day before `now` until `life` after
+    /// it. Pass `name` only if no other node has that name; the certificate then includes it.
     pub fn issue(
         &self,
         name: Option<&Label>,
@@ -98,7 +97,7 @@ impl Authority {
         self.signed(params, public)
     }
 
-    /// The certificate (DER) of an API user with this public key, good from a day before `now` until `life` after it.
+    /// Issues a certificate (DER) to an API user, valid from a day before `now` until `life` after it.
     pub fn issue_user(
         &self,
         name: &Label,
@@ -109,7 +108,7 @@ impl Authority {
         self.issue_with_role((name, None), public, life, now)
     }
 
-    /// As [`Self::issue_user`], with restrictions.
+    /// Like [`Self::issue_user`], with an optional role that restricts the user.
     pub fn issue_with_role(
         &self,
         (name, role): (&Label, Option<&Role>),
@@ -138,7 +137,7 @@ impl Authority {
     }
 }
 
-/// X.520 `name`: behind the common name, which is the node's id.
+/// The OID of the X.520 `name` attribute, which holds the node's name. It follows the common name, the node's ID.
 const NAME: [u64; 4] = [2, 5, 4, 41];
 
 fn params(now: Duration, life: Duration) -> Result<CertificateParams, PkiError> {
@@ -168,7 +167,7 @@ fn issue(error: rcgen::Error) -> PkiError {
     PkiError::Issue(error.to_string())
 }
 
-/// A public key of which only its raw form is known.
+/// Adapts a raw Ed25519 public key to `rcgen`.
 struct Subject([u8; 32]);
 
 impl PublicKeyData for Subject {
@@ -181,7 +180,7 @@ impl PublicKeyData for Subject {
     }
 }
 
-/// Lets the library sign with a key that stays in memory that is wiped.
+/// Lets `rcgen` sign with a key without copying it out of memory that is zeroized on drop.
 pub(super) struct Raw<'a>(pub(super) &'a NodeKey);
 
 impl PublicKeyData for Raw<'_> {

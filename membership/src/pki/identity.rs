@@ -1,7 +1,7 @@
 //! A node's key and the machine that it belongs to.
 //!
-//! Key and store live and die together: a host that lost them is another node, and a copy of them on another machine
-//! must not run.
+//! The key and the store belong together. A host that loses them becomes a different node, and a copy of them must not
+//! run on another machine.
 
 use std::fmt;
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::record::signed::Signer;
 /// Where Linux keeps the id of the machine (machine-id(5)).
 const MACHINE_ID: &str = "/etc/machine-id";
 
-/// Why a text is not a node's key.
+/// Why a private key could not be parsed or encoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// Not PKCS#8 PEM (RFC 5958, RFC 7468) of an Ed25519 key.
@@ -26,8 +26,7 @@ pub enum KeyError {
     Format,
 }
 
-/// An Ed25519 private key: of a node or of a cluster's certificate authority. Wiped from memory when dropped, never
-/// shown.
+/// The Ed25519 private key of a node or a certificate authority. It is zeroized on drop and never printed.
 #[derive(Clone)]
 pub struct NodeKey {
     signing: SigningKey,
@@ -35,7 +34,7 @@ pub struct NodeKey {
 }
 
 impl NodeKey {
-    /// A key from the operating system's randomness.
+    /// Generates a random key.
     #[must_use]
     pub fn generate() -> Self {
         let mut seed = Zeroizing::new([0; 32]);
@@ -43,25 +42,25 @@ impl NodeKey {
         Self::from_seed(&seed)
     }
 
-    /// The key that belongs to 32 secret bytes.
+    /// Derives the key from a 32-byte secret seed.
     #[must_use]
     pub fn from_seed(seed: &[u8; 32]) -> Self {
         Self::from(SigningKey::from_bytes(seed))
     }
 
-    /// Reads what `to_pem` wrote.
+    /// Parses a key in PKCS#8 PEM, as written by `to_pem`.
     pub fn from_pem(text: &str) -> Result<Self, KeyError> {
         SigningKey::from_pkcs8_pem(text)
             .map(Self::from)
             .map_err(|_| KeyError::Format)
     }
 
-    /// PKCS#8 version 1 (without the public key), which every library reads.
+    /// Encodes the key as PKCS#8 version 1 (without the public key), which every library can read.
     pub fn to_pem(&self) -> Result<Zeroizing<String>, KeyError> {
         self.pair().to_pkcs8_pem(LineEnding::LF).map_err(|_| KeyError::Format)
     }
 
-    /// The same as DER.
+    /// Like `to_pem`, in DER.
     pub(crate) fn to_der(&self) -> Result<Zeroizing<Vec<u8>>, KeyError> {
         let document = self.pair().to_pkcs8_der().map_err(|_| KeyError::Format)?;
         Ok(Zeroizing::new(document.as_bytes().to_vec()))
@@ -74,7 +73,7 @@ impl NodeKey {
         }
     }
 
-    /// The public half.
+    /// The public key.
     #[must_use]
     pub fn public(&self) -> [u8; 32] {
         self.public
@@ -84,19 +83,19 @@ impl NodeKey {
         &self.public
     }
 
-    /// The node whose key this is.
+    /// The node ID derived from this key.
     #[must_use]
     pub fn id(&self) -> NodeId {
         NodeId::of_key(&self.public())
     }
 
-    /// Signs a message (RFC 8032). The caller puts a word in front that no other use of the key has.
+    /// Signs a message (RFC 8032). The caller must prefix it with a unique domain separation string.
     #[must_use]
     pub fn sign(&self, message: &[u8]) -> [u8; 64] {
         self.signing.sign(message).to_bytes()
     }
 
-    /// 32 secret bytes for another use than signing, the same at each start.
+    /// Deterministically derives a 32-byte secret for a purpose other than signing.
     #[must_use]
     pub(crate) fn derive(&self, purpose: &str) -> Zeroizing<[u8; 32]> {
         let mut hash = Sha256::new_with_prefix(b"fabric derived key\0");
@@ -132,7 +131,7 @@ impl fmt::Debug for NodeKey {
     }
 }
 
-/// Whether the holder of `public` signed `message`; strict, so that one message has one signature.
+/// Whether the holder of `public` signed `message`. Verification is strict, to rule out malleable signatures.
 #[must_use]
 pub fn verify(public: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
     VerifyingKey::from_bytes(public)
@@ -145,7 +144,7 @@ pub fn machine() -> Option<String> {
     machine_at(Path::new(MACHINE_ID))
 }
 
-/// The id itself is confidential (machine-id(5)): only a keyed hash of it leaves the file.
+/// Returns a keyed hash of the machine ID at `path`, since the ID itself is confidential (machine-id(5)).
 fn machine_at(path: &Path) -> Option<String> {
     let text = std::fs::read_to_string(path).ok()?;
     let id = text.trim();
@@ -160,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_survives_its_text() {
+    fn key_round_trips_through_pem() {
         let key = NodeKey::generate();
         let back = NodeKey::from_pem(&key.to_pem().unwrap()).unwrap();
         assert_eq!(back.public(), key.public());
@@ -172,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_holder_signs() {
+    fn signature_is_bound_to_key_and_message() {
         let (key, other) = (NodeKey::generate(), NodeKey::generate());
         let signature = key.sign(b"word");
         assert!(verify(&key.public(), b"word", &signature));
@@ -187,14 +186,14 @@ mod tests {
     }
 
     #[test]
-    fn derived_keys_differ_by_purpose_and_stay() {
+    fn derived_keys_are_stable_and_differ_by_purpose() {
         let key = NodeKey::from_seed(&[1; 32]);
         assert_eq!(*key.derive("a"), *key.derive("a"));
         assert_ne!(*key.derive("a"), *key.derive("b"));
     }
 
     #[test]
-    fn machines_are_told_apart_without_showing_their_id() {
+    fn machine_hash_is_unique_and_hides_machine_id() {
         let dir = tempfile::tempdir().unwrap();
         let (one, two) = (dir.path().join("one"), dir.path().join("two"));
         std::fs::write(&one, "0123456789abcdef0123456789abcdef\n").unwrap();

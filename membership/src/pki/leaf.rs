@@ -1,5 +1,5 @@
-//! What a leaf certificate says, read strictly: one URI, an Ed25519 key, not an authority, and a name that is the hash
-//! of its key. Who signed it is not looked at here.
+//! Parses node certificates strictly: one URI, an Ed25519 key, not a CA, and a node ID that is the hash of the key. The
+//! issuer is not checked here.
 
 use std::time::Duration;
 
@@ -15,17 +15,17 @@ use crate::id::{ClusterId, Label, NodeId};
 /// The content of a node's certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leaf {
-    /// Whose it is.
+    /// The node that the certificate identifies.
     pub node: NodeId,
     /// The node's Ed25519 public key.
     pub key: [u8; 32],
-    /// What it was called when it was let in; earlier releases did not write that.
+    /// The node's name when it was admitted. Certificates from earlier releases have none.
     pub name: Option<Label>,
-    /// The cluster that let it in.
+    /// The cluster that admitted the node.
     pub cluster: ClusterId,
-    /// From when it is good, since 1970-01-01 UTC.
+    /// The start of validity, since 1970-01-01 UTC.
     pub not_before: Duration,
-    /// Until when it is good, since 1970-01-01 UTC.
+    /// The end of validity, since 1970-01-01 UTC.
     pub not_after: Duration,
 }
 
@@ -50,7 +50,7 @@ impl Leaf {
         })
     }
 
-    /// How long it was to live when it was issued.
+    /// The lifetime that it was issued with, excluding backdating.
     #[must_use]
     pub fn life(&self) -> Duration {
         self.not_after.saturating_sub(self.not_before.saturating_add(BACKDATE))
@@ -65,7 +65,7 @@ pub fn root_key(der: &[u8]) -> Result<[u8; 32], PkiError> {
     }
 }
 
-/// From when and until when a root certificate (DER) is good, since 1970-01-01 UTC.
+/// The start and end of a root certificate's (DER) validity, since 1970-01-01 UTC.
 pub fn root_validity(der: &[u8]) -> Result<(Duration, Duration), PkiError> {
     match X509Certificate::from_der(der) {
         Ok(([], certificate)) if certificate.is_ca() => {
@@ -77,7 +77,7 @@ pub fn root_validity(der: &[u8]) -> Result<(Duration, Duration), PkiError> {
     }
 }
 
-/// A certificate that is nothing but that, and no authority's.
+/// Parses a certificate, rejecting trailing bytes and CA certificates.
 pub(super) fn read(der: &[u8]) -> Result<X509Certificate<'_>, PkiError> {
     let (rest, certificate) = X509Certificate::from_der(der).map_err(|_| PkiError::Malformed("not DER"))?;
     if !rest.is_empty() {
@@ -89,7 +89,7 @@ pub(super) fn read(der: &[u8]) -> Result<X509Certificate<'_>, PkiError> {
     Ok(certificate)
 }
 
-/// X.520 `name`, at most one.
+/// Returns the subject's X.520 `name` attribute. More than one is an error.
 fn name(certificate: &X509Certificate<'_>) -> Result<Option<Label>, PkiError> {
     let wrong = || PkiError::Malformed("its node name is invalid");
     let mut names = certificate.subject().iter_by_oid(&OID_X509_NAME);

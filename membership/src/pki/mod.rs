@@ -1,11 +1,11 @@
-//! The cluster's certificates: one Ed25519 authority made by `init`, whose key lies on anchors only, one leaf per node
-//! that says which node of which cluster holds a key, and short-lived ones for users of the API. It refuses to read a
-//! clock or a file.
+//! The cluster's PKI: an Ed25519 CA created by `init`, whose key is stored only on anchors; one leaf certificate per
+//! node, which binds its key to a node and cluster ID; and short-lived certificates for API users. Callers supply the
+//! time and do the file I/O.
 //!
-//! A leaf carries the DNS names `<node>.<cluster>.fabric.internal` and `peer.<cluster>.fabric.internal`, because TLS
-//! libraries check nothing else, and exactly one URI, `spiffe://<cluster>/node/<node>` (X509-SVID), which is what
-//! counts. A user's carries only the URI `spiffe://<cluster>/user/<name>` and cannot serve: it is no node's, and a node's
-//! is no user's.
+//! A node's certificate is identified by its only URI, `spiffe://<cluster>/node/<node>` (X509-SVID). It also carries
+//! the DNS names `<node>.<cluster>.fabric.internal` and `peer.<cluster>.fabric.internal`, because TLS libraries check
+//! only those. A user's certificate carries only the URI `spiffe://<cluster>/user/<name>` and cannot authenticate a
+//! server. Neither kind is accepted as the other.
 
 mod authority;
 pub mod identity;
@@ -28,47 +28,47 @@ use sha2::{Digest as _, Sha256};
 
 use crate::id::{ClusterId, NodeId};
 
-/// Why a certificate is not accepted, or could not be made.
+/// Why a certificate was rejected or could not be issued.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PkiError {
     /// Not a certificate, or one with parts we do not use.
     #[error("not a certificate of a node: {0}")]
     Malformed(&'static str),
-    /// A certificate, but not of a user of the API.
+    /// The certificate does not identify an API user.
     #[error("not a certificate of an API user: {0}")]
     NotUser(&'static str),
-    /// It does not chain to a root of this cluster, or is outside of its time.
+    /// It does not chain to a root of this cluster, or is outside its validity period.
     #[error("the certificate is not valid here: {0}")]
     Untrusted(String),
-    /// It is of another cluster.
+    /// It belongs to another cluster.
     #[error("the certificate belongs to cluster {0}")]
     OtherCluster(ClusterId),
-    /// Its name is not the hash of its key.
+    /// Its node ID is not the hash of its key.
     #[error("the certificate names node {named}, but its key belongs to node {actual}")]
     NotItsKey {
-        /// What the URI says.
+        /// The ID in the URI.
         named: NodeId,
-        /// What the key says.
+        /// The ID derived from the key.
         actual: NodeId,
     },
-    /// A request for a certificate that is none, or that the holder of its key did not sign.
+    /// A certificate request is malformed, or was not signed with its own key.
     #[error("not a signed request for a certificate of an Ed25519 key (PKCS #10): {0}")]
     Request(String),
-    /// A user's certificate for no time, or for more than is given out.
+    /// The lifetime requested for a user's certificate is zero or above the maximum.
     #[error("a user certificate's lifetime must be between 1 s and {} days", USER_LIFE_MAX.as_secs() / 86_400)]
     Life,
-    /// The library refused to make one.
+    /// The certificate could not be generated.
     #[error("the certificate could not be made: {0}")]
     Issue(String),
 }
 
-/// The name by which a node is dialled.
+/// The TLS server name used to connect to a specific node.
 #[must_use]
 pub fn dns_name(node: NodeId, cluster: ClusterId) -> String {
     format!("{node}.{cluster}.fabric.internal")
 }
 
-/// The name that every node of a cluster answers to.
+/// The TLS server name that every node's certificate in a cluster includes.
 #[must_use]
 pub fn any_peer_name(cluster: ClusterId) -> String {
     format!("peer.{cluster}.fabric.internal")
@@ -83,7 +83,7 @@ pub fn to_pem(der: &[u8]) -> Result<String, PkiError> {
     armoured("CERTIFICATE", der)
 }
 
-/// SHA-256 of a certificate (DER) as people compare it.
+/// The SHA-256 fingerprint of a certificate (DER), as colon-separated hexadecimal bytes.
 #[must_use]
 pub fn fingerprint(der: &[u8]) -> String {
     let pairs: Vec<String> = Sha256::digest(der).iter().map(|byte| format!("{byte:02X}")).collect();

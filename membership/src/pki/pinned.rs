@@ -1,5 +1,5 @@
-//! Knowing an anchor by its key alone, whoever signed its certificate and whenever that ends: for a member that was away
-//! for so long that it cannot judge certificates. The key is in the cluster record that the member holds.
+//! Authenticates an anchor by its pinned public key, ignoring the certificate's issuer and expiry. This serves members
+//! that were offline too long to validate current certificates. The key comes from the member's cluster configuration.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use super::Leaf;
 use crate::id::ClusterId;
 
-/// Takes the certificate of one node, by its key.
+/// A TLS verifier that accepts only certificates for one public key.
 #[derive(Debug)]
 pub(crate) struct Pinned {
     cluster: ClusterId,
@@ -20,7 +20,7 @@ pub(crate) struct Pinned {
 }
 
 impl Pinned {
-    /// The node of this cluster with this key.
+    /// Pins the node of `cluster` that has `key`.
     pub(crate) fn new(cluster: ClusterId, key: [u8; 32], provider: Arc<CryptoProvider>) -> Self {
         Self { cluster, key, provider }
     }
@@ -74,7 +74,7 @@ mod tests {
     use crate::pki::{Authority, LEAF_LIFE};
 
     #[test]
-    fn only_the_pinned_key_is_taken_whoever_signed_and_whenever() {
+    fn accepts_only_pinned_key_regardless_of_issuer_and_expiry() {
         let now = Duration::from_secs(1_800_000_000);
         let (cluster, other) = (ClusterId::from_random([1; 16]), ClusterId::from_random([2; 16]));
         let key = NodeKey::from_seed(&[3; 32]);

@@ -1,5 +1,5 @@
-//! Requests for a user's certificate (PKCS #10, RFC 2986), by which the private key stays where it was made. Of a request
-//! only the key counts, and that its holder signed: what the certificate says is for the authority to decide.
+//! Certificate signing requests for users (PKCS #10, RFC 2986), so that the private key never leaves the user's
+//! machine. Only a request's public key and signature are used; the CA decides the certificate's contents.
 
 use rcgen::{CertificateParams, CertificateSigningRequestParams, PKCS_ED25519, PublicKeyData as _};
 
@@ -8,10 +8,10 @@ use super::identity::NodeKey;
 use super::{PkiError, armoured};
 use crate::id::Label;
 
-/// Longest request that is read, in bytes.
+/// Maximum size of a request, in bytes.
 const REQUEST_MAX: usize = 16 * 1024;
 
-/// A request as PEM.
+/// Creates a signed request in PEM.
 pub fn make(key: &NodeKey, name: &Label) -> Result<String, PkiError> {
     let failed = |error: rcgen::Error| PkiError::Issue(error.to_string());
     let mut params = CertificateParams::default();
@@ -20,7 +20,7 @@ pub fn make(key: &NodeKey, name: &Label) -> Result<String, PkiError> {
     armoured("CERTIFICATE REQUEST", request.der())
 }
 
-/// The Ed25519 key that a request (PEM) was made for, if its holder signed it.
+/// Verifies a request's (PEM) signature and returns its Ed25519 public key.
 pub fn public_key(pem: &str) -> Result<[u8; 32], PkiError> {
     if pem.len() > REQUEST_MAX {
         return Err(PkiError::Request(format!("larger than {REQUEST_MAX} bytes")));
@@ -40,11 +40,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_gives_the_key_of_who_signed_it() {
+    fn only_validly_signed_request_yields_its_key() {
         let (key, name) = (NodeKey::from_seed(&[1; 32]), "alice".parse().unwrap());
         let request = make(&key, &name).unwrap();
         assert_eq!(public_key(&request), Ok(key.public()));
-        // Another one's key put into it.
+        // Insert this key into a request signed with another key.
         let other = make(&NodeKey::from_seed(&[2; 32]), &name).unwrap();
         let forged = splice(&request, &other, &key.public());
         assert!(matches!(public_key(&forged), Err(PkiError::Request(_))));
@@ -61,7 +61,7 @@ mod tests {
         ));
     }
 
-    /// `other` with the key of `request` in place of its own.
+    /// Returns `other` with its public key replaced by that of `request`.
     fn splice(request: &str, other: &str, mine: &[u8; 32]) -> String {
         use rustls::pki_types::{CertificateSigningRequestDer, pem::PemObject as _};
         let der = |pem: &str| CertificateSigningRequestDer::from_pem_slice(pem.as_bytes()).unwrap();
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_another_kind_is_refused() {
+    fn non_ed25519_key_is_refused() {
         let key = rcgen::KeyPair::generate().unwrap();
         let request = CertificateParams::default().serialize_request(&key).unwrap();
         assert!(matches!(public_key(&request.pem().unwrap()), Err(PkiError::Request(why)) if why.contains("kind")));

@@ -1,4 +1,4 @@
-//! What a cluster trusts: one root, two while they are rotated. Decides whether a certificate is of a member.
+//! Verifies certificates against the cluster's trusted roots: normally one, and two during a CA rotation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,12 +18,12 @@ pub struct Roots {
     cluster: ClusterId,
     store: Arc<RootCertStore>,
     verifier: Arc<dyn ClientCertVerifier>,
-    /// Each by itself.
+    /// One verifier per root, to find out which root signed a certificate.
     each: Vec<(Bytes, Arc<dyn ClientCertVerifier>)>,
 }
 
 impl Roots {
-    /// Roots are certificates in DER form.
+    /// Builds the trust store from root certificates in DER form.
     pub fn new(cluster: ClusterId, roots: &[Bytes]) -> Result<Self, PkiError> {
         let store = store(roots)?;
         let alone = |root: &Bytes| Ok((root.clone(), verifier(self::store(std::slice::from_ref(root))?)?));
@@ -41,7 +41,7 @@ impl Roots {
         self.cluster
     }
 
-    /// Checks a node's certificate (DER) as a TLS peer's: it must be good at `now`, the time since 1970-01-01 UTC.
+    /// Verifies a TLS peer's node certificate (DER). It must be valid at `now`, the time since 1970-01-01 UTC.
     pub fn check(&self, der: &[u8], now: Duration) -> Result<Leaf, PkiError> {
         let leaf = Leaf::parse(der)?;
         if leaf.cluster != self.cluster {
@@ -51,14 +51,14 @@ impl Roots {
         Ok(leaf)
     }
 
-    /// Checks the certificate in a node's record: the cluster let it in once. A member that slept through the end of
-    /// its certificate must renew it to connect, but what it said stays true.
+    /// Verifies the certificate in a node record, ignoring expiry. A member with an expired certificate must renew it
+    /// to connect, but its records remain valid.
     pub fn check_record(&self, der: &[u8]) -> Result<Leaf, PkiError> {
         let issued = Leaf::parse(der)?.not_before;
         self.check(der, issued)
     }
 
-    /// Checks the certificate (DER) of a user of the API: it must be good at `now`, the time since 1970-01-01 UTC.
+    /// Verifies an API user's certificate (DER). It must be valid at `now`, the time since 1970-01-01 UTC.
     pub fn check_user(&self, der: &[u8], now: Duration) -> Result<User, PkiError> {
         let user = User::parse(der)?;
         if user.cluster != self.cluster {
@@ -68,7 +68,7 @@ impl Roots {
         Ok(user)
     }
 
-    /// The root (DER) that signed a node's certificate (DER), whatever its time.
+    /// The root (DER) that signed a node's certificate (DER), ignoring expiry.
     #[must_use]
     pub fn signer(&self, der: &[u8]) -> Option<&Bytes> {
         let at = UnixTime::since_unix_epoch(Leaf::parse(der).ok()?.not_before);
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leaf_names_node_key_and_cluster() {
+    fn leaf_contains_node_key_and_cluster() {
         let (id, authority, roots) = cluster(1);
         let key = NodeKey::from_seed(&[9; 32]);
         let der = authority.issue(None, &key.public(), LEAF_LIFE, NOW).unwrap();
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_of_another_cluster_is_refused() {
+    fn certificate_of_another_cluster_is_refused() {
         let (other, authority, _) = cluster(1);
         let (_, _, roots) = cluster(2);
         let der = authority.issue(None, &[3; 32], LEAF_LIFE, NOW).unwrap();
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_roots_the_one_that_signed_is_told() {
+    fn signer_identifies_issuing_root() {
         let (id, old, _) = cluster(1);
         let new = Authority::create(id, NodeKey::from_seed(&[2; 32]), NOW + 90 * DAY).unwrap();
         let both = Roots::new(id, &[old.certificate().clone(), new.certificate().clone()]).unwrap();
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn an_impostor_with_the_right_cluster_id_is_refused() {
+    fn untrusted_ca_with_same_cluster_id_is_refused() {
         let (id, _, roots) = cluster(1);
         let impostor = Authority::create(id, NodeKey::from_seed(&[7; 32]), NOW).unwrap();
         let der = impostor.issue(None, &[3; 32], LEAF_LIFE, NOW).unwrap();
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn time_counts_for_connections_but_not_for_records() {
+    fn expiry_applies_to_connections_but_not_records() {
         let (_, authority, roots) = cluster(1);
         let der = authority.issue(None, &[3; 32], LEAF_LIFE, NOW).unwrap();
         assert!(matches!(roots.check(&der, NOW + 91 * DAY), Err(PkiError::Untrusted(why)) if why == "it has expired"));
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_authority_itself_is_no_node() {
+    fn ca_certificate_is_not_accepted_as_node() {
         let (_, authority, roots) = cluster(1);
         assert_eq!(
             roots.check(authority.certificate(), NOW),
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_is_no_node_and_a_node_no_user() {
+    fn user_and_node_certificates_are_not_interchangeable() {
         let (id, authority, roots) = cluster(1);
         let (other, _, strangers) = cluster(2);
         let (key, name) = (NodeKey::from_seed(&[9; 32]), "alice".parse().unwrap());
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_are_not_the_keys_or_not_one_are_refused() {
+    fn mismatched_missing_or_multiple_uris_are_refused() {
         use rcgen::{CertificateParams, KeyPair, PKCS_ED25519, SanType};
         let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
         let uri = |node: &str| SanType::URI(format!("spiffe://{}/node/{node}", "01".repeat(16)).try_into().unwrap());

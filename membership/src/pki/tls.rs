@@ -1,8 +1,8 @@
-//! TLS for the API: version 1.3 only, both sides with certificates of the cluster, no resumption (which would skip the
-//! check of the certificate). The mesh has settings of its own, over QUIC.
+//! TLS configuration for the API: mutual TLS 1.3 with cluster certificates, and no resumption, which would skip the
+//! certificate check. The mesh has its own configuration for QUIC.
 //!
-//! A node's certificate names the node and not the host: a client asks for the name that every node of its cluster
-//! answers to, whatever address it dialled.
+//! A node's certificate contains no host name or address, so clients verify the server name that all of the cluster's
+//! nodes share.
 
 use std::sync::Arc;
 
@@ -15,11 +15,11 @@ use rustls::{ClientConfig, ServerConfig};
 use super::identity::NodeKey;
 use super::{PkiError, Roots, any_peer_name};
 
-/// What is spoken inside (RFC 7301).
+/// The ALPN protocol (RFC 7301).
 const PROTOCOL: &[u8] = b"http/1.1";
 
-/// Serves as the node that holds `certificate` (DER) to whoever shows a certificate of the cluster. Whose that is, the
-/// caller looks at: a node's passes here as well.
+/// Builds a server configuration that presents `certificate` (DER) and accepts any client certificate of the cluster,
+/// including a node's. The caller must check the client's identity.
 pub fn server(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Result<ServerConfig, PkiError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.store(), provider.clone())
@@ -37,7 +37,7 @@ pub fn server(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Result<Serve
     Ok(tls)
 }
 
-/// Dials as the holder of `certificate` (DER).
+/// Builds a client configuration that presents `certificate` (DER).
 pub fn client(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Result<ClientConfig, PkiError> {
     let mut tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_protocol_versions(&[&TLS13])
@@ -51,7 +51,7 @@ pub fn client(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Result<Clien
     Ok(tls)
 }
 
-/// The name to ask for: any node of the cluster.
+/// The server name that matches any node of the cluster.
 pub fn any_node(roots: &Roots) -> Result<ServerName<'static>, PkiError> {
     ServerName::try_from(any_peer_name(roots.cluster())).map_err(unset)
 }

@@ -1,4 +1,4 @@
-//! What the certificate of an API user says. Who signed it is not looked at here.
+//! Parses API user certificates. The issuer is not checked here.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,20 +9,20 @@ use crate::id::{ClusterId, Label};
 /// The content of a user's certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
-    /// Who it is.
+    /// The user's name.
     pub name: Label,
-    /// Whose API it may use.
+    /// The cluster whose API the user may access.
     pub cluster: ClusterId,
-    /// Until when it is good, since 1970-01-01 UTC.
+    /// The end of validity, since 1970-01-01 UTC.
     pub not_after: Duration,
-    /// Its restrictions. Without any, the user is an admin.
+    /// The user's restrictions. Without any, the user is an admin.
     pub role: Option<Role>,
 }
 
 /// Restricts a user to some domains.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Role {
-    /// An editor may change them, a viewer only read them.
+    /// True for an editor, who may change the domains; false for a viewer, who may only read them.
     pub edits: bool,
     /// The domains.
     pub domains: BTreeSet<Label>,
@@ -43,7 +43,7 @@ impl User {
     }
 }
 
-/// A restricted user's URI has a form that releases without roles reject, or they would take the user for an admin.
+/// Builds a user's URI. Releases without roles reject the restricted form, instead of treating the user as an admin.
 pub(super) fn uri(name: &Label, role: Option<&Role>, cluster: ClusterId) -> String {
     let Some(Role { edits, domains }) = role else {
         return format!("spiffe://{cluster}/user/{name}");

@@ -1,6 +1,6 @@
 //! Batches, the unit of transfer and merging.
 //!
-//! Unverified on the wire ([`RawFacts`], raw intents), checked as a [`Batch`].
+//! A batch is unverified on the wire ([`RawFacts`], raw intents), and becomes a [`Batch`] once verified.
 
 use std::num::NonZero;
 use std::thread;
@@ -12,13 +12,13 @@ use super::signed::{Content, Raw, Signed, SignedError};
 use super::{Digest, Fact, Head, Intent};
 use crate::id::{NodeId, Scope};
 
-/// Records that are checked by one thread at least: another one has to be worth its start.
+/// Minimum records per verification thread, so that a thread is worth its startup cost.
 const CHECKED_ALONE: usize = 64;
-/// Most threads that check one batch.
+/// Maximum threads that verify one batch.
 const CHECKERS: usize = 8;
 
-/// Facts of one origin in one scope, and the head that they lead to: either those that follow what the receiver
-/// holds, or the whole set.
+/// Facts of one origin in one scope, with the resulting head. It holds either a continuation of the receiver's facts or
+/// the full set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FactBatch {
     head: Signed<Head>,
@@ -32,30 +32,30 @@ pub struct IntentBatch {
     versions: Vec<Signed<Intent>>,
 }
 
-/// What `merge` takes: signatures are good and the parts belong together.
+/// The input of `merge`: records with verified signatures that are consistent with each other.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Batch {
-    /// Of one host about itself.
+    /// Facts that one node published about itself.
     Facts(FactBatch),
-    /// Of any node.
+    /// Object versions from any writers.
     Intents(IntentBatch),
 }
 
-/// Why received records are not a batch.
+/// Why received records do not form a valid batch.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
-    /// Its records can be judged only once the system scope brought its node record.
+    /// The signer's key is unknown until its node record arrives in the system scope.
     #[error("node {0} is not known yet")]
     UnknownOrigin(NodeId),
-    /// A record is ill-formed, or not signed by whom it says.
+    /// A record is malformed or has a bad signature.
     #[error(transparent)]
     Signed(#[from] SignedError),
-    /// The records do not belong together.
+    /// The records are inconsistent with each other.
     #[error("a batch is inconsistent: {0}")]
     Inconsistent(&'static str),
 }
 
-/// A [`FactBatch`] as it travels.
+/// The wire form of a [`FactBatch`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RawFacts {
     /// The head.
@@ -65,8 +65,8 @@ pub struct RawFacts {
 }
 
 impl FactBatch {
-    /// Puts checked parts together: one origin, scope and epoch, ascending, none after the head, each chained to the
-    /// one before where that one is here too.
+    /// Builds a batch from verified records. The facts must share the head's origin, scope and epoch, ascend by seq and
+    /// end at the head. Consecutive facts must be hash-chained.
     pub fn new(head: Signed<Head>, facts: Vec<Signed<Fact>>) -> Result<Self, BatchError> {
         let of = head.value();
         if of.floor > of.seq {
@@ -81,7 +81,7 @@ impl FactBatch {
         for pair in facts.windows(2) {
             check_pair(&pair[0], &pair[1])?;
         }
-        // A set without facts is that of an origin which never said any: else a head could be one that no set leads to.
+        // Only an origin that never published may have an empty set. Otherwise a head could match no set of facts.
         let newest = facts
             .last()
             .map_or((0, Digest::default()), |fact| (fact.value().seq, fact.digest()));
@@ -91,7 +91,7 @@ impl FactBatch {
         Ok(Self { head, facts })
     }
 
-    /// What the origin signed about the result.
+    /// The origin's signed summary of the resulting set.
     #[must_use]
     pub fn head(&self) -> &Signed<Head> {
         &self.head
@@ -103,7 +103,7 @@ impl FactBatch {
         &self.facts
     }
 
-    /// As it travels.
+    /// Converts to the wire form.
     #[must_use]
     pub fn to_raw(&self) -> RawFacts {
         RawFacts {
@@ -125,8 +125,8 @@ fn check_pair(before: &Signed<Fact>, after: &Signed<Fact>) -> Result<(), BatchEr
 }
 
 impl RawFacts {
-    /// Checks signatures. An origin that is not known yet is accepted if the batch certifies it; its public key is
-    /// then returned beside the batch.
+    /// Verifies the signatures. An unknown origin is accepted if the batch contains its certified node record; its
+    /// public key is then returned with the batch.
     pub fn verify(self, keyring: &Keyring, certify: &dyn Certify) -> Result<(FactBatch, Option<[u8; 32]>), BatchError> {
         let origin = Signed::<Head>::trust(self.head.clone())?.value().origin;
         let mut learned = None;
@@ -158,14 +158,14 @@ impl RawFacts {
 }
 
 impl IntentBatch {
-    /// Puts checked versions together: all of one scope, and none that claims to have seen itself.
+    /// Builds a batch from verified versions. All must be in `scope`, and no context may contain its own dot.
     pub fn new(scope: Scope, versions: Vec<Signed<Intent>>) -> Result<Self, BatchError> {
         for version in &versions {
             let intent = version.value();
             if intent.scope != scope {
                 return Err(BatchError::Inconsistent("a version is of another scope"));
             }
-            // A removal says up to which counter writes count: none must be below all.
+            // Counters start at 1, so that a removal cutoff of 0 invalidates every write.
             if intent.dot.counter == 0 {
                 return Err(BatchError::Inconsistent("a version has no number"));
             }
@@ -181,7 +181,7 @@ impl IntentBatch {
         Self::check(scope, read_all(versions)?, keyring)
     }
 
-    /// Checks the signatures of versions that were only read.
+    /// Checks the signatures of versions that are already decoded.
     pub(crate) fn check(scope: Scope, versions: Vec<Signed<Intent>>, keyring: &Keyring) -> Result<Self, BatchError> {
         check_all(&versions, |version| {
             let writer = version.value().dot.writer;
@@ -191,7 +191,7 @@ impl IntentBatch {
         Self::new(scope, versions)
     }
 
-    /// Their scope.
+    /// The scope of the versions.
     #[must_use]
     pub fn scope(&self) -> &Scope {
         &self.scope
@@ -203,19 +203,19 @@ impl IntentBatch {
         &self.versions
     }
 
-    /// As they travel.
+    /// Converts to the wire form.
     #[must_use]
     pub fn to_raw(&self) -> Vec<Raw> {
         self.versions.iter().map(|version| version.raw().clone()).collect()
     }
 }
 
-/// Reads records without checking who signed them.
+/// Decodes records without verifying their signatures.
 pub(crate) fn read_all<T: Content>(records: Vec<Raw>) -> Result<Vec<Signed<T>>, BatchError> {
     Ok(records.into_iter().map(Signed::trust).collect::<Result<_, _>>()?)
 }
 
-/// Checks records on all processors if they are many: signatures are most of what taking them in costs.
+/// Checks records, in parallel if there are many: signature verification dominates the cost of receiving them.
 fn check_all<T: Sync>(records: &[T], check: impl Fn(&T) -> Result<(), BatchError> + Sync) -> Result<(), BatchError> {
     let check_part = |part: &[T]| part.iter().try_for_each(&check);
     if records.len() <= CHECKED_ALONE {
@@ -235,7 +235,7 @@ fn check_all<T: Sync>(records: &[T], check: impl Fn(&T) -> Result<(), BatchError
         for (part, thread) in others {
             match thread.map(thread::ScopedJoinHandle::join) {
                 Ok(Ok(checked)) => checked?,
-                // There was no thread to be had.
+                // The thread failed to start or panicked, so check its part here.
                 Ok(Err(_)) | Err(_) => check_part(part)?,
             }
         }
@@ -253,7 +253,7 @@ impl Batch {
         }
     }
 
-    /// Of its records as signed.
+    /// The total size of its signed records.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
@@ -271,13 +271,13 @@ mod tests {
     use crate::sim::fixture::{Host, domain, write};
 
     #[test]
-    fn one_bad_signature_among_many_is_found_wherever_it_is() {
+    fn bad_signature_is_found_at_any_position() {
         const MANY: usize = CHECKED_ALONE * 3 + 1;
         let (host, mut replica) = (Host::new(1), Replica::default());
         replica.learn(&host.public());
         let writes = (0..MANY).map(|n| write(&n.to_string(), Some("x"))).collect();
         let Batch::Intents(batch) = host.wants(&mut replica, &domain("red"), 1, writes).batch else {
-            panic!("objects were written")
+            panic!("expected an intent batch")
         };
         let verify = |records| IntentBatch::verify(domain("red"), records, replica.keyring());
         assert_eq!(verify(batch.to_raw()), Ok(batch.clone()));

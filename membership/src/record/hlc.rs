@@ -1,22 +1,22 @@
 //! The hybrid logical clock (Kulkarni et al., 2014).
 //!
-//! Stamps order concurrent versions and are shown to people; they never decide whether something is accepted.
+//! Timestamps order concurrent versions and are shown to users. They never decide whether a record is accepted.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A point in time as one node saw it.
+/// A hybrid logical timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Stamp {
     /// Milliseconds since 1970-01-01 UTC.
     pub millis: u64,
-    /// Orders stamps of one millisecond.
+    /// Orders timestamps within one millisecond.
     pub logical: u32,
 }
 
 impl Stamp {
-    /// The next one, in the same millisecond if there is room.
+    /// The next timestamp, in the same millisecond unless the logical counter overflows.
     #[must_use]
     pub fn next(self) -> Self {
         match self.logical.checked_add(1) {
@@ -29,14 +29,14 @@ impl Stamp {
     }
 }
 
-/// The clock of one node. `now` is the time since 1970-01-01 UTC, given by the shell that owns the real clock.
+/// The clock of one node. Callers pass `now`, the time since 1970-01-01 UTC.
 #[derive(Debug, Clone, Default)]
 pub struct Clock {
     last: Stamp,
 }
 
 impl Clock {
-    /// A stamp later than all this clock gave or saw.
+    /// Returns a timestamp later than any that this clock has issued or observed.
     pub fn tick(&mut self, now: Duration) -> Stamp {
         let millis = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
         self.last = if millis > self.last.millis {
@@ -47,8 +47,8 @@ impl Clock {
         self.last
     }
 
-    /// Takes note of a stamp from another node, but not of one further ahead than `bound`: a peer with a wrong clock
-    /// must not carry ours away.
+    /// Advances the clock to another node's timestamp, unless that is more than `bound` ahead of `now`. A peer with a
+    /// wrong clock must not drag this one forward.
     pub fn observe(&mut self, seen: Stamp, now: Duration, bound: Duration) {
         let limit = u64::try_from((now + bound).as_millis()).unwrap_or(u64::MAX);
         if seen.millis <= limit {
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stamps_never_go_back() {
+    fn stamps_are_monotonic() {
         let mut clock = Clock::default();
         let first = clock.tick(Duration::from_millis(10));
         let same = clock.tick(Duration::from_millis(10));
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_far_ahead_is_ignored() {
+    fn stamp_far_in_future_is_ignored() {
         let mut clock = Clock::default();
         clock.observe(
             Stamp {

@@ -14,10 +14,10 @@ use crate::id::NodeId;
 /// Key name of a node's record about itself.
 pub const NODE_NAME: &str = "node";
 
-/// Who can tell whether the cluster let a node in.
+/// Checks whether the cluster admitted a node.
 pub trait Certify {
-    /// The Ed25519 public key that the record's certificate proves to be a member's of this cluster, `None` if it
-    /// proves none. It must not look at the certificate's time: a record outlives the certificate it came with.
+    /// Returns the Ed25519 public key in the record's certificate, or `None` if this cluster did not issue it. Must
+    /// ignore the validity period, because a record outlives its certificate.
     fn public_key(&self, record: &NodeRecord) -> Option<[u8; 32]>;
 }
 
@@ -26,7 +26,7 @@ pub trait Certify {
 pub struct Keyring(BTreeMap<NodeId, VerifyingKey>);
 
 impl Keyring {
-    /// Adds a node by its public key and tells its id, unless the bytes are no Ed25519 key.
+    /// Adds a node's public key and returns its ID, or `None` if the bytes are not an Ed25519 key.
     pub fn insert(&mut self, public: &[u8; 32]) -> Option<NodeId> {
         let key = VerifyingKey::from_bytes(public).ok()?;
         let id = NodeId::of_key(public);
@@ -40,26 +40,26 @@ impl Keyring {
         self.0.get(&node)
     }
 
-    /// Whether that node signed these bytes under this context. False for a node that is not known.
+    /// Whether `node` signed `payload` under `context`. False for an unknown node.
     #[must_use]
     pub fn check(&self, node: NodeId, context: &str, payload: &[u8], signature: &[u8; SIGNATURE_LEN]) -> bool {
         self.key(node)
             .is_some_and(|key| signed::check(key, context, payload, signature))
     }
 
-    /// How many nodes it knows: it forgets none.
+    /// The number of known nodes. Keys are never removed.
     #[must_use]
     pub fn size(&self) -> usize {
         self.0.len()
     }
 
-    /// The nodes it knows, ascending.
+    /// The known nodes, in ascending order.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         self.0.keys().copied()
     }
 }
 
-/// The record that a fact of the system scope carries, if it is the origin's own node record.
+/// Decodes a fact of the system scope as its origin's node record, if it is one.
 #[must_use]
 pub fn node_record(fact: &Fact) -> Option<NodeRecord> {
     if fact.key != Key::new(NODE_KIND, NODE_NAME) {
@@ -68,7 +68,7 @@ pub fn node_record(fact: &Fact) -> Option<NodeRecord> {
     postcard::from_bytes(&fact.body.as_ref()?.bytes).ok()
 }
 
-/// The public key with which a fact certifies its own origin.
+/// Returns the origin's public key, if the fact is a node record with a valid certificate for that origin.
 #[must_use]
 pub fn certified_key(fact: &Fact, certify: &dyn Certify) -> Option<[u8; 32]> {
     let key = certify.public_key(&node_record(fact)?)?;

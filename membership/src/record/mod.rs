@@ -1,9 +1,9 @@
-//! What is agreed on, in its two classes, and nothing about how it travels or where it lies.
+//! The two classes of replicated records, independent of transport and storage.
 //!
-//! * A **fact** has one writer, the host it is about. Facts of one (origin, scope) form a gap-free, hash-chained
-//!   sequence; the newest one of each key counts. A signed [`Head`] says what the whole set is.
-//! * **Intent** may be written on any node. A version carries the causal context its writer saw; versions that do
-//!   not dominate each other are kept side by side as siblings.
+//! * A **fact** has one writer, the node that it describes. Facts of one (origin, scope) form a gap-free, hash-chained
+//!   sequence, in which the newest fact per key is current. A signed [`Head`] summarises the whole set.
+//! * An **intent** is a version of an object that any node may write. It carries its writer's causal context. Versions
+//!   that do not dominate each other are kept as siblings.
 //!
 //! Bodies are opaque here: a key, a format version and bytes, relayed unchanged by nodes that cannot read them.
 
@@ -25,9 +25,9 @@ use crate::id::{NodeId, Scope};
 
 /// Largest record, in bytes of its signed form.
 pub const RECORD_MAX: usize = 16 * 1024;
-/// Most records in one batch.
+/// Maximum records in one batch.
 pub const BATCH_RECORDS_MAX: usize = 256;
-/// Largest batch, in bytes of its signed records: 1 MiB less what its head and the frame around it need.
+/// Largest batch, in bytes of its signed records: 1 MiB minus room for the head and the framing.
 pub const BATCH_BYTES_MAX: usize = 1024 * 1024 - 2 * RECORD_MAX;
 
 /// A SHA-256 digest.
@@ -35,7 +35,7 @@ pub const BATCH_BYTES_MAX: usize = 1024 * 1024 - 2 * RECORD_MAX;
 pub struct Digest(pub [u8; 32]);
 
 impl Digest {
-    /// The digest of these parts, one after the other.
+    /// The digest of the concatenated parts.
     #[must_use]
     pub fn of(parts: &[&[u8]]) -> Self {
         let mut hasher = Sha256::new();
@@ -45,7 +45,7 @@ impl Digest {
         Self(hasher.finalize().into())
     }
 
-    /// Sum modulo 2^256, both read as little-endian numbers: the digest of a set, whatever the order of its members.
+    /// Adds two digests as little-endian numbers modulo 2^256. Such a sum is an order-independent digest of a set.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         let mut sum = self;
@@ -58,7 +58,7 @@ impl Digest {
         sum
     }
 
-    /// Takes a member out of a sum.
+    /// Subtracts a digest, which removes an element from a set's sum.
     #[must_use]
     pub fn minus(self, other: Self) -> Self {
         // Two's complement: minus x is (not x) plus one.
@@ -80,10 +80,10 @@ impl fmt::Display for Digest {
     }
 }
 
-/// What a record is about: a kind and a name within its scope.
+/// Identifies a record within its scope by kind and name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Key {
-    /// `Network`, `Endpoint`, `Attachment`, …; the reader decides what it knows.
+    /// `Network`, `Endpoint`, `Attachment`, …; readers choose which kinds they interpret.
     pub kind: Box<str>,
     /// Unique within (scope, kind), for facts within (origin, scope, kind).
     pub name: Box<str>,
@@ -109,7 +109,7 @@ impl fmt::Display for Key {
 /// The opaque content of a record.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Body {
-    /// Format of `bytes`, known to who reads the kind.
+    /// The format version of `bytes`, interpreted by readers of this kind.
     pub version: u16,
     /// The content.
     pub bytes: Bytes,
@@ -121,41 +121,41 @@ impl fmt::Debug for Body {
     }
 }
 
-/// A statement of a host about itself.
+/// A record that a node publishes about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fact {
-    /// The host that says it, and the only one that may.
+    /// The publishing node, which is the only one that may write this fact.
     pub origin: NodeId,
-    /// Where it belongs.
+    /// The replication scope.
     pub scope: Scope,
-    /// Raised when the origin found that its peers hold more of it than its own disk.
+    /// Raised when the origin detects a fork: peers hold facts from it that its own disk lacks.
     pub epoch: u64,
     /// 1, 2, 3, … without a gap per (origin, scope, epoch).
     pub seq: u64,
-    /// Digest of the record with the number before; zero for the first.
+    /// Digest of the fact with the preceding `seq`; zero for the first.
     pub previous: Digest,
-    /// What it is about.
+    /// The fact's kind and name.
     pub key: Key,
-    /// When it was said; orders nothing, shown to people.
+    /// When it was published, for display. Facts are ordered by epoch and `seq`.
     pub stamp: Stamp,
     /// `None` withdraws the key.
     pub body: Option<Body>,
 }
 
-/// What an origin signs about all its facts in a scope, so that omission and reordering by a relay are seen.
+/// An origin's signed summary of its facts in a scope. It exposes omission or reordering by a relay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
-    /// The host whose facts these are.
+    /// The node that published the facts.
     pub origin: NodeId,
     /// Their scope.
     pub scope: Scope,
     /// The current epoch.
     pub epoch: u64,
-    /// A receiver that is below is reset from the whole set.
+    /// Withdrawal markers below this seq were dropped. A receiver that is behind it needs the full set.
     pub floor: u64,
-    /// Number of the newest fact.
+    /// Sequence number of the newest fact.
     pub seq: u64,
-    /// How many keys are current, withdrawn ones that are still kept included.
+    /// The number of current keys, including retained withdrawal markers.
     pub count: u64,
     /// Sum of the digests of the current facts (256-bit, wrapping).
     pub set: Digest,
@@ -163,22 +163,22 @@ pub struct Head {
     pub chain: Digest,
 }
 
-/// One write of one writer in one scope.
+/// Identifies one write of one writer in one scope.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Dot {
-    /// The node that took the write.
+    /// The node that accepted the write.
     pub writer: NodeId,
-    /// Rises with each write per (writer, scope) and is never used twice. It starts from the writer's clock, so that
-    /// not even a restored disk repeats one.
+    /// Increases with each write per (writer, scope). It starts from the writer's clock, so that a value is never
+    /// reused, even after a disk restore.
     pub counter: u64,
 }
 
-/// For each writer the highest write that was seen.
+/// The highest counter seen from each writer.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct VersionVector(pub BTreeMap<NodeId, u64>);
 
 impl VersionVector {
-    /// Whether the write is among those seen.
+    /// Whether the vector includes this write.
     #[must_use]
     pub fn contains(&self, dot: Dot) -> bool {
         self.0.get(&dot.writer).is_some_and(|seen| *seen >= dot.counter)
@@ -190,7 +190,7 @@ impl VersionVector {
         *seen = (*seen).max(dot.counter);
     }
 
-    /// Whether all that the other has seen was seen here.
+    /// Whether this vector includes every write in `other`.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
         other
@@ -199,7 +199,7 @@ impl VersionVector {
             .all(|(&writer, &counter)| self.contains(Dot { writer, counter }))
     }
 
-    /// Adds all that the other has seen.
+    /// Raises each counter to at least its value in `other`.
     pub fn join(&mut self, other: &Self) {
         for (&writer, &counter) in &other.0 {
             self.insert(Dot { writer, counter });
@@ -210,26 +210,26 @@ impl VersionVector {
 /// A version of a shared object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
-    /// Where it belongs.
+    /// The replication scope.
     pub scope: Scope,
-    /// Which object.
+    /// The object's kind and name.
     pub key: Key,
-    /// This write.
+    /// Identifies this write.
     pub dot: Dot,
     /// The writes of this key that its writer saw, and that it therefore replaces.
     pub context: VersionVector,
-    /// Orders concurrent versions, nothing else.
+    /// Used only to order concurrent versions.
     pub stamp: Stamp,
-    /// The API user who asked for it.
+    /// The API user who requested the write.
     pub author: Box<str>,
     /// `None` deletes the object.
     pub body: Option<Body>,
 }
 
 impl Intent {
-    /// Whether this version was written in knowledge of the other one, and of all that one knew. The second half
-    /// always holds between honest writers; asking for it makes this a strict order (no context contains the dot of
-    /// its own version), so that not even forged contexts keep two replicas apart.
+    /// Whether this version's context contains the other's dot and covers the other's context. For honest writers the
+    /// first implies the second. Requiring both makes this a strict order (no context contains its own dot), so that
+    /// even forged contexts cannot make replicas diverge.
     #[must_use]
     pub fn dominates(&self, other: &Self) -> bool {
         self.context.contains(other.dot) && self.context.covers(&other.context)
@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sums_of_digests_forget_the_order_and_can_be_undone() {
+    fn digest_sums_are_commutative_and_invertible() {
         let [a, b] = [Digest::of(&[b"a"]), Digest::of(&[b"b"])];
         assert_eq!(a.plus(b), b.plus(a));
         assert_eq!(a.plus(b).minus(a), b);

@@ -9,36 +9,36 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{ClusterId, Label, NodeId};
 
-/// Key kind of the decrees that change [`Cluster`]; the key name is the decree's version, in decimal digits.
+/// Key kind of the configuration changes to [`Cluster`]. The key name is the change's version in decimal.
 pub const CLUSTER_KIND: &str = "Cluster";
 /// Key kind of [`NodeRecord`]; its only key name per origin is `node`.
 pub const NODE_KIND: &str = "Node";
 
-/// The nodes that witness exclusive things, and how often the list changed.
+/// The current list of anchors: the voting nodes that acknowledge exclusive claims.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Anchors {
-    /// Rises with each change of the list.
+    /// Increases with each change of the list.
     pub version: u64,
     /// 1 to 7 nodes, ascending.
     pub nodes: Vec<NodeId>,
-    /// The lists before this one, the latest first: what they witnessed still counts.
+    /// The previous lists, newest first. Claims acknowledged under them remain valid.
     #[serde(skip)]
     pub earlier: Vec<Earlier>,
 }
 
-/// A list of anchors that another one took the place of.
+/// A superseded list of anchors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Earlier {
     /// Its version.
     pub version: u64,
-    /// Those of it who were not removed from the cluster since.
+    /// Its anchors, excluding those since removed from the cluster.
     pub nodes: Vec<NodeId>,
-    /// How many acknowledgements were a majority of it.
+    /// The number of acknowledgements that formed a quorum of the original list.
     pub majority: usize,
 }
 
 impl Anchors {
-    /// A list that nothing is known to be before.
+    /// Creates a list with no known predecessors.
     #[must_use]
     pub fn of(version: u64, nodes: Vec<NodeId>) -> Self {
         Self {
@@ -48,7 +48,7 @@ impl Anchors {
         }
     }
 
-    /// How many acknowledgements are a majority.
+    /// The number of acknowledgements that form a quorum.
     #[must_use]
     pub fn majority(&self) -> usize {
         self.nodes.len() / 2 + 1
@@ -60,30 +60,30 @@ impl Anchors {
 pub struct Cluster {
     /// Never changes.
     pub id: ClusterId,
-    /// For people.
+    /// The display name.
     pub name: Label,
-    /// Trusted root certificates (DER), two at once while they are rotated.
+    /// Trusted root certificates (DER); two during a CA rotation.
     pub roots: Vec<Bytes>,
-    /// Who witnesses exclusive things.
+    /// The voting nodes.
     pub anchors: Anchors,
 }
 
-/// What a node says of itself. Its certificate proves that the cluster let it in and that the key is its own, so this
-/// is the one fact that is accepted from an origin not known before.
+/// A node's description of itself. Its certificate proves that the cluster admitted the node with this key, so this is
+/// the only fact accepted from an unknown origin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
-    /// For people.
+    /// The node's name.
     pub name: Label,
     /// Leaf certificate (DER); carries the public key whose hash is the node's id.
     pub certificate: Bytes,
-    /// Where its mesh endpoint is reached, best first.
+    /// The addresses of its mesh endpoint, in order of preference.
     pub addresses: Vec<SocketAddr>,
-    /// Oldest and newest wire version it speaks.
+    /// The oldest and newest wire versions that it supports.
     pub wire: (u16, u16),
-    /// Whether it takes writes of objects. It refuses them itself, and others go by this to say who takes them. What it signed
-    /// counts all the same: this record changes, and if it decided what is merged, nodes that heard of both in another order
-    /// would hold different things.
+    /// Whether the node accepts object writes. Only the node itself enforces this; others use it to report which nodes
+    /// accept writes. Its signed versions are merged regardless: the flag can change, so enforcing it at receivers
+    /// would make the merge result depend on arrival order.
     pub intent: bool,
-    /// Version of the software, for people.
+    /// The software version, for display.
     pub software: String,
 }

@@ -1,7 +1,7 @@
 //! Values with their Ed25519 signatures (RFC 8032).
 //!
-//! A [`Signed`] value exists only if it was signed here, or if its signature was checked, or if it was read back from
-//! this node's own disk. It refuses to know whose keys are good: that is the [`Keyring`]'s.
+//! A [`Signed`] value was signed locally, verified, or read from this node's own disk. Which keys are trusted is left
+//! to the [`Keyring`].
 //!
 //! ```text
 //!  Raw:  signature (64) | format (1) | postcard of the value          at most RECORD_MAX bytes
@@ -24,10 +24,10 @@ use crate::record::{Body, Digest, Fact, Head, Intent, RECORD_MAX};
 /// Bytes of an Ed25519 signature.
 pub const SIGNATURE_LEN: usize = 64;
 
-/// The one format of signed values.
+/// The only encoding version of signed values.
 const FORMAT: u8 = 1;
 
-/// Who can sign as a node. The owner of the key file implements it.
+/// Signs on behalf of a node. Implemented by the owner of the private key.
 pub trait Signer {
     /// The node it signs as.
     fn id(&self) -> NodeId;
@@ -38,13 +38,13 @@ pub trait Signer {
 
 /// A type whose values are signed.
 pub trait Content: Serialize + DeserializeOwned {
-    /// Keeps a signature over one type from ever counting for another one.
+    /// Domain separation string, so that a signature over one type is never valid for another.
     const CONTEXT: &'static str;
 
-    /// The node whose signature it needs.
+    /// The node that must have signed the value.
     fn signer(&self) -> NodeId;
 
-    /// What it ends with, if that is a body.
+    /// The value's body, if it has one. It must be the last encoded field.
     fn body(&mut self) -> Option<&mut Body>;
 }
 
@@ -96,18 +96,18 @@ pub enum SignedError {
     /// Written by a later version of the software.
     #[error("a record has format {0}, known is {FORMAT}")]
     Format(u8),
-    /// The signature is not its signer's.
+    /// The signature does not verify against this node's key.
     #[error("a record has a bad signature of node {0}")]
     BadSignature(NodeId),
 }
 
-/// The transport and disk form of a signed value, not looked into yet. At most [`RECORD_MAX`] bytes.
+/// The undecoded wire and disk form of a signed value. At most [`RECORD_MAX`] bytes.
 #[derive(Clone, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct Raw(Bytes);
 
 impl Raw {
-    /// Takes bytes from disk or wire.
+    /// Wraps bytes from disk or the wire, checking only their length.
     pub fn new(bytes: Bytes) -> Result<Self, SignedError> {
         match bytes.len() {
             len if len > RECORD_MAX => Err(SignedError::TooLarge(len)),
@@ -116,20 +116,20 @@ impl Raw {
         }
     }
 
-    /// All of them.
+    /// The encoded record, including its signature.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// How many they are.
+    /// The length in bytes.
     #[must_use]
     #[expect(clippy::len_without_is_empty, reason = "it is never empty")]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// The last bytes, not copied.
+    /// The last `len` bytes, without copying.
     fn tail(&self, len: usize) -> Option<Bytes> {
         Some(self.0.slice(self.len().checked_sub(len)?..))
     }
@@ -151,7 +151,7 @@ impl<'de> Deserialize<'de> for Raw {
     }
 }
 
-/// Looks at the length before it copies.
+/// Checks the length before copying.
 struct RawVisitor;
 
 impl de::Visitor<'_> for RawVisitor {
@@ -169,7 +169,7 @@ impl de::Visitor<'_> for RawVisitor {
     }
 }
 
-/// A value together with the exact bytes its author signed, which are what is stored and relayed. Clones are one value.
+/// A value with the exact bytes that its author signed, which are stored and relayed. Clones share the data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Signed<T>(Arc<Parts<T>>);
 
@@ -186,12 +186,12 @@ impl<T> Signed<T> {
         &self.0.value
     }
 
-    /// What is stored and relayed.
+    /// The bytes to store and relay.
     pub fn raw(&self) -> &Raw {
         &self.0.raw
     }
 
-    /// The record's digest: over what was signed, not over the signature.
+    /// The record's digest. It covers the signed message, but not the signature.
     pub fn digest(&self) -> Digest {
         self.0.digest
     }
@@ -207,14 +207,14 @@ impl<T: Content> Signed<T> {
         Ok(Self::new(value, raw, digest))
     }
 
-    /// Reads a value and checks that `key` signed it, and that the key is the one of the value's signer.
+    /// Decodes a value, then checks that `key` belongs to its signer and that the signature is valid.
     pub fn verify(raw: Raw, key: &VerifyingKey) -> Result<Self, SignedError> {
         let signed = Self::trust(raw)?;
         signed.check(key)?;
         Ok(signed)
     }
 
-    /// Checks what was only trusted: that `key` signed it, and is the one of the value's signer.
+    /// Verifies a value from [`Self::trust`]: `key` must belong to its signer, and the signature must be valid.
     pub fn check(&self, key: &VerifyingKey) -> Result<(), SignedError> {
         let signer = self.value().signer();
         let (signature, payload) = self.raw().split().ok_or(SignedError::Malformed)?;
@@ -222,8 +222,8 @@ impl<T: Content> Signed<T> {
         good.then_some(()).ok_or(SignedError::BadSignature(signer))
     }
 
-    /// Reads a value without checking its signature: only for what this node's own disk kept, and to see whose key it is to be
-    /// checked with.
+    /// Decodes a value without checking its signature. Use it only for data from this node's own disk, or to find out
+    /// which key to verify with.
     pub fn trust(raw: Raw) -> Result<Self, SignedError> {
         let (_, payload) = raw.split().ok_or(SignedError::Malformed)?;
         let value = match payload {
@@ -238,7 +238,7 @@ impl<T: Content> Signed<T> {
         Ok(Self::new(value, raw, digest))
     }
 
-    /// Its body is a part of the signed bytes, in which it comes last, and no copy: there are as many records as objects.
+    /// Makes the body share the tail of the signed bytes, to avoid a second copy of every object in memory.
     fn new(mut value: T, raw: Raw, digest: Digest) -> Self {
         if let Some(body) = value.body()
             && let Some(signed) = raw.tail(body.bytes.len()).filter(|signed| *signed == body.bytes)
@@ -249,7 +249,7 @@ impl<T: Content> Signed<T> {
     }
 }
 
-/// Signs bytes that are no record, under a context of their own.
+/// Signs a payload that is not a record, under its own domain separation string.
 #[must_use]
 pub fn sign_bytes(signer: &dyn Signer, context: &str, payload: &[u8]) -> [u8; SIGNATURE_LEN] {
     signer.sign(&message(context, payload))

@@ -1,30 +1,30 @@
 //! Recently changed keys, for incremental readers.
 //!
-//! Bounded: who comes too late is told so.
+//! The log is bounded. A reader that has fallen too far behind gets `None`.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::record::Key;
 
-/// Changes that are remembered.
+/// The number of changes retained.
 const REMEMBERED: usize = 16_384;
 
-/// The last changes of a scope.
+/// The most recent changes of a scope.
 #[derive(Debug, Default)]
 pub(crate) struct Touched {
-    /// Changes ever.
+    /// The total number of changes so far.
     moment: u64,
-    /// The last of them, oldest first.
+    /// The keys of the retained changes, oldest first.
     keys: VecDeque<Key>,
 }
 
 impl Touched {
-    /// How many changes there were.
+    /// The current position: the total number of changes so far.
     pub(crate) fn moment(&self) -> u64 {
         self.moment
     }
 
-    /// These keys changed.
+    /// Appends changed keys.
     pub(crate) fn note<'a>(&mut self, keys: impl Iterator<Item = &'a Key>) {
         for key in keys {
             if self.keys.len() == REMEMBERED {
@@ -35,7 +35,7 @@ impl Touched {
         }
     }
 
-    /// What changed after a moment; `None` if not all of it is remembered, or the moment never was.
+    /// The keys changed after position `moment`. `None` if some were discarded, or if that position is in the future.
     pub(crate) fn since(&self, moment: u64) -> Option<BTreeSet<Key>> {
         let ago = usize::try_from(self.moment.checked_sub(moment)?).ok()?;
         let known = self.keys.len().checked_sub(ago)?;
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_changed_since_is_told_as_long_as_it_is_remembered() {
+    fn since_returns_changes_while_retained() {
         let key = |n: usize| Key::new("Endpoint", &format!("e{n}"));
         let mut touched = Touched::default();
         assert_eq!(touched.since(0), Some(BTreeSet::new()));
@@ -57,10 +57,10 @@ mod tests {
         assert_eq!(touched.since(0), Some([key(1), key(2)].into()));
         assert_eq!(touched.since(2), Some([key(1)].into()));
         assert_eq!(touched.since(3), Some(BTreeSet::new()));
-        assert_eq!(touched.since(4), None, "it never was");
+        assert_eq!(touched.since(4), None, "the position is in the future");
         let many: Vec<Key> = (0..REMEMBERED).map(key).collect();
         touched.note(many.iter());
-        assert_eq!(touched.since(2), None, "one is forgotten");
+        assert_eq!(touched.since(2), None, "one change was discarded");
         assert_eq!(touched.since(3).map(|keys| keys.len()), Some(REMEMBERED));
         assert_eq!(touched.keys.len(), REMEMBERED);
     }

@@ -1,7 +1,7 @@
 //! The facts of one origin in one scope.
 //!
-//! What is held is always exactly what one signed head says; a batch either leads to the next head, whole, or changes
-//! nothing. Heads are ordered by (epoch, seq, digest), the highest wins.
+//! The stored facts always match exactly one signed head. A batch either advances them atomically to its head or
+//! changes nothing. Heads are ordered by (epoch, seq, digest), and the highest wins.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,35 +11,35 @@ use crate::record::hlc::Stamp;
 use crate::record::signed::Signed;
 use crate::record::{Digest, Fact, Head, Key};
 
-/// What a head says, and the facts that it says it of.
+/// A signed head and the facts that it covers.
 #[derive(Debug, Clone)]
 pub(crate) struct OriginFacts {
     pub(crate) head: Signed<Head>,
-    /// The newest fact of each key, withdrawn ones from the floor on included.
+    /// The newest fact of each key, including withdrawal markers at or above the floor.
     pub(crate) current: BTreeMap<Key, Signed<Fact>>,
-    /// Of the current facts as signed.
+    /// The total signed size of `current`.
     bytes: usize,
 }
 
-/// How a batch changes what is held of its origin.
+/// How a batch changes the stored facts of its origin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FactChange {
-    /// The head that then holds.
+    /// The resulting head.
     pub head: Signed<Head>,
-    /// Facts to add, each in place of the one with its key.
+    /// Facts to add, each replacing any fact with the same key.
     pub put: Vec<Signed<Fact>>,
-    /// Keys whose fact goes.
+    /// Keys whose facts are removed.
     pub removed: Vec<Key>,
 }
 
-/// What a batch means for what is held.
+/// How a batch relates to the stored facts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Judgement {
-    /// Held already, or older than what is held.
+    /// Its head is the stored one, or older.
     Stale,
-    /// Leads from what is held to its head.
+    /// It advances the stored facts to its head.
     Applies(FactChange),
-    /// Its head is higher, but something between is missing.
+    /// Its head is higher, but facts in between are missing.
     Gap,
 }
 
@@ -48,9 +48,10 @@ pub(crate) fn rank(head: &Signed<Head>) -> (u64, u64, Digest) {
     (head.value().epoch, head.value().seq, head.digest())
 }
 
-/// Whether origin says two different things about itself: two heads with one number, a fact that does not follow the one
-/// that is held, or, beside a later head, one that was as current at the held head as what is held of its key; or says
-/// all again without something that it said later than what it says.
+/// Whether a batch contradicts the stored facts of its origin.
+///
+/// In the same epoch, that means two heads with one seq, a broken digest chain, or a newer head with an old fact that
+/// differs from the stored one. In a higher epoch, it means that the republished set lost a newer stored fact.
 pub(crate) fn forked(held: Option<&OriginFacts>, batch: &FactBatch) -> bool {
     let Some(held) = held else { return false };
     let (known, head) = (held.head.value(), batch.head().value());
@@ -69,8 +70,8 @@ pub(crate) fn forked(held: Option<&OriginFacts>, batch: &FactBatch) -> bool {
     twins || newest(batch.facts()).into_values().any(|fact| contradicts(&fact))
 }
 
-/// Whether a batch of a higher epoch, as the whole set, has something earlier in it than what is held, or lacks what is later
-/// than all of it. What was withdrawn and is forgotten is earlier than the last of the set.
+/// Whether a full set of a higher epoch loses a stored fact: it has an older fact for that key, or lacks the key
+/// although the stored fact is newer than the whole set. A fact withdrawn below the floor is never that new.
 fn forgets(held: &OriginFacts, batch: &FactBatch) -> bool {
     let (head, set) = (batch.head().value(), newest(batch.facts()));
     let last = set.values().map(|fact| fact.value().stamp).max();
@@ -81,8 +82,8 @@ fn forgets(held: &OriginFacts, batch: &FactBatch) -> bool {
     u64::try_from(set.len()) == Ok(head.count) && held.current.values().any(is_later)
 }
 
-/// Tells which facts of another history this one may have withdrawn and forgotten since. What an old disk said beside it has
-/// the same numbers, but later stamps.
+/// Returns a test for whether a fact from a forked history may have been withdrawn below this history's floor. Facts
+/// published from a restored disk reuse the same sequence numbers, but have later timestamps.
 pub(crate) fn forgotten<'a>(head: &Head, facts: impl Iterator<Item = &'a Signed<Fact>>) -> impl Fn(&Fact) -> bool {
     let (epoch, floor) = (head.epoch, head.floor);
     let said: BTreeMap<&Key, Stamp> = facts.map(|fact| (&fact.value().key, fact.value().stamp)).collect();
@@ -93,8 +94,8 @@ pub(crate) fn forgotten<'a>(head: &Head, facts: impl Iterator<Item = &'a Signed<
     }
 }
 
-/// Those of some facts of an origin that are missing in what is held of it: neither said again nor withdrawn since. What it
-/// confirmed of objects is not among them: that was true of the disk that it had.
+/// Returns those of an origin's `facts` that `held` has neither republished nor withdrawn. The `Seen` fact is excluded,
+/// because it described the origin's previous disk.
 pub(crate) fn missing<'a>(facts: impl Iterator<Item = &'a Signed<Fact>>, held: &OriginFacts) -> Vec<&'a Signed<Fact>> {
     let is_forgotten = forgotten(held.head.value(), held.current.values());
     let confirmed = gc::key();
@@ -107,7 +108,7 @@ pub(crate) fn missing<'a>(facts: impl Iterator<Item = &'a Signed<Fact>>, held: &
     facts.filter(is_missing).collect()
 }
 
-/// Judges a batch: as the continuation of what is held first, then as the whole set.
+/// Checks a batch as a continuation of the stored facts, then as a full set.
 pub(crate) fn judge(held: Option<&OriginFacts>, batch: &FactBatch) -> Judgement {
     if held.is_some_and(|held| rank(&held.head) >= rank(batch.head())) {
         return Judgement::Stale;
@@ -182,7 +183,7 @@ fn whole(held: Option<&OriginFacts>, batch: &FactBatch) -> Option<FactChange> {
     })
 }
 
-/// The last fact of each key. Facts come ascending.
+/// The last fact of each key. `facts` must be in ascending order.
 fn newest(facts: &[Signed<Fact>]) -> BTreeMap<&Key, &Signed<Fact>> {
     facts.iter().map(|fact| (&fact.value().key, fact)).collect()
 }
@@ -193,13 +194,13 @@ pub(crate) fn sum<'a>(facts: impl Iterator<Item = &'a Signed<Fact>>) -> Digest {
 }
 
 impl OriginFacts {
-    /// These facts, as the head says that they are.
+    /// Wraps facts that match `head`.
     pub(crate) fn of(head: Signed<Head>, current: BTreeMap<Key, Signed<Fact>>) -> Self {
         let bytes = current.values().map(|fact| fact.raw().len()).sum();
         Self { head, current, bytes }
     }
 
-    /// What holds after a change.
+    /// Returns the facts after applying a change.
     pub(crate) fn change(held: Option<Self>, change: &FactChange) -> Self {
         let bytes = Self::bytes_after(held.as_ref(), change);
         let mut current = held.map(|held| held.current).unwrap_or_default();
@@ -214,12 +215,12 @@ impl OriginFacts {
         }
     }
 
-    /// Of the current facts as signed.
+    /// The total signed size of the current facts.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// How large the set is after a change.
+    /// The total signed size that the set would have after a change.
     pub(crate) fn bytes_after(held: Option<&Self>, change: &FactChange) -> usize {
         let size = |key: &Key| {
             held.and_then(|held| held.current.get(key))
@@ -236,7 +237,7 @@ impl OriginFacts {
         (held.map_or(0, |held| held.bytes) + come).saturating_sub(gone)
     }
 
-    /// The facts after a number of this epoch, ascending; all of them for zero.
+    /// The current facts after `seq`, in ascending order; all of them for zero.
     pub(crate) fn after(&self, seq: u64) -> Vec<Signed<Fact>> {
         let mut facts: Vec<_> = self
             .current

@@ -1,8 +1,8 @@
 //! Reconstructs the history of objects from the versions still known.
 //!
-//! It says of no moment what it cannot know: a version's context names all that its writer saw of the object, so what
-//! is missing shows. Where it names what was collected of a scope (`author`), that is a write to another object, and
-//! none is missing.
+//! A version's context lists every write to the object that its writer saw, so missing versions are detected, and the
+//! affected times are reported as unknown. A context may also include the scope's garbage collection floor (see
+//! `writer`). Those dots belong to other objects, and are not gaps if their versions are known.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,47 +13,47 @@ use crate::record::{Dot, Intent, Key, VersionVector};
 /// The known versions of the objects of one scope.
 #[derive(Debug, Clone, Default)]
 pub struct Timeline {
-    /// Of each object ascending by rank.
+    /// Each object's versions, in ascending order of rank.
     objects: BTreeMap<Key, Vec<Signed<Intent>>>,
-    /// Of all versions.
+    /// The dots of all known versions.
     dots: BTreeSet<Dot>,
 }
 
-/// What an object was at a moment.
+/// The state of an object at a given time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Then<'a> {
-    /// It was not there: not written yet, or deleted.
+    /// It was not yet written, or was deleted.
     Absent,
-    /// This version was shown.
+    /// This version was visible.
     Shown(&'a Signed<Intent>),
-    /// A version that may have been shown is not known here.
+    /// A version that may have been visible is missing on this node.
     Unknown,
 }
 
-/// What a version did to its object.
+/// The effect of a version on its object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Act {
-    /// It was not there before.
+    /// It created the object.
     Created,
-    /// It said something else before, or the same.
+    /// It overwrote the object, possibly with the same content.
     Changed,
-    /// It is gone.
+    /// It deleted the object.
     Deleted,
 }
 
 /// One known version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry<'a> {
-    /// As it was signed.
+    /// The signed version.
     pub version: &'a Signed<Intent>,
-    /// What it did.
+    /// Its effect on the object.
     pub act: Act,
     /// Whether it replaced a version that is not known here.
     pub gap: bool,
 }
 
 impl Timeline {
-    /// Of these versions of the objects of one scope; the same one may come twice.
+    /// Builds the timeline from versions of one scope, ignoring duplicates.
     #[must_use]
     pub fn of(versions: impl IntoIterator<Item = Signed<Intent>>) -> Self {
         let (mut objects, mut known) = (BTreeMap::<Key, Vec<_>>::new(), BTreeSet::new());
@@ -70,7 +70,7 @@ impl Timeline {
         Self { objects, dots }
     }
 
-    /// The objects of which any version is known.
+    /// The objects that have at least one known version.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         self.objects.keys()
     }
@@ -87,7 +87,7 @@ impl Timeline {
         entries
     }
 
-    /// What an object was at a moment, by the stamps of its writers.
+    /// The state of an object at `moment`, according to the writers' timestamps.
     #[must_use]
     pub fn at(&self, key: &Key, moment: Stamp) -> Then<'_> {
         let versions = self.objects.get(key).map(Vec::as_slice).unwrap_or_default();
@@ -103,7 +103,7 @@ impl Timeline {
         }
     }
 
-    /// Whether a later version saw one that is not known and may be older than the moment.
+    /// Whether a version in `after` replaced an unknown one, which may have been visible at the time in question.
     fn is_missing(&self, before: &[Signed<Intent>], after: &[Signed<Intent>]) -> bool {
         let mut replaced = VersionVector::default();
         before
@@ -113,7 +113,7 @@ impl Timeline {
         saw.any(|dot| !self.dots.contains(&dot) && !replaced.contains(dot))
     }
 
-    /// The versions of one object and what each did.
+    /// The entries for one object's versions.
     fn entries_of<'a>(&'a self, versions: &'a [Signed<Intent>]) -> impl Iterator<Item = Entry<'a>> {
         let known: BTreeMap<Dot, &Intent> = versions
             .iter()
@@ -135,7 +135,7 @@ impl Timeline {
     }
 }
 
-/// Whether none of the others saw it.
+/// Whether none of `others` dominates `version`.
 fn is_latest(version: &Intent, others: &[&Intent]) -> bool {
     !others.iter().any(|other| other.dominates(version))
 }
@@ -144,7 +144,7 @@ fn dots(context: &VersionVector) -> impl Iterator<Item = Dot> {
     context.0.iter().map(|(&writer, &counter)| Dot { writer, counter })
 }
 
-/// Orders versions as they are shown.
+/// The order that decides which sibling is visible.
 fn rank(version: &Signed<Intent>) -> impl Ord + use<> {
     (version.value().stamp, version.value().dot.writer, version.digest())
 }
@@ -156,12 +156,12 @@ mod tests {
     use crate::replica::Replica;
     use crate::sim::fixture::{Host, domain, stamp, write};
 
-    /// Writes `K/name` at a time; the version.
+    /// Writes `K/a` at `millis` and returns the version.
     fn wants(host: &Host, replica: &mut Replica, millis: u64, text: Option<&str>) -> Signed<Intent> {
         let made = host.wants(replica, &domain("red"), millis, vec![write("a", text)]);
         match made.batch {
             Batch::Intents(batch) => batch.versions()[0].clone(),
-            Batch::Facts(_) => unreachable!("objects were written"),
+            Batch::Facts(_) => unreachable!("expected an intent batch"),
         }
     }
 
@@ -169,7 +169,7 @@ mod tests {
         Key::new("K", "a")
     }
 
-    /// What the object said, second by second.
+    /// The object's content at each time: `-` if absent, `?` if unknown.
     fn told(timeline: &Timeline, moments: impl IntoIterator<Item = u64>) -> Vec<String> {
         let said = |moment| match timeline.at(&key(), stamp(moment)) {
             Then::Absent => "-".to_owned(),
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_shown_at_each_moment_is_told() {
+    fn timeline_reports_visible_version_at_each_time() {
         let (host, mut replica) = (Host::new(1), Replica::default());
         let texts = [Some("1"), Some("2"), None, Some("4")];
         let versions: Vec<_> = (1..)
@@ -202,9 +202,9 @@ mod tests {
         assert_eq!(timeline.at(&Key::new("K", "b"), stamp(50)), Then::Absent);
     }
 
-    /// The oldest was forgotten, or the node was away while one was replaced.
+    /// The oldest version was trimmed, or the node was offline while a version was replaced.
     #[test]
-    fn what_is_missing_is_not_made_up() {
+    fn missing_versions_are_reported_as_unknown() {
         let (host, mut replica) = (Host::new(1), Replica::default());
         let [one, two, three] = [10, 20, 30].map(|at| wants(&host, &mut replica, at, Some(&at.to_string())));
         let forgotten = Timeline::of([two.clone(), three.clone()]);
@@ -217,15 +217,15 @@ mod tests {
         assert_eq!(told(&Timeline::of([two]), [20, 99]), ["20", "20"]);
     }
 
-    /// What is written over the floor of a scope has that in its context, for others may hold what was collected.
+    /// A new object's context includes the scope's floor, because peers may still have collected tombstones.
     #[test]
-    fn what_others_deleted_is_not_missing() {
+    fn floor_in_context_is_not_a_gap() {
         let (host, mut replica) = (Host::new(1), Replica::default());
         let writes = |replica: &mut Replica, name, millis, text| {
             let made = host.wants(replica, &domain("red"), millis, vec![write(name, text)]);
             match made.batch {
                 Batch::Intents(batch) => batch.versions()[0].clone(),
-                Batch::Facts(_) => unreachable!("objects were written"),
+                Batch::Facts(_) => unreachable!("expected an intent batch"),
             }
         };
         let other = writes(&mut replica, "b", 10, Some("other"));
@@ -233,7 +233,7 @@ mod tests {
         let dot = gone.value().dot;
         replica.set_floor(&domain("red"), VersionVector([(dot.writer, dot.counter)].into()));
         let one = writes(&mut replica, "a", 30, Some("1"));
-        assert!(one.value().context.contains(dot), "it is written over the floor");
+        assert!(one.value().context.contains(dot), "the context includes the floor");
         let timeline = Timeline::of([other, gone, one]);
         assert_eq!(told(&timeline, [5, 25, 30]), ["-", "-", "1"]);
         let newest = timeline.entries()[0];
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn siblings_are_shown_by_rank_until_they_are_resolved() {
+    fn highest_ranked_sibling_is_visible_until_resolved() {
         let (one, two) = (Host::new(1), Host::new(2));
         let (mut here, mut there) = (Replica::default(), Replica::default());
         let a = wants(&one, &mut here, 10, Some("a"));
@@ -254,6 +254,6 @@ mod tests {
         let acts: Vec<_> = timeline.entries().iter().map(|entry| entry.act).collect();
         assert_eq!(acts, [Act::Changed, Act::Created, Act::Created]);
         let half = Timeline::of([b, c]);
-        assert_eq!(told(&half, [5, 20, 30]), ["?", "?", "c"], "a may have been shown then");
+        assert_eq!(told(&half, [5, 20, 30]), ["?", "?", "c"], "a may have been visible");
     }
 }

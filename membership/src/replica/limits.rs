@@ -1,9 +1,8 @@
-//! The most that one node may have written of what is held, and what of it is kept when it wrote more. Part of the join: it
-//! depends on what was written and not on what came first, so all nodes keep the same (`ALGORITHM.md`, Quotas).
+//! Per-node storage quotas, and which records are kept when a node exceeds them. The result does not depend on arrival
+//! order, so merging remains a join and all nodes keep the same records (`ALGORITHM.md`, Quotas).
 //!
-//! Of versions the latest are kept, by counter and digest: each as long as those after it do not fill the limit already. Of
-//! facts the sets of the first scopes, in the order of their names: each as long as those before it do not. So what is kept
-//! may be larger than the limit by one record, or by one set, and by no more.
+//! Versions are kept newest first, by counter and digest. Fact sets are kept in order of scope name. An item is kept
+//! unless those ahead of it already fill the quota, so the total can exceed the quota by one version or one set.
 
 use std::collections::BTreeMap;
 
@@ -12,20 +11,20 @@ use crate::id::{NodeId, Scope};
 use crate::record::signed::Signed;
 use crate::record::{Digest, Intent, Key};
 
-/// Most facts of one host in all scopes, withdrawn ones that are kept included. One scope is bounded by
-/// `author::SET_BYTES_MAX`.
+/// Maximum facts of one node in all scopes, including withdrawal markers. Each scope is also limited by
+/// `writer::SET_BYTES_MAX`.
 pub const FACTS_MAX: usize = 400_000;
-/// Their bytes as signed.
+/// Maximum signed size of one node's facts in all scopes.
 pub const FACT_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// Most versions of objects of one writer in all scopes.
+/// Maximum object versions of one writer in all scopes.
 pub const VERSIONS_MAX: usize = 1_000_000;
-/// Their bytes as signed.
+/// Maximum signed size of one writer's versions in all scopes.
 pub const VERSION_BYTES_MAX: usize = 384 * 1024 * 1024;
 
-/// Of what a node may write a sixteenth is left for deleting objects of others.
+/// 1/N of the version quota is reserved for deletions, including those of other writers' objects.
 const LEFT_FOR_DELETES: usize = 16;
 
-/// The most that one node may have written.
+/// The storage quotas of one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Limits {
     pub(crate) facts: usize,
@@ -55,18 +54,19 @@ impl Limits {
     }
 }
 
-/// A version as it stands among those of its writer: what it takes away when it goes.
+/// A writer's versions in eviction order: (counter, digest) → (scope, key, size).
 pub(super) type Queue = BTreeMap<(u64, Digest), (Scope, Key, usize)>;
 
 impl Replica {
-    /// As one that allows this much.
+    /// Overrides the quotas.
     #[cfg(test)]
     pub(crate) fn allowing(mut self, limits: Limits) -> Self {
         self.limits = limits;
         self
     }
 
-    /// Whether a node may write so much more that is no delete. Others would take it in place of what it wrote first.
+    /// Whether a node's quota allows these additional versions. Beyond it, peers would evict the node's oldest writes.
+    /// Deletions are exempt.
     pub(crate) fn may_add(&self, node: NodeId, versions: usize, bytes: usize) -> bool {
         let usage = self.usage(node);
         let share = |limit: usize| limit - limit / LEFT_FOR_DELETES;
@@ -74,7 +74,7 @@ impl Replica {
             && usage.version_bytes.saturating_add(bytes) <= share(self.limits.version_bytes)
     }
 
-    /// Whether a node may have so many facts in place of those that it has in a scope.
+    /// Whether a node's quota allows replacing its facts in `scope` with a set of this size.
     pub(crate) fn may_say(&self, node: NodeId, scope: &Scope, facts: usize, bytes: usize) -> bool {
         let usage = self.usage(node);
         let held = self.origin(scope, node);
@@ -83,7 +83,7 @@ impl Replica {
             && usage.fact_bytes.saturating_sub(before_bytes).saturating_add(bytes) <= self.limits.fact_bytes
     }
 
-    /// Whether a version that is not held is not to be: its writer has as many later ones as it may.
+    /// Whether a new version must be refused because newer versions already fill its writer's quota.
     pub(crate) fn is_crowded_out(&self, version: &Signed<Intent>) -> bool {
         let dot = version.value().dot;
         let first = self.usages.queue(dot.writer).and_then(Queue::first_key_value);
@@ -91,18 +91,18 @@ impl Replica {
             && first.is_some_and(|(first, _)| (dot.counter, version.digest()) < *first)
     }
 
-    /// Whether the facts of a node in a scope are not to be held: those in the scopes before are as many as it may have.
+    /// Whether a node's facts in `scope` must be refused because earlier scopes already fill its quota.
     pub(crate) fn has_no_room_for_facts(&self, node: NodeId, scope: &Scope) -> bool {
         self.limits.facts_fill(self.usage(node)) && self.limits.facts_fill(self.facts_before(node, scope))
     }
 
-    /// All nodes of which that is so in this scope.
+    /// The nodes whose quota has no room for facts in `scope`.
     pub(crate) fn without_room_in(&self, scope: &Scope) -> impl Iterator<Item = NodeId> {
         let nodes = self.usages.nodes();
         nodes.filter(move |node| self.has_no_room_for_facts(*node, scope))
     }
 
-    /// Lets go of what a node wrote beyond what it may. Says what went, in the words of the store.
+    /// Evicts a node's records that exceed its quota, and returns the changes to persist.
     pub(crate) fn trim(&mut self, node: NodeId) -> Vec<Change> {
         let mut gone = self.versions_beyond(node);
         gone.extend(self.facts_beyond(node));
@@ -110,7 +110,7 @@ impl Replica {
         gone
     }
 
-    /// All that wrote anything.
+    /// All nodes that have written a record.
     pub(crate) fn writers(&self) -> Vec<NodeId> {
         self.usages.nodes().collect()
     }
@@ -139,7 +139,7 @@ impl Replica {
         gone.into_iter().map(change).collect()
     }
 
-    /// Who has as many versions as it may has them in order from here on.
+    /// Builds a writer's eviction queue when it first reaches its quota.
     fn queue_up(&mut self, writer: NodeId) {
         if self.usages.queue(writer).is_none() {
             let versions = self

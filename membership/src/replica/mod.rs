@@ -1,5 +1,5 @@
-//! The replica: what this node holds of the agreed state, in memory. `merge` is commutative, associative and
-//! idempotent; signatures are checked before anything gets here. It does no I/O and reads no clock.
+//! This node's in-memory copy of the replicated state. `merge` is commutative, associative and idempotent, and takes
+//! only batches with verified signatures. This module does no I/O and reads no clock.
 
 mod limits;
 mod removals;
@@ -33,19 +33,19 @@ use crate::record::keyring::Keyring;
 use crate::record::signed::Signed;
 use crate::record::{Digest, Dot, Fact, Head, Intent, Key, VersionVector};
 
-/// How one batch changes the replica, in the words in which the store takes it too.
+/// A change to the replica. The store applies the same changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Of one origin's facts.
+    /// A change to one origin's facts.
     Facts(FactChange),
-    /// Of some objects.
+    /// A change to objects.
     Intents(IntentChange),
-    /// The facts of this node in this scope go: it has as many as it may in the scopes before.
+    /// Drops this node's facts in this scope, because earlier scopes fill its quota.
     Forgotten(Scope, NodeId),
 }
 
 impl Change {
-    /// Where it changes something.
+    /// The affected scope.
     #[must_use]
     pub fn scope(&self) -> &Scope {
         match self {
@@ -55,7 +55,7 @@ impl Change {
         }
     }
 
-    /// How many records it adds.
+    /// The number of records that it adds.
     pub(crate) fn added(&self) -> usize {
         match self {
             Self::Facts(change) => change.put.len(),
@@ -64,7 +64,7 @@ impl Change {
         }
     }
 
-    /// Whose records it adds, or takes away all of.
+    /// The nodes whose records it adds, or whose fact set it drops.
     pub(crate) fn writers(&self) -> BTreeSet<NodeId> {
         match self {
             Self::Facts(change) => [change.head.value().origin].into(),
@@ -81,42 +81,41 @@ pub struct IntentChange {
     pub scope: Scope,
     /// Versions to add.
     pub put: Vec<Signed<Intent>>,
-    /// Versions that go: an added one dominates them or, with others, crowds them out, or they are tombstones that all
-    /// members have seen.
+    /// Versions to remove: dominated ones, evicted ones, and tombstones that all members have confirmed.
     pub removed: Vec<(Key, Digest)>,
 }
 
-/// What merging a batch does.
+/// The outcome of merging a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Merged {
-    /// `None` if all of it was known, or older than what is.
+    /// `None` if every record was already known or superseded.
     pub change: Option<Change>,
-    /// The origin was seen saying two different things about itself (a copied or restored disk).
+    /// The origin, if the batch contradicts its stored facts, as after a disk was copied or restored.
     pub forked: Option<NodeId>,
-    /// Writers that have more versions of one object side by side than are kept.
+    /// Writers that exceeded the sibling limit for an object.
     pub crowded: BTreeSet<NodeId>,
 }
 
-/// Something between what is held and the batch is missing: it must be pulled.
+/// Facts between the stored head and the batch are missing, and must be pulled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("facts of node {origin} before these are missing")]
 pub struct Gap {
-    /// Whose.
+    /// The origin of the missing facts.
     pub origin: NodeId,
-    /// What is held does not lead there, so that the whole set is needed.
+    /// The batch contradicts the stored facts, so the full set is needed.
     pub forked: bool,
 }
 
-/// What this node holds of the agreed state.
+/// This node's copy of the replicated state.
 #[derive(Debug, Default)]
 pub struct Replica {
     scopes: BTreeMap<Scope, ScopeState>,
     keyring: Keyring,
     usages: Usages,
     limits: Limits,
-    /// Nodes that are out, and the last counter of theirs that counts.
+    /// The removed nodes and their cutoffs.
     removed: BTreeMap<NodeId, u64>,
-    /// How many changes all scopes have seen.
+    /// The number of changes applied in all scopes.
     moment: u64,
 }
 
@@ -124,35 +123,35 @@ pub struct Replica {
 struct ScopeState {
     facts: BTreeMap<NodeId, OriginFacts>,
     intents: BTreeMap<Key, Siblings>,
-    /// All writes that the versions here are or saw.
+    /// The union of the merged versions' dots and contexts.
     seen: VersionVector,
-    /// What all members have seen: what is in it and not held is dead.
+    /// The counters confirmed by all members. A version below the floor that is not stored is obsolete.
     floor: VersionVector,
-    /// How many of the versions delete their object.
+    /// The number of stored tombstones.
     tombstones: usize,
     sums: Sums,
     touched: Touched,
 }
 
-/// Reading.
+/// Queries.
 impl Replica {
     /// Scopes with any record, `System` first.
     pub fn scopes(&self) -> impl Iterator<Item = &Scope> {
         self.scopes.keys()
     }
 
-    /// The objects of a scope, deleted ones (whose shown body is `None`) included.
+    /// The objects of a scope, including deleted ones, whose visible body is `None`.
     pub fn intents(&self, scope: &Scope) -> impl Iterator<Item = (&Key, &Siblings)> {
         self.scopes.get(scope).into_iter().flat_map(|state| &state.intents)
     }
 
-    /// One object.
+    /// The siblings of one object.
     #[must_use]
     pub fn intent(&self, scope: &Scope, key: &Key) -> Option<&Siblings> {
         self.scopes.get(scope)?.intents.get(key)
     }
 
-    /// The current facts of a scope in the order (origin, key), withdrawn ones left out.
+    /// The current facts of a scope, ordered by (origin, key) and excluding withdrawn ones.
     pub fn facts(&self, scope: &Scope) -> impl Iterator<Item = &Fact> {
         self.heads(scope)
             .flat_map(|held| held.current.values())
@@ -167,7 +166,7 @@ impl Replica {
         fact.body.is_some().then_some(fact)
     }
 
-    /// The current facts of one origin in a scope, withdrawn ones left out.
+    /// The current facts of one origin in a scope, excluding withdrawn ones.
     pub fn facts_from(&self, scope: &Scope, origin: NodeId) -> impl Iterator<Item = &Fact> {
         let current = self
             .origin(scope, origin)
@@ -176,7 +175,7 @@ impl Replica {
         current.map(Signed::value).filter(|fact| fact.body.is_some())
     }
 
-    /// What each origin says under one key, those who withdrew it left out. Costs what origins there are.
+    /// Each origin's current fact under `key`, excluding withdrawn ones. The cost is linear in the number of origins.
     pub fn facts_about(&self, scope: &Scope, key: &Key) -> impl Iterator<Item = &Fact> {
         let said = self.heads(scope).filter_map(|held| held.current.get(key));
         said.map(Signed::value).filter(|fact| fact.body.is_some())
@@ -201,20 +200,20 @@ impl Replica {
             .take_while(move |(key, _)| &*key.kind == kind)
     }
 
-    /// How many changes a scope has seen in this process.
+    /// A scope's changelog position: the number of key changes since this process started.
     #[must_use]
     pub fn moment(&self, scope: &Scope) -> u64 {
         self.scopes.get(scope).map_or(0, |state| state.touched.moment())
     }
 
-    /// How many changes all scopes together have seen in this process.
+    /// The number of changes applied in all scopes since this process started.
     #[must_use]
     pub fn moment_of_all(&self) -> u64 {
         self.moment
     }
 
-    /// The keys of the objects and facts that changed in a scope since a moment of it; `None` if that is too long ago to
-    /// be remembered.
+    /// The keys of the objects and facts that changed after position `since` (see [`Self::moment`]). `None` if the
+    /// changelog does not reach back that far.
     #[must_use]
     pub fn touched(&self, scope: &Scope, since: u64) -> Option<BTreeSet<Key>> {
         match self.scopes.get(scope) {
@@ -223,13 +222,13 @@ impl Replica {
         }
     }
 
-    /// What an origin signed about its facts in a scope.
+    /// An origin's current head in a scope.
     #[must_use]
     pub fn head(&self, scope: &Scope, origin: NodeId) -> Option<&Head> {
         Some(self.origin(scope, origin)?.head.value())
     }
 
-    /// One digest over all a scope holds: equal on two nodes exactly if they hold the same.
+    /// The root hash of a scope. It is equal on two nodes exactly if they store the same records.
     #[must_use]
     pub fn root(&self, scope: &Scope) -> Digest {
         self.scopes
@@ -238,7 +237,7 @@ impl Replica {
             .unwrap_or_default()
     }
 
-    /// One digest over the roots of all scopes.
+    /// A digest of the root hashes of all non-empty scopes.
     #[must_use]
     pub fn root_of_roots(&self) -> Digest {
         let roots: Vec<_> = self
@@ -254,14 +253,14 @@ impl Replica {
         Digest::of(&parts)
     }
 
-    /// Whether this origin's facts up to a number are held, or later ones in their place.
+    /// Whether the origin's stored head has reached (`epoch`, `seq`).
     #[must_use]
     pub fn has_facts(&self, scope: &Scope, origin: NodeId, epoch: u64, seq: u64) -> bool {
         self.head(scope, origin)
             .is_some_and(|head| (head.epoch, head.seq) >= (epoch, seq))
     }
 
-    /// Whether this version of an object is held, or one that saw it, or once was by all members.
+    /// Whether this version or a successor is stored, or the version is below the garbage collection floor.
     #[must_use]
     pub fn has_version(&self, scope: &Scope, key: &Key, dot: Dot) -> bool {
         let seen = |version: &Intent| version.dot == dot || version.context.contains(dot);
@@ -269,8 +268,8 @@ impl Replica {
             || self.intent(scope, key).is_some_and(|siblings| siblings.all().any(seen))
     }
 
-    /// All writes in a scope that the held versions are or saw. As long as only causally complete states are merged,
-    /// all of them are held, or superseded by what is held.
+    /// The union of the dots and contexts of a scope's versions. As long as only causally complete states are merged,
+    /// each of these writes is stored or superseded.
     #[must_use]
     pub fn seen(&self, scope: &Scope) -> VersionVector {
         self.scopes
@@ -306,7 +305,7 @@ impl Replica {
             .flat_map(|state| state.facts.values())
     }
 
-    /// Whether a record of this scope may come: the scope is known, or there are fewer than `most`.
+    /// Whether records of `scope` can be accepted: it already exists, or there are fewer than `most` scopes.
     pub(crate) fn has_room_for(&self, scope: &Scope, most: usize) -> bool {
         self.scopes.contains_key(scope) || self.scopes.len() < most
     }
@@ -316,14 +315,14 @@ impl Replica {
     }
 }
 
-/// Changing.
+/// Updates.
 impl Replica {
-    /// Accepts the records of the node with this public key from here on.
+    /// Adds a node's public key, so that its records can be verified.
     pub fn learn(&mut self, public: &[u8; 32]) -> Option<NodeId> {
         self.keyring.insert(public)
     }
 
-    /// Merges a batch: all of it or nothing.
+    /// Merges a batch atomically.
     pub fn merge(&mut self, batch: &Batch) -> Result<Merged, Gap> {
         let merged = self.plan(batch)?;
         if let Some(change) = &merged.change {
@@ -332,7 +331,7 @@ impl Replica {
         Ok(merged)
     }
 
-    /// What merging a batch would do.
+    /// Computes the result of merging a batch, without applying it.
     pub fn plan(&self, batch: &Batch) -> Result<Merged, Gap> {
         match batch {
             Batch::Facts(batch) => self.plan_facts(batch),
@@ -398,7 +397,7 @@ impl Replica {
         }
     }
 
-    /// Applies what `plan` said of this same state.
+    /// Applies a change that `plan` computed for the current state.
     pub(crate) fn apply(&mut self, change: &Change) {
         match change {
             Change::Facts(change) => self.apply_facts(change),

@@ -1,6 +1,7 @@
-//! Nodes that were removed from the cluster: nothing that they say about themselves counts, and of what they wrote only
-//! what lies within the cut. The same on every node that knows of it, in whatever order it heard of both: what a void version
-//! had replaced here, and nothing else has, comes back as if a peer had just told it.
+//! Applies node removals: the node's facts are dropped, and its versions above the cutoff are invalidated.
+//!
+//! Versions that only invalidated ones had replaced are restored, as if just received from a peer. The result therefore
+//! does not depend on whether the removal or the records arrive first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,12 +13,12 @@ use crate::record::hlc::Stamp;
 use crate::record::signed::Signed;
 use crate::record::{Digest, Dot, Intent, Key, VersionVector};
 
-/// A version that counted here once, and does no more.
+/// A version from the history: it was stored once, then replaced or dropped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replaced {
-    /// As it was signed.
+    /// The signed version.
     pub version: Signed<Intent>,
-    /// The stamp of the version that replaced it; its own if it was taken away without one.
+    /// The timestamp of the version that replaced it, or its own if it was dropped without a successor.
     pub at: Stamp,
 }
 
@@ -27,12 +28,12 @@ impl Replaced {
     }
 }
 
-/// What a removal took away.
+/// The effect of a removal on the replica.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Removed {
-    /// How the objects change, in the words of the store and in this order.
+    /// The changes to objects, to be persisted in this order.
     pub changes: Vec<Change>,
-    /// The versions that are void.
+    /// The invalidated versions.
     pub void: Vec<Signed<Intent>>,
     /// Scopes in which something changed.
     pub scopes: Vec<Scope>,
@@ -45,7 +46,7 @@ impl Replica {
         self.removed.contains_key(&node)
     }
 
-    /// Whether a write lies beyond the cut of its writer.
+    /// Whether a write is invalidated: its writer was removed, and its counter is above the cutoff.
     #[must_use]
     pub fn is_void(&self, dot: Dot) -> bool {
         self.removed.get(&dot.writer).is_some_and(|cut| dot.counter > *cut)
@@ -58,7 +59,7 @@ impl Replica {
         counters.copied().max().unwrap_or_default()
     }
 
-    /// The highest counter among the versions of a node that are held.
+    /// The highest counter among a node's stored versions.
     pub(crate) fn highest_held(&self, writer: NodeId) -> u64 {
         let held = self.scopes.values().flat_map(|state| state.intents.values());
         let dots = held.flat_map(super::Siblings::all).map(|version| version.dot);
@@ -66,7 +67,7 @@ impl Replica {
         counters.max().unwrap_or_default()
     }
 
-    /// What is held and would be void with this removal, if it is not known.
+    /// The stored versions that `removal` would invalidate. Empty if the node is already removed.
     #[must_use]
     pub fn void_after(&self, removal: &Removal) -> Vec<Signed<Intent>> {
         if self.is_out(removal.node) {
@@ -80,9 +81,11 @@ impl Replica {
         held.filter(|version| beyond(version.value())).cloned().collect()
     }
 
-    /// Forgets what a node said of itself, and what it wrote beyond the cut; from here on both are not merged. Of `past`, what
-    /// is known of the objects of [`Self::void_after`], that comes back which only void versions had replaced. The node's key stays
-    /// known for what it wrote before. A second removal of the same node changes nothing.
+    /// Drops a node's facts and its versions above the cutoff, and refuses both in later merges.
+    ///
+    /// `past` is the history of the objects from [`Self::void_after`]; versions in it that only invalidated ones
+    /// replaced are restored. The node's key is kept to verify its earlier writes. Removing a node again changes
+    /// nothing.
     pub fn remove(&mut self, removal: &Removal, past: &[Replaced]) -> Removed {
         let mut removed = Removed::default();
         self.keyring.insert(&removal.key);
@@ -108,7 +111,7 @@ impl Replica {
         removed
     }
 
-    /// Drops void versions, and merges what only such had replaced.
+    /// Drops invalidated versions, and restores the versions that only they had replaced.
     fn uncover(&mut self, scope: &Scope, void: &[Signed<Intent>], past: &[Replaced]) -> Vec<Change> {
         let removed = void
             .iter()
@@ -120,14 +123,14 @@ impl Replica {
         });
         self.apply(&dropped);
         let covered = self.covered_by(scope, void, past);
-        // What is known was checked when it came.
+        // The signatures in the history were verified on arrival.
         let back = IntentBatch::new(scope.clone(), covered).ok();
         let back = back.and_then(|batch| self.plan_intents(&batch).change);
         back.iter().for_each(|change| self.apply(change));
         std::iter::once(dropped).chain(back).collect()
     }
 
-    /// What void versions had replaced, directly or one by the other, and nothing that counts has.
+    /// The versions that `void` replaced, directly or transitively, and that no valid version has replaced.
     fn covered_by(&self, scope: &Scope, void: &[Signed<Intent>], past: &[Replaced]) -> Vec<Signed<Intent>> {
         let mut by_key: BTreeMap<&Key, Vec<&Replaced>> = BTreeMap::new();
         for replaced in past.iter().filter(|replaced| replaced.version.value().scope == *scope) {
@@ -177,7 +180,7 @@ impl Replica {
             .collect()
     }
 
-    /// What was seen, without what is void: nobody has that, so nobody must wait for it.
+    /// Caps a version vector at the removal cutoffs, so that nothing waits for an invalidated write.
     pub(crate) fn without_void(&self, mut seen: VersionVector) -> VersionVector {
         clamp(&mut seen, &self.removed);
         seen
@@ -210,7 +213,7 @@ mod tests {
         }
     }
 
-    /// Batches of two hosts: facts, objects below and beyond a cut of 50, and one that saw a void version.
+    /// Batches from two nodes: facts, versions below and above a cutoff of 50, and a successor of an invalidated one.
     fn batches(out: &Host, stays: &Host) -> Vec<Batch> {
         let scope = domain("red");
         let mut replica = Replica::default();
@@ -243,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_beyond_the_cut_is_void_and_the_rest_stays() {
+    fn removal_invalidates_only_writes_above_cutoff() {
         let (out, stays) = (Host::new(1), Host::new(2));
         let mut replica = Replica::default();
         for batch in &batches(&out, &stays)[..6] {
@@ -260,24 +263,36 @@ mod tests {
             (names, removed.scopes),
             (vec!["b".to_owned(), "c".to_owned()], vec![domain("red")])
         );
-        assert_eq!(replica.facts(&domain("red")).count(), 1, "only of who stays");
+        assert_eq!(
+            replica.facts(&domain("red")).count(),
+            1,
+            "only the remaining node's fact is left"
+        );
         assert_eq!(
             shown(&replica, "a").as_deref(),
             Some("early"),
-            "what it wrote before stays"
+            "writes below the cutoff stay"
         );
         assert_eq!((shown(&replica, "b"), shown(&replica, "c")), (None, None));
         assert!(replica.is_out(out.id()) && replica.keyring().key(out.id()).is_some());
-        assert_eq!(replica.highest_counter(out.id()), 50, "nobody waits for what is void");
-        assert_eq!(replica.remove(&removal(&out, 90), &[]), Removed::default(), "once");
-        // What saw a void version is none itself.
+        assert_eq!(
+            replica.highest_counter(out.id()),
+            50,
+            "the counter is capped at the cutoff"
+        );
+        assert_eq!(
+            replica.remove(&removal(&out, 90), &[]),
+            Removed::default(),
+            "removing again changes nothing"
+        );
+        // A version stays valid even if its context includes an invalidated one.
         replica.merge(&batches(&out, &stays)[6]).unwrap();
         assert_eq!(shown(&replica, "b").as_deref(), Some("over it"));
         assert_eq!(replica.highest_counter(out.id()), 50);
     }
 
     #[test]
-    fn a_scope_that_only_the_removed_node_spoke_in_leaves_no_trace() {
+    fn scope_written_only_by_removed_node_leaves_no_trace() {
         let (out, mut heard, mut spared) = (Host::new(1), Replica::default(), Replica::default());
         out.says(&mut heard, &domain("own"), 1, vec![write("a", Some("1"))]);
         out.wants(&mut heard, &domain("own"), 90, vec![write("a", Some("void"))]);
@@ -288,7 +303,7 @@ mod tests {
         assert_eq!(heard.root_of_roots(), spared.root_of_roots());
     }
 
-    /// Everything that two replicas compare.
+    /// The state that two replicas compare.
     fn digests(replica: &Replica) -> (Digest, VersionVector) {
         (replica.root(&domain("red")), replica.seen(&domain("red")))
     }
@@ -296,9 +311,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// In whatever order the removal and the batches come: once all batches were offered again, all hold the same.
+        /// Replicas converge for any order of the removal and the batches, once all batches have been redelivered.
         #[test]
-        fn all_settle_on_the_same(order in Just((0..7).collect::<Vec<usize>>()).prop_shuffle(), at in 0usize..8) {
+        fn removal_and_merges_converge_in_any_order(order in Just((0..7).collect::<Vec<usize>>()).prop_shuffle(), at in 0usize..8) {
             let (out, stays) = (Host::new(1), Host::new(2));
             let batches = batches(&out, &stays);
             let mut first = Replica::default();
@@ -308,7 +323,7 @@ mod tests {
                 if place == at {
                     mixed.remove(&removal(&out, 50), &[]);
                 }
-                // A gap is what repair closes.
+                // Gaps are closed by the redelivery below, which stands in for repair.
                 let _gap = mixed.merge(&batches[*batch]);
             }
             mixed.remove(&removal(&out, 50), &[]);

@@ -1,19 +1,19 @@
 //! Digests that show whether and where two replicas differ.
 //!
-//! The objects of a scope are spread over 256 buckets by the hash of their key; a bucket's sum is over its objects, the
-//! root over all objects and heads.
+//! A scope's objects are assigned to 256 buckets by key hash. Each bucket has the digest sum of its objects, and the
+//! root hash covers all objects and heads.
 
 use super::siblings::Siblings;
 use crate::record::Digest;
 
-/// How many buckets the objects of a scope are spread over: one per value of a byte of the key's hash.
+/// One bucket per value of the first byte of the key hash.
 const BUCKETS: usize = 256;
 
-/// The sums of one scope, kept up to date with each change.
+/// The digest sums of one scope, updated incrementally.
 #[derive(Debug, Clone)]
 pub(crate) struct Sums {
     heads: Digest,
-    /// Of all buckets.
+    /// The sum of all buckets.
     objects: Digest,
     buckets: Vec<Digest>,
 }
@@ -29,12 +29,12 @@ impl Default for Sums {
 }
 
 impl Sums {
-    /// One origin's head takes the place of another one of the same origin.
+    /// Updates the sum when an origin's head is replaced.
     pub(crate) fn replace_head(&mut self, before: Option<Digest>, after: Digest) {
         self.heads = self.heads.minus(before.unwrap_or_default()).plus(after);
     }
 
-    /// One object's versions take the place of others of the same object. Without any, it is no more.
+    /// Updates the sums when an object's versions change. `None` means that the object is not stored.
     pub(crate) fn replace_object(&mut self, before: Option<&Siblings>, after: Option<&Siblings>) {
         let Some(bucket) = before.or(after).map(Siblings::bucket) else {
             return;
@@ -45,7 +45,7 @@ impl Sums {
         self.buckets.get_mut(usize::from(bucket)).map(replace);
     }
 
-    /// One digest over all. Of a scope that holds nothing it is that of a scope that was never there.
+    /// The root hash. An empty scope has the same root hash as an unknown one.
     pub(crate) fn root(&self) -> Digest {
         if self.heads == Digest::default() && self.objects == Digest::default() {
             return Digest::default();

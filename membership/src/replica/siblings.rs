@@ -1,8 +1,8 @@
 //! The concurrent versions of one object.
 //!
-//! What is kept is exactly the versions that no other one dominates; since domination is a strict order, joining two
-//! such sets is commutative, associative and idempotent. Of one writer no more than [`SIBLINGS_MAX`] are kept, whatever
-//! order they came in; `ALGORITHM.md` says what that does to the join.
+//! Exactly the undominated versions are kept. Domination is a strict order, so joining two such sets is commutative,
+//! associative and idempotent. At most [`SIBLINGS_MAX`] are kept per writer, regardless of arrival order;
+//! `ALGORITHM.md` explains how this limit affects the join.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,58 +10,58 @@ use crate::id::NodeId;
 use crate::record::signed::Signed;
 use crate::record::{Digest, Intent, Key};
 
-/// Most versions of one object by one writer. An honest one leaves a second one only if its disk was restored.
+/// Maximum siblings per object and writer. An honest writer creates a second one only after a disk restore.
 pub const SIBLINGS_MAX: usize = 8;
 
-/// How often what a crowded version dominated is looked at again. Once is enough unless several writers crowd their own
-/// versions out and claim to have seen each other's in a circle.
+/// Maximum rounds of recomputing the siblings after evictions. One is enough, unless several writers exceed the sibling
+/// limit and forge cyclic contexts.
 const ROUNDS: usize = 8;
 
 /// Counter and digest of a version.
 type Place = (u64, Digest);
 
-/// The versions of one object that no other dominates. Never empty. There are as many as there are objects: what can be
-/// computed from them is not kept, but for what all are asked at once.
+/// The undominated versions of one object; never empty. To save memory per object, the only derived value cached is the
+/// bucket, which is read for all objects at once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Siblings {
     shown: Signed<Intent>,
-    /// Descending by rank.
+    /// The other siblings, in descending order of rank.
     others: Box<[Signed<Intent>]>,
     bucket: u8,
 }
 
-/// What a join adds and takes away.
+/// The versions that a join adds and removes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SiblingsChange {
     pub(crate) add: Vec<Signed<Intent>>,
     pub(crate) remove: Vec<Digest>,
-    /// Writers that have more versions side by side than are kept.
+    /// Writers that exceeded the sibling limit.
     pub(crate) crowded: BTreeSet<NodeId>,
 }
 
 impl Siblings {
-    /// The version that is shown: the highest (stamp, writer).
+    /// The visible version: the one with the highest (stamp, writer).
     #[must_use]
     pub fn shown(&self) -> &Intent {
         self.shown.value()
     }
 
-    /// All of them, the shown one first.
+    /// All siblings, the visible one first.
     pub fn all(&self) -> impl Iterator<Item = &Intent> {
         self.versions().map(Signed::value)
     }
 
-    /// All of them as signed, the shown one first.
+    /// All siblings in signed form, the visible one first.
     pub fn versions(&self) -> impl Iterator<Item = &Signed<Intent>> {
         std::iter::once(&self.shown).chain(&self.others)
     }
 
-    /// How many of them delete the object.
+    /// The number of siblings that are tombstones.
     pub(crate) fn tombstones(&self) -> usize {
         self.all().filter(|version| version.body.is_none()).count()
     }
 
-    /// One digest over the key and its versions.
+    /// A digest of the key and its versions.
     #[must_use]
     pub fn digest(&self) -> Digest {
         let key = self.key_digest();
@@ -84,7 +84,7 @@ impl Siblings {
         self.bucket
     }
 
-    /// Siblings of these versions of one key, of which at least one must be there.
+    /// Builds the siblings from undominated versions of one key. `None` if there are no versions.
     pub(crate) fn of(mut versions: Vec<Signed<Intent>>) -> Option<Self> {
         versions.sort_unstable_by(|a, b| rank(b).cmp(&rank(a)));
         let mut versions = versions.into_iter();
@@ -97,8 +97,8 @@ impl Siblings {
     }
 }
 
-/// How `held` changes when `incoming` versions of the same key are joined: what no other version dominates stays, of one
-/// writer only the [`SIBLINGS_MAX`] latest. What is crowded out counts for nothing, so it dominates nothing either.
+/// Computes how `held` changes when `incoming` versions of the same key are merged. The undominated versions are kept,
+/// up to the newest [`SIBLINGS_MAX`] per writer. An evicted version dominates nothing.
 pub(crate) fn join<'a>(held: Option<&Siblings>, incoming: impl Iterator<Item = &'a Signed<Intent>>) -> SiblingsChange {
     let held: Vec<_> = held.into_iter().flat_map(Siblings::versions).collect();
     let mut known: BTreeSet<Digest> = held.iter().map(|version| version.digest()).collect();
@@ -111,7 +111,7 @@ pub(crate) fn join<'a>(held: Option<&Siblings>, incoming: impl Iterator<Item = &
         if last.is_empty() {
             break;
         }
-        // With those that it crowds out go those of its writer that they dominated: these rank lower still.
+        // This also drops the writer's versions that the evicted ones dominated, since those rank even lower.
         counting.retain(|version| stays(&last, version));
         crowded.extend(last.into_keys());
         kept = maximal(&counting);
@@ -141,7 +141,7 @@ fn maximal<'a>(versions: &[&'a Signed<Intent>]) -> Vec<&'a Signed<Intent>> {
     maximal.copied().collect()
 }
 
-/// Of each writer that has more than it may: the last version that stays.
+/// For each writer above the sibling limit, the position of its oldest version that is kept.
 fn last_kept(versions: &[&Signed<Intent>]) -> BTreeMap<NodeId, Place> {
     let mut by_writer: BTreeMap<NodeId, Vec<Place>> = BTreeMap::new();
     for version in versions {
@@ -161,12 +161,12 @@ fn stays(last: &BTreeMap<NodeId, Place>, version: &Signed<Intent>) -> bool {
         .is_none_or(|last| place(version) >= *last)
 }
 
-/// Where a version stands among those of its writer: later ones have higher counters.
+/// Orders the versions of one writer, oldest first.
 fn place(version: &Signed<Intent>) -> Place {
     (version.value().dot.counter, version.digest())
 }
 
-/// Orders versions for showing.
+/// The order that decides which sibling is visible.
 fn rank(version: &Signed<Intent>) -> impl Ord {
     (version.value().stamp, version.value().dot.writer, version.digest())
 }

@@ -1,4 +1,4 @@
-//! Merging in any order, any grouping, any number of times.
+//! Tests that merging is independent of order, grouping and repetition.
 
 pub(crate) mod sibling_limit;
 
@@ -12,20 +12,20 @@ use crate::record::batch::IntentBatch;
 use crate::record::signed::Signer;
 use crate::sim::fixture::{Host, domain, stamp, write};
 
-/// Each history is of 3 to 7 replicas.
+/// The number of replicas in a generated history.
 const HOSTS: std::ops::RangeInclusive<u8> = 3..=7;
 const CASES: u32 = 256;
 
-/// What one host does next.
+/// One action of a host in a generated history.
 #[derive(Debug, Clone)]
 enum Step {
-    /// Says or withdraws facts.
+    /// Publishes or withdraws facts.
     Say(u8, Vec<(u8, bool)>),
     /// Writes or deletes objects.
     Want(u8, Vec<(u8, bool)>),
-    /// Takes all that another one holds.
+    /// Merges another host's whole state.
     Take(u8, u8),
-    /// Loses its last fact batch, as a restored disk does.
+    /// Rolls back to before its last fact batch, like a restored disk.
     Forget(u8),
 }
 
@@ -49,7 +49,7 @@ fn writes(names: &[(u8, bool)], text: usize) -> Vec<Write> {
         .collect()
 }
 
-/// All that a replica holds, as batches that can be merged into any other.
+/// A replica's whole state, as batches that any other replica can merge.
 fn everything(replica: &Replica) -> Vec<Batch> {
     let mut batches = Vec::new();
     for scope in replica.scopes() {
@@ -66,7 +66,7 @@ fn everything(replica: &Replica) -> Vec<Batch> {
     batches
 }
 
-/// Plays a history of so many hosts and tells all batches that were written and all states that there were.
+/// Runs a history on `count` hosts. Returns all written batches and all intermediate states.
 fn play(count: u8, steps: &[Step]) -> (Vec<Batch>, Vec<Vec<Batch>>) {
     let scope = domain("red");
     let hosts: Vec<Host> = (1..=count).map(Host::new).collect();
@@ -145,26 +145,26 @@ proptest! {
     }
 
     #[test]
-    fn batches_in_any_order_until_nothing_changes_give_one_root(
+    fn batches_converge_in_any_delivery_order(
         hosts in HOSTS,
         steps in proptest::collection::vec(step(), 1..16),
         order in any::<[u64; 2]>(),
     ) {
-        // Without restored disks: what contradicts itself converges by whole sets, which the test above has.
+        // Exclude restored disks: forks converge only through full sets, which the test above covers.
         let steps: Vec<_> = steps.into_iter().filter(|step| !matches!(step, Step::Forget(_))).collect();
         let (written, _) = play(hosts, &steps);
         let roots = order.map(|seed| {
             let mut shuffled: Vec<_> = written.iter().enumerate().collect();
             shuffled.sort_by_key(|(index, _)| Digest::of(&[&seed.to_le_bytes(), &index.to_le_bytes()]));
             let mut replica = Replica::default();
-            // Each round brings each origin on by at least one batch.
+            // Each round advances each origin by at least one batch.
             let round = |replica: &mut Replica| {
                 let changes = |(_, batch): &&(usize, &Batch)| replica.merge(batch).is_ok_and(|merged| merged.change.is_some());
                 shuffled.iter().filter(changes).count()
             };
             while round(&mut replica) > 0 {}
             for batch in &written {
-                assert!(replica.merge(batch).is_ok_and(|merged| merged.change.is_none()), "all is there");
+                assert!(replica.merge(batch).is_ok_and(|merged| merged.change.is_none()), "every batch is already merged");
             }
             replica.root_of_roots()
         });
@@ -173,7 +173,7 @@ proptest! {
 }
 
 #[test]
-fn a_gap_waits_and_is_closed_by_what_is_current() {
+fn gap_changes_nothing_and_superseded_facts_may_be_skipped() {
     let (host, scope) = (Host::new(1), domain("red"));
     let mut origin = Replica::default();
     let first = host.says(
@@ -188,7 +188,7 @@ fn a_gap_waits_and_is_closed_by_what_is_current() {
     assert_eq!(
         other.merge(&third.batch).map(|merged| merged.change.is_some()),
         Ok(true),
-        "the second is superseded"
+        "the skipped batch is superseded"
     );
     let fourth = host.says(&mut origin, &scope, 4, vec![write("b", Some("4"))]);
     let mut empty = Replica::default();
@@ -202,7 +202,7 @@ fn a_gap_waits_and_is_closed_by_what_is_current() {
     assert_eq!(
         empty.root_of_roots(),
         Replica::default().root_of_roots(),
-        "nothing of it is visible"
+        "a batch with a gap must not be visible"
     );
     let held = origin.origin(&scope, host.id()).unwrap();
     let rest = FactBatch::new(held.head.clone(), held.after(3)).unwrap();
@@ -211,7 +211,7 @@ fn a_gap_waits_and_is_closed_by_what_is_current() {
 }
 
 #[test]
-fn a_withdrawn_fact_is_gone_and_its_trace_is_dropped_in_time() {
+fn withdrawal_markers_are_eventually_dropped() {
     let (host, scope) = (Host::new(1), domain("red"));
     let mut origin = Replica::default();
     let mut follower = Replica::default();
@@ -228,7 +228,11 @@ fn a_withdrawn_fact_is_gone_and_its_trace_is_dropped_in_time() {
     }
     let head = origin.head(&scope, host.id()).unwrap().clone();
     assert!(head.floor > 0 && head.count < 70, "{head:?}");
-    assert_eq!(follower.root(&scope), origin.root(&scope), "who follows needs no reset");
+    assert_eq!(
+        follower.root(&scope),
+        origin.root(&scope),
+        "a current replica needs no full set"
+    );
     assert_eq!(follower.facts(&scope).count(), 0);
     let held = origin.origin(&scope, host.id()).unwrap();
     let rest = FactBatch::new(held.head.clone(), held.after(1)).unwrap();
@@ -236,13 +240,13 @@ fn a_withdrawn_fact_is_gone_and_its_trace_is_dropped_in_time() {
     assert_eq!(
         late.root(&scope),
         origin.root(&scope),
-        "the whole set replaces what is below the floor"
+        "a replica behind the floor takes the full set"
     );
     assert_eq!(late.facts(&scope).count(), 0);
 }
 
 #[test]
-fn an_origin_that_contradicts_itself_is_reported_and_the_higher_head_wins() {
+fn fork_is_reported_and_higher_head_wins() {
     let (host, scope) = (Host::new(1), domain("red"));
     let mut one = Replica::default();
     host.says(&mut one, &scope, 1, vec![write("a", Some("1"))]);
@@ -258,7 +262,7 @@ fn an_origin_that_contradicts_itself_is_reported_and_the_higher_head_wins() {
     }
     assert_eq!(forked, [host.id(); 2]);
     assert_eq!(one.root(&scope), two.root(&scope));
-    // A continuation of the branch that lost does not apply, and says why.
+    // A continuation of the losing branch is refused and reported as a fork.
     let lost = if everything(&one) == states[0] {
         &states[1]
     } else {
@@ -276,7 +280,7 @@ fn an_origin_that_contradicts_itself_is_reported_and_the_higher_head_wins() {
 }
 
 #[test]
-fn reclaiming_does_not_say_again_what_was_withdrawn_and_forgotten() {
+fn reclaim_does_not_revive_facts_withdrawn_below_floor() {
     let (host, scope) = (Host::new(1), domain("red"));
     let mut before = Replica::default();
     host.says(
@@ -297,7 +301,7 @@ fn reclaiming_does_not_say_again_what_was_withdrawn_and_forgotten() {
     };
     assert!(
         theirs.facts().iter().all(|fact| &*fact.value().key.name != "gone"),
-        "it is forgotten"
+        "the withdrawal marker was dropped"
     );
     let made = writer::reclaim(&before, &host, theirs).unwrap().unwrap();
     assert!(before.merge(&made.batch).unwrap().change.is_some());
@@ -305,9 +309,9 @@ fn reclaiming_does_not_say_again_what_was_withdrawn_and_forgotten() {
     assert_eq!(names, ["beside", "kept"]);
 }
 
-/// A disk is put back, and later one that is older still.
+/// A disk is restored, and later an even older one.
 #[test]
-fn reclaiming_twice_does_not_say_again_what_was_withdrawn_before_the_first_time() {
+fn second_reclaim_does_not_revive_withdrawn_facts() {
     let (host, scope) = (Host::new(1), domain("red"));
     let mut first = Replica::default();
     host.says(
@@ -333,7 +337,7 @@ fn reclaiming_twice_does_not_say_again_what_was_withdrawn_before_the_first_time(
 }
 
 #[test]
-fn reclaiming_joins_both_sides_above_both() {
+fn reclaim_merges_both_histories_in_higher_epoch() {
     let (host, scope) = (Host::new(1), domain("red"));
     let mut before = Replica::default();
     host.says(
@@ -371,12 +375,12 @@ fn reclaiming_joins_both_sides_above_both() {
     assert_eq!(
         writer::reclaim(&before, &host, theirs),
         Ok(None),
-        "what is below is of no interest"
+        "an older history needs no reclaim"
     );
 }
 
 #[test]
-fn a_write_that_saw_the_siblings_resolves_them() {
+fn write_that_saw_all_siblings_resolves_them() {
     let (a, b, scope) = (Host::new(1), Host::new(2), domain("red"));
     let (mut left, mut right) = (Replica::default(), Replica::default());
     let one = a.wants(&mut left, &scope, 10, vec![write("x", Some("a"))]);
@@ -387,7 +391,11 @@ fn a_write_that_saw_the_siblings_resolves_them() {
     assert_eq!(siblings.all().count(), 2);
     assert_eq!(siblings.shown().stamp, stamp(11));
     let three = a.wants(&mut left, &scope, 9, vec![write("x", None)]);
-    assert_eq!(left.intent(&scope, key).unwrap().all().count(), 1, "whatever its stamp");
+    assert_eq!(
+        left.intent(&scope, key).unwrap().all().count(),
+        1,
+        "even with an older timestamp"
+    );
     right.merge(&three.batch).unwrap();
     right.merge(&one.batch).unwrap();
     assert_eq!(right.root(&scope), left.root(&scope));
@@ -395,7 +403,7 @@ fn a_write_that_saw_the_siblings_resolves_them() {
 }
 
 #[test]
-fn forged_contexts_do_not_keep_replicas_apart() {
+fn replicas_converge_despite_forged_contexts() {
     let (host, scope) = (Host::new(1), domain("red"));
     let version = |counter, saw: Option<u64>| {
         let mut context = VersionVector::default();
@@ -422,7 +430,7 @@ fn forged_contexts_do_not_keep_replicas_apart() {
         let signed = Signed::sign(intent, &host).unwrap();
         IntentBatch::new(scope.clone(), vec![signed]).map(Batch::Intents)
     };
-    // Each claims to have seen the next one, round in a circle.
+    // The contexts form a cycle.
     let batches = [version(1, Some(3)), version(2, Some(1)), version(3, Some(2))].map(|batch| batch.ok());
     let roots: BTreeSet<_> = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]]
         .map(|order| merge_all(order.iter().filter_map(|&index| batches[index].as_ref())).root(&scope))

@@ -1,4 +1,4 @@
-//! The tombstones of a scope: which there are, what it takes to collect them, and what may not come back.
+//! Finds a scope's tombstones, computes which can be collected, and refuses obsolete versions below the floor.
 
 use std::collections::BTreeMap;
 
@@ -7,27 +7,27 @@ use crate::id::{NodeId, Scope};
 use crate::record::signed::Signed;
 use crate::record::{Digest, Dot, Intent, VersionVector};
 
-/// What the tombstones of a scope need.
+/// A summary of a scope's tombstones.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Survey {
-    /// Their dots and contexts, of those beside which nothing is alive.
+    /// The dots and contexts that must be confirmed to collect the tombstones without live siblings.
     pub wanted: VersionVector,
-    /// Per writer the first tombstone beside a version that is alive: an open conflict.
+    /// Per writer, the lowest counter of a tombstone with a live sibling: an open conflict.
     pub open: BTreeMap<NodeId, u64>,
-    /// How many tombstones there are.
+    /// The number of tombstones.
     pub count: usize,
-    /// Their bytes as signed.
+    /// Their total signed size.
     pub bytes: usize,
 }
 
 impl Survey {
-    /// Whether a conflict of one of this writer's tombstones up to a counter is open.
+    /// Whether one of the writer's tombstones at or below `upto` is in an open conflict.
     #[must_use]
     pub fn is_open(&self, writer: NodeId, upto: u64) -> bool {
         self.open.get(&writer).is_some_and(|first| *first <= upto)
     }
 
-    /// As much of this writer up to a counter as is below its first open conflict.
+    /// Caps `upto` to just below the writer's first open conflict.
     #[must_use]
     pub fn settled(&self, writer: NodeId, upto: u64) -> u64 {
         let first = self.open.get(&writer).copied().unwrap_or(u64::MAX);
@@ -35,19 +35,19 @@ impl Survey {
     }
 }
 
-/// Whether all members have seen a tombstone and all that it deletes.
+/// Whether `version` is a tombstone whose dot and context all members have confirmed.
 fn is_covered(version: &Intent, floor: &VersionVector) -> bool {
     version.body.is_none() && floor.contains(version.dot) && floor.covers(&version.context)
 }
 
 impl Replica {
-    /// How many tombstones a scope holds.
+    /// The number of tombstones in a scope.
     #[must_use]
     pub fn tombstones(&self, scope: &Scope) -> usize {
         self.scopes.get(scope).map_or(0, |state| state.tombstones)
     }
 
-    /// What the tombstones of a scope need to be collected.
+    /// Summarises a scope's tombstones and the confirmations needed to collect them.
     #[must_use]
     pub fn survey(&self, scope: &Scope) -> Survey {
         let mut survey = Survey::default();
@@ -72,7 +72,8 @@ impl Replica {
         survey
     }
 
-    /// Per writer and counter the sum of its versions up to there, tombstones that a floor covers left out.
+    /// For each (writer, counter), the digest sum of the writer's versions up to that counter, excluding tombstones
+    /// covered by the given floor.
     pub(crate) fn sums_of<'a>(
         &self,
         scope: &Scope,
@@ -95,13 +96,13 @@ impl Replica {
         sums
     }
 
-    /// What all members have seen of the objects of a scope.
+    /// The garbage collection floor of a scope: the counters that all members have confirmed.
     #[must_use]
     pub fn floor(&self, scope: &Scope) -> Option<&VersionVector> {
         self.scopes.get(scope).map(|state| &state.floor)
     }
 
-    /// What is below the floor and not held is dead from here on.
+    /// Sets the floor. Versions below it that are not already stored are refused.
     pub(crate) fn set_floor(&mut self, scope: &Scope, floor: VersionVector) {
         if let Some(state) = self.scopes.get_mut(scope) {
             state.seen.join(&floor);
@@ -109,19 +110,19 @@ impl Replica {
         }
     }
 
-    /// Takes note that nothing before these writes is lacking.
+    /// Records that no write covered by `seen` is missing.
     pub(crate) fn note_seen(&mut self, scope: &Scope, seen: &VersionVector) {
         if let Some(state) = self.scopes.get_mut(scope) {
             state.seen.join(seen);
         }
     }
 
-    /// Whether a version that is not held was superseded, and what superseded it was collected.
+    /// Whether a version that is not stored is below the floor, which means that it was superseded or collected.
     pub(crate) fn is_dead(&self, scope: &Scope, version: &Intent) -> bool {
         self.floor(scope).is_some_and(|floor| floor.contains(version.dot))
     }
 
-    /// The tombstones that the floor covers, as what takes them away.
+    /// The change that removes the tombstones covered by the floor, if there are any.
     pub(crate) fn collectable(&self, scope: &Scope) -> Option<IntentChange> {
         if self.tombstones(scope) == 0 {
             return None;
@@ -130,7 +131,7 @@ impl Replica {
         self.without(scope, |version| is_covered(version.value(), floor))
     }
 
-    /// What takes these versions away.
+    /// The change that removes the versions matching `goes`, if there are any.
     pub(crate) fn without(&self, scope: &Scope, goes: impl Fn(&Signed<Intent>) -> bool) -> Option<IntentChange> {
         let versions = self
             .intents(scope)

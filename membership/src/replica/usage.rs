@@ -1,4 +1,4 @@
-//! How much of the agreed state is whose.
+//! Per-node storage accounting.
 
 use std::collections::BTreeMap;
 
@@ -9,28 +9,28 @@ use crate::id::{NodeId, Scope};
 use crate::record::signed::Signed;
 use crate::record::{Digest, Intent, Key};
 
-/// What one node has written of what is held, in all scopes.
+/// The stored records of one node, in all scopes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Facts, withdrawn ones that are kept included.
+    /// The number of facts, including withdrawal markers.
     pub facts: usize,
-    /// Their bytes as signed.
+    /// The total signed size of the facts.
     pub fact_bytes: usize,
-    /// Versions of objects.
+    /// The number of object versions.
     pub versions: usize,
-    /// Their bytes as signed.
+    /// The total signed size of the versions.
     pub version_bytes: usize,
 }
 
-/// Of all nodes that have written something.
+/// The usage of every node that has written a record.
 #[derive(Debug, Default)]
 pub(super) struct Usages {
     of: BTreeMap<NodeId, Usage>,
-    /// The versions of those that once wrote as many as they may, in order.
+    /// Eviction queues, kept only for writers that have reached their quota.
     queues: BTreeMap<NodeId, Queue>,
 }
 
-/// A version in its writer's queue.
+/// A version's entry in its writer's eviction queue.
 pub(super) fn queued(version: &Signed<Intent>) -> ((u64, Digest), (Scope, Key, usize)) {
     let Intent { dot, scope, key, .. } = version.value();
     let what = (scope.clone(), key.clone(), version.raw().len());
@@ -92,13 +92,13 @@ impl Usages {
 }
 
 impl Replica {
-    /// Bytes of all records that are held, as signed.
+    /// The total signed size of all stored records.
     pub(crate) fn bytes(&self) -> usize {
         let usages = self.usages.of.values();
         usages.map(|usage| usage.fact_bytes + usage.version_bytes).sum()
     }
 
-    /// How much of what is held a node has written.
+    /// A node's storage usage.
     #[must_use]
     pub fn usage(&self, node: NodeId) -> Usage {
         self.usages.of(node)

@@ -1,5 +1,4 @@
-//! What an operator should know, kept until it is over: some things are conditions that hold or do not, others are
-//! events that are shown for a while.
+//! Alarms for operators. Conditions are shown while they hold, events for a fixed time.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,19 +15,19 @@ use crate::{pki, wallclock};
 
 /// How long an event is shown.
 const SHOWN: Duration = Duration::from_secs(600);
-/// Most events that are kept, and of one name: whoever makes many of one kind must not hide the others.
+/// Maximum number of stored events, in total and per alarm name, so that a flood of one kind cannot hide the others.
 const EVENTS_MAX: usize = 64;
 const SAME_MAX: usize = 8;
 
-/// A root is to be replaced when this is left of its ten years.
+/// Remaining validity of the ten-year root certificate below which `ca-expiring` is raised.
 const ROOT_EXPIRES_SOON: Duration = Duration::from_secs(365 * 24 * 60 * 60);
-/// Most nodes that the words about a rotation name.
+/// Maximum number of nodes listed in the `ca-rotating` alarm.
 const PENDING_NAMED: usize = 5;
 
-/// Say that deleted objects cannot be forgotten when there are so many, or when a member is gone that has to confirm them.
+/// Number of uncollected tombstones that raises an alarm. Fewer suffice if a dead member blocks their collection.
 const TOMBSTONES_MANY: usize = 1_000;
 
-/// All that holds at this moment, and the events of the last minutes.
+/// Returns the current conditions and the recent events.
 pub(super) fn all(state: &State, mesh: &Mesh, gossip: &Gossip) -> Vec<Alarm> {
     let now = wallclock::monotonic();
     let mut alarms = state.events().shown(now);
@@ -97,7 +96,7 @@ fn certificate(state: &State) -> Option<Alarm> {
     })
 }
 
-/// The root that issues is replaced by people, who need time for it.
+/// Warns early that the issuing root expires, because an operator has to replace it.
 fn root(state: &State) -> Option<Alarm> {
     let roots = state.roster().standing().roots().to_vec();
     let (_, not_after) = pki::root_validity(roots.last()?).ok()?;
@@ -140,7 +139,7 @@ fn rotation(state: &State) -> Option<Alarm> {
     Some(alarm("ca-rotating", words))
 }
 
-/// A node by its name, as far as that is known.
+/// The node's name, or its ID if the name is unknown.
 fn called(state: &State, node: NodeId) -> String {
     let roster = state.roster();
     roster
@@ -148,7 +147,7 @@ fn called(state: &State, node: NodeId) -> String {
         .map_or_else(|| node.to_string(), |record| record.name.to_string())
 }
 
-/// A time in its largest unit.
+/// Formats a duration in a single unit, from seconds to days.
 fn for_people(time: Duration) -> String {
     match time.as_secs() {
         seconds @ 0..120 => format!("{seconds} s"),
@@ -212,14 +211,14 @@ fn health(state: &State, now: Instant) -> Option<Alarm> {
     })
 }
 
-/// Whether those that can be reached from here could decide anything.
+/// Raises an alarm if this node cannot reach a quorum of the anchors.
 fn anchors(state: &State, mesh: &Mesh, gossip: &Gossip) -> Option<Alarm> {
     if state.is_out() {
         return None;
     }
     let (live, roster) = (gossip.live(), state.roster());
     let (standing, live) = (roster.standing(), live.borrow());
-    // Who has just started is connected before gossip has heard enough of it.
+    // A node that has just started is connected before gossip reports it as live.
     let is_here = |node| node == state.own() || mesh.has(node) || live.contains(&node);
     let lost: Vec<_> = standing
         .seats()
@@ -249,14 +248,14 @@ fn gossip_ended(gossip: &Gossip) -> Option<Alarm> {
     })
 }
 
-/// The events of one peer.
+/// Recent alarm events, with the time of their last occurrence.
 #[derive(Debug, Default)]
 pub(crate) struct Events {
     last: BTreeMap<(String, String), Instant>,
 }
 
 impl Events {
-    /// Notes an event. The same one again counts as one. Says whether it was not shown already.
+    /// Records an event; a repeat only refreshes its time. Returns whether the event was added.
     pub(super) fn note(&mut self, name: &str, message: String, now: Instant) -> bool {
         self.last.retain(|_, at| now.duration_since(*at) < SHOWN);
         let key = (name.to_owned(), message);
@@ -267,7 +266,7 @@ impl Events {
         self.last.insert(key, now).is_none()
     }
 
-    /// Those that are shown.
+    /// The events that have not expired.
     pub(super) fn shown(&self, now: Instant) -> Vec<Alarm> {
         let fresh = self.last.iter().filter(|(_, at)| now.duration_since(**at) < SHOWN);
         fresh
@@ -284,8 +283,8 @@ mod tests {
     use super::*;
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "a test needs some point in time to count from")]
-    fn events_are_shown_once_for_a_while_and_bounded() {
+    #[expect(clippy::disallowed_methods, reason = "the test needs a base time")]
+    fn events_are_deduplicated_bounded_and_expire() {
         let (now, mut events) = (Instant::now(), Events::default());
         assert!(events.note("store-failed", "full".to_owned(), now));
         assert!(!events.note("store-failed", "full".to_owned(), now + SHOWN / 2));
@@ -298,7 +297,7 @@ mod tests {
         assert_eq!(events.shown(later).len(), 1 + SAME_MAX);
         assert!(
             events.note("origin-forked", String::new(), later),
-            "the others are not hidden"
+            "a flood of one kind does not hide other alarms"
         );
         for n in 0..1_000 {
             events.note(&n.to_string(), String::new(), later);

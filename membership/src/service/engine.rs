@@ -1,5 +1,5 @@
-//! The loop that drives replication and liveness: events of the mesh, own batches and ticks in, effects out, all by one
-//! task, so that effects happen in the order in which they were decided.
+//! The event loop that drives replication and liveness. It consumes mesh events, local batches and ticks. A single task
+//! executes all effects, which preserves their order.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use crate::record::batch::Batch;
 use crate::sync::{Effect, Event, TICK};
 use crate::wallclock;
 
-/// Others' records are made durable every so many ticks.
+/// Ticks after which remote records are synced to disk.
 const FLUSH_TICKS: u32 = 8;
 
-/// The loop's own state.
+/// State of the event loop.
 #[derive(Debug)]
 pub(super) struct Engine {
     state: Arc<State>,
@@ -33,13 +33,13 @@ pub(super) struct Engine {
     gossip: Gossip,
     watch: Watch,
     started: Instant,
-    /// Reclaims under way.
+    /// Tasks that republish this node's own facts after peers returned them.
     reclaims: TaskTracker,
-    /// Confirmations that are being written.
+    /// Tasks that write confirmations for tombstone collection.
     confirms: TaskTracker,
-    /// Ticks since the last flush, if there was something to flush.
+    /// Ticks since the oldest unsynced commit, if any.
     unflushed: Option<u32>,
-    /// Scopes whose readers are to be told.
+    /// Changed scopes whose readers have not been notified yet.
     changed: BTreeSet<Scope>,
 }
 
@@ -61,7 +61,7 @@ impl Engine {
         engine
     }
 
-    /// Runs until the peer stops; which it does with this task, however that ends.
+    /// Runs until the peer stops. If this task ends for any other reason, it stops the peer.
     pub(super) async fn run(mut self, mut events: mpsc::Receiver<mesh::Event>, mut commands: mpsc::Receiver<Command>) {
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -123,7 +123,7 @@ impl Engine {
 
     async fn mesh_event(&mut self, event: mesh::Event) {
         match event {
-            // A connection that came later is there still, or is gone already; its own event says so.
+            // Ignore stale events: the connection state has changed again, and another event follows.
             mesh::Event::Up(peer, _) if !self.mesh.has(peer) => {}
             mesh::Event::Down(peer) if self.mesh.has(peer) => {}
             mesh::Event::Up(peer, wire) => {
@@ -148,14 +148,14 @@ impl Engine {
         self.tell_readers().await;
     }
 
-    /// Tells of each scope once, however much of it changed: there is room for as many as one turn of writes can change.
+    /// Notifies readers once per changed scope. The channel has room for all scopes of one group commit.
     async fn tell_readers(&mut self) {
         let changed = std::mem::take(&mut self.changed);
         if changed.contains(&Scope::System) {
             self.refresh_members().await;
         }
         for scope in changed {
-            // Nobody may listen.
+            // There may be no subscribers.
             let _unheard = self.state.changes.send(scope);
         }
     }
@@ -177,13 +177,13 @@ impl Engine {
     async fn obey(&mut self, effect: Effect) {
         match effect {
             Effect::Send { to, frame } => {
-                // What is dropped here, repair brings.
+                // Anti-entropy repair makes up for dropped frames.
                 let _queued = self.mesh.send(to, frame);
             }
             Effect::Persist(change) => {
                 self.unflushed.get_or_insert(0);
                 clocks::look_at_stamps(&self.state, &change);
-                // It fails only when the disk is closed, at the end.
+                // Fails only during shutdown.
                 let _closed = self.state.disk.commit_later(change).await;
             }
             Effect::ScopeChanged(scope) => drop(self.changed.insert(scope)),
@@ -214,7 +214,7 @@ impl Engine {
         };
         reconfigure::note(&self.state, refreshed.decrees);
         for scope in removal::apply(&self.state, self.now()).await {
-            // Nobody may listen.
+            // There may be no subscribers.
             let _unheard = self.state.changes.send(scope);
         }
         self.mesh.banish(self.state.roster().banished());
@@ -236,7 +236,7 @@ impl Engine {
         self.look();
     }
 
-    /// Asks whether those who were lost are likely to be dead, or this node cut off.
+    /// Updates the health check that distinguishes failed peers from this node being partitioned.
     fn weigh(&self) {
         let heard = self.watch.heard();
         self.state
@@ -244,7 +244,7 @@ impl Engine {
             .hears(heard, |id| self.watch.has(id), wallclock::monotonic());
     }
 
-    /// Tells how the members look and whether that is certain, if either changed.
+    /// Publishes the members' liveness and whether it is reliable, if either changed.
     fn look(&self) {
         let now = wallclock::monotonic();
         let (liveness, certain) = (self.watch.all(now), self.state.may_act_on_liveness());

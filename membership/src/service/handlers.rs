@@ -1,4 +1,4 @@
-//! What the mesh calls when others want something of this node.
+//! Dispatches incoming RPCs and join connections from the mesh.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -14,13 +14,13 @@ use crate::id::NodeId;
 use crate::join::{self, Registrar, Served};
 use crate::mesh::{Class, Handlers, Mesh, WeakMesh};
 
-/// The mesh answers from its first packet on, and its handlers need the state, which is made after it.
+/// Late-bound state for the handlers. The mesh accepts requests as soon as it starts, before the state exists.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Slot(Arc<OnceLock<(Weak<State>, WeakMesh)>>);
 
 impl Slot {
     pub(super) fn fill(&self, state: &Arc<State>, mesh: &Mesh) {
-        // It is filled once, by the only caller.
+        // There is only one caller, so the slot is still empty.
         let _filled = self.0.set((Arc::downgrade(state), mesh.downgrade()));
     }
 

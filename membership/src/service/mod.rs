@@ -1,5 +1,5 @@
-//! The shell: one running peer. It owns the store, the mesh, the gossip task and the clock, and drives the sans-I/O
-//! cores. Everything else in the process talks to membership through [`Membership`].
+//! The I/O layer of a running peer. It owns the store, the mesh, the gossip task and the clock, and drives the sans-I/O
+//! cores. The rest of the process uses it through [`Membership`].
 //!
 //! Start at `start`, then `engine`, the event loop.
 
@@ -63,93 +63,93 @@ use crate::replica::Replica;
 use crate::sync::Tombstones;
 use crate::wire::Versions;
 
-/// Where and as whom a node runs.
+/// Settings of a node.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Holds key, certificate and store; made by `init` or `join`.
+    /// Directory with the key, certificate and store. Created by `init` or `join`.
     pub data: PathBuf,
     /// UDP address of the mesh endpoint.
     pub listen: SocketAddr,
-    /// Where others reach it; `listen` if empty.
+    /// Addresses at which peers reach this node. Defaults to `listen` if empty.
     pub advertise: Vec<SocketAddr>,
-    /// How long the certificates live that this node makes for nodes, as an anchor: [`pki::LEAF_LIFE`] but for tests of
-    /// their renewal.
+    /// Lifetime of the node certificates that this node issues as an anchor: [`pki::LEAF_LIFE`], except in renewal
+    /// tests.
     ///
     /// [`pki::LEAF_LIFE`]: crate::pki::LEAF_LIFE
     pub certificate_life: Duration,
-    /// What it speaks with others: [`Versions::OWN`], or less while a cluster is being upgraded.
+    /// The wire versions to offer: [`Versions::OWN`], or fewer during a cluster upgrade.
     pub wire: Versions,
-    /// Whether objects may be written on it.
+    /// Whether this node accepts object writes.
     pub intent: bool,
 }
 
-/// A node of the cluster, this one included.
+/// A cluster member, possibly this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Who.
+    /// The node ID.
     pub id: NodeId,
-    /// What it says of itself.
+    /// The record that the node publishes about itself.
     pub record: NodeRecord,
-    /// How it looks from here; this node itself is live.
+    /// Liveness as seen by this node, which always sees itself as live.
     pub liveness: Liveness,
-    /// Whether anything may be decided by `liveness`: not while this node has reason to doubt itself. The same for all
-    /// others, and true of this node itself.
+    /// Whether `liveness` is reliable enough to act on. False for all other members while this node may be stalled or
+    /// partitioned; always true for this node.
     pub certain: bool,
     /// Smoothed round-trip time of the mesh connection, if there is one.
     pub rtt: Option<Duration>,
 }
 
-/// A write of shared intent.
+/// A write of a shared object.
 #[derive(Debug, Clone)]
 pub struct IntentWrite {
-    /// Which object.
+    /// The object's key.
     pub key: Key,
     /// `None` deletes it.
     pub body: Option<Body>,
 }
 
-/// A write of a fact of this host.
+/// A write of one of this node's facts.
 #[derive(Debug, Clone)]
 pub struct FactWrite {
-    /// Which fact.
+    /// The fact's key.
     pub key: Key,
     /// `None` withdraws it.
     pub body: Option<Body>,
 }
 
-/// Names a write, so that another node can be asked whether it has it.
+/// Identifies a write, so that another node can be asked whether it has received it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mark {
-    /// This host's facts up to a number.
+    /// A node's facts up to a sequence number.
     Facts {
-        /// Whose facts.
+        /// The node that published the facts.
         origin: NodeId,
-        /// In which scope.
+        /// The scope of the facts.
         scope: Scope,
-        /// Their epoch.
+        /// The origin's epoch.
         epoch: u64,
-        /// Up to this one.
+        /// The last sequence number included.
         seq: u64,
     },
-    /// These versions of objects, or later ones that saw them.
+    /// These object versions, or later ones that supersede them.
     Intents {
-        /// In which scope.
+        /// The scope of the objects.
         scope: Scope,
         /// Key and version.
         versions: Vec<(Key, Dot)>,
     },
 }
 
-/// Why a write was not taken. Nothing of it is stored.
+/// A rejected write. No part of it is stored.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
-    /// More or larger records than a batch or a record may have.
+    /// The write exceeds a limit on the size or number of records.
     #[error("{0}")]
     TooLarge(String),
-    /// The disk refused.
+    /// Writing to the store failed.
     #[error("the store could not be written: {0}")]
     Store(String),
-    /// This node does not take writes of objects (`intent = false`).
+    /// This node does not accept object writes (`intent = false`).
     #[error("this node takes no changes (`intent = false` under [node] of its configuration); {0}")]
     NotHere(String),
     /// This node was removed.
@@ -161,10 +161,10 @@ pub enum WriteError {
     /// This node is being removed.
     #[error("this node is being removed from the cluster and takes no changes: make them on another one")]
     Leaving,
-    /// The object is not what the caller saw.
+    /// The object has changed since the caller read it.
     #[error("{0} was changed meanwhile")]
     Changed(Key),
-    /// This node's clock is wrong, as most others say.
+    /// This node's clock disagrees with most of its peers.
     #[error("{0}")]
     Clock(String),
     /// The node is shutting down.
@@ -172,19 +172,19 @@ pub enum WriteError {
     Closed,
 }
 
-/// Something an operator should know, shown until it is over.
+/// A problem that needs an operator's attention.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alarm {
-    /// Stable name, as `peer-refused`.
+    /// Stable name, such as `peer-refused`.
     pub name: String,
     /// What happened and what to do.
     pub message: String,
 }
 
-/// Answers the opaque calls of other nodes. `Err` is told to the caller as the reason.
+/// Handles application RPCs from other nodes. An `Err` is returned to the caller as the reason for refusal.
 pub type CallHandler = Arc<dyn Fn(NodeId, Bytes) -> BoxFuture<'static, Result<Bytes, String>> + Send + Sync>;
 
-/// A running peer. Clones are handles to the same one; it stops when the last one is dropped, or in order with
+/// A handle to a running peer; clones share it. The peer stops when the last handle is dropped, or gracefully with
 /// [`Membership::shutdown`].
 #[derive(Debug, Clone)]
 pub struct Membership(Arc<Inner>);
@@ -205,111 +205,111 @@ impl Drop for Inner {
 }
 
 impl Membership {
-    /// Opens the data directory, binds the mesh endpoint and starts. Returns once the endpoint listens and this node's
-    /// own record is on disk; peers are dialled behind it. `handler` answers calls of other nodes; it may be cancelled
-    /// at any await, when its caller is gone.
+    /// Opens the data directory, binds the mesh endpoint and starts the peer. Returns once the endpoint listens and
+    /// this node's record is on disk; peers are dialled in the background. `handler` serves RPCs from other nodes, and
+    /// may be cancelled at any await point if the caller disconnects.
     pub async fn start(config: Config, handler: CallHandler) -> Result<Self, StartError> {
         start::start(config, handler).await
     }
 
-    /// This node.
+    /// This node's ID.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.0.state.own()
     }
 
-    /// The cluster record as this node has it.
+    /// This node's view of the cluster configuration.
     #[must_use]
     pub fn cluster(&self) -> Cluster {
         self.0.state.roster().cluster().clone()
     }
 
-    /// All nodes of the cluster, by id.
+    /// All members, sorted by ID.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
         let round_trips = self.0.mesh.peers();
         self.0.state.roster().members(&round_trips)
     }
 
-    /// Takes where members may be reached, in place of what was taken before. It is tried when a member does not answer
-    /// where its record says: the first four addresses of each. Whoever gives hints need not be trusted: who answers there
-    /// has to prove to be that member, and no record changes by them.
+    /// Replaces the address hints. Up to four hints per member are tried when it does not answer at its published
+    /// addresses. Hints need not be trusted: the responder must authenticate as that member, and no record changes.
     pub fn hint(&self, hints: BTreeMap<NodeId, Vec<SocketAddr>>) {
         self.0.mesh.hint(hints);
     }
 
-    /// Told when `members` would answer differently (round-trip times apart), or [`Membership::may_act_on_liveness`].
+    /// Notifies when `members` (except for round-trip times) or [`Membership::may_act_on_liveness`] changes.
     #[must_use]
     pub fn members_changed(&self) -> watch::Receiver<u64> {
         self.0.state.members_changed.subscribe()
     }
 
-    /// Whether anything may be decided by how members look, such as moving a gateway or leaving out a backend. Not while
-    /// this node's own ticks come late, or it lost so many peers at once that it may be the one that is cut off; an alarm
-    /// then says why. Reachability is never decided by liveness: that is what probes on the data path say.
+    /// Whether liveness is reliable enough for decisions such as moving a gateway or excluding a backend. False, with
+    /// an alarm, while this node's timers fire late or after it lost so many peers at once that it may be partitioned
+    /// itself. Reachability is determined by datapath probes, never by liveness.
     #[must_use]
     pub fn may_act_on_liveness(&self) -> bool {
         self.0.state.may_act_on_liveness()
     }
 
-    /// Reads the replica. The closure must be short: merges wait for it.
+    /// Reads the replica. The closure must be short, because it blocks merges.
     pub fn read<R>(&self, f: impl FnOnce(&Replica) -> R) -> R {
         f(self.0.state.core().replica())
     }
 
-    /// Told which scope changed. A receiver that lags must read all scopes again.
+    /// Notifies of changed scopes. A receiver that lags must reread all scopes.
     #[must_use]
     pub fn changes(&self) -> broadcast::Receiver<Scope> {
         self.0.state.changes.subscribe()
     }
 
-    /// A stamp of this node's clock.
+    /// A timestamp from this node's hybrid logical clock.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
         self.0.state.stamp()
     }
 
-    /// Writes objects of one scope as one batch: all or nothing. When it returns, the batch is on this node's disk.
-    /// Each version replaces all versions of its key that the replica holds at that moment. A write that has begun is
-    /// finished even if its caller does not wait. A node whose clock differs by more than 5 s from most others' takes none.
-    /// After a start it waits, as `write_facts` does: an old disk may hold
-    /// what was deleted.
+    /// Atomically writes objects of one scope, and returns once they are on this node's disk. Each version replaces all
+    /// versions of its key that the replica holds. A started write completes even if the caller stops waiting.
+    ///
+    /// Fails if this node's clock differs from most peers' by more than 5 s. After startup it waits like `write_facts`,
+    /// because a restored disk may hold deleted objects.
     pub async fn write_intent(&self, scope: Scope, author: &str, writes: Vec<IntentWrite>) -> Result<Mark, WriteError> {
         self.write_intent_if(scope, author, writes, Vec::new()).await
     }
 
-    /// Writes facts of this host in one scope as one batch: all or nothing, on disk when it returns. After a start it
-    /// waits until what one peer holds was compared, at most 3 s, so that a restored disk does not contradict what was
-    /// told before; a node without peers does not wait.
+    /// Atomically writes this node's facts in one scope, and returns once they are on disk. After startup, a node with
+    /// peers first waits up to 3 s to compare state with one, so that a restored disk does not contradict facts that it
+    /// published earlier.
     pub async fn write_facts(&self, scope: Scope, writes: Vec<FactWrite>) -> Result<Mark, WriteError> {
         writing::facts(&self.0.state, scope, writes).await
     }
 
-    /// Whether the replica holds what a mark names.
+    /// Whether the replica contains the write that the mark identifies.
     #[must_use]
     pub fn holds(&self, mark: &Mark) -> bool {
         self.read(|replica| mark.is_held(replica))
     }
 
-    /// Claims an exclusive key for this node. Claiming what this node holds already gives the same claim again, with the words of
-    /// more anchors if it was not firm.
+    /// Claims an exclusive key for this node. If it already holds the key, returns the existing claim, with more
+    /// acknowledgements if the claim would not survive an anchor's removal.
     pub async fn claim(&self, scope: Scope, key: &str) -> Result<Claim, ClaimError> {
         claiming::claim(&self.0.state, &self.0.mesh, scope, key).await
     }
 
-    /// Whether a claim of this node's may cease to count when an anchor is removed from the cluster, and anchors are there that can
+    /// Whether removing an anchor could invalidate this claim, and reachable anchors could add the acknowledgements to
     /// prevent that ([`Self::witness_again`]).
     #[must_use]
     pub fn lacks_witnesses(&self, claim: &Claim) -> bool {
         claiming::lacks_witnesses(&self.0.state, &self.0.mesh, claim)
     }
 
-    /// A claim of this node's with the words of further anchors, where there are any; else as it is.
+    /// Adds acknowledgements from more anchors to one of this node's claims. Returns it unchanged if there are none.
     pub async fn witness_again(&self, claim: Claim) -> Claim {
         claiming::firmer(&self.0.state, &self.0.mesh, claim).await
     }
 
-    /// Asks another node, or this one; both sides bound the bytes at 1 MiB and the time at `timeout` or a minute.
+    /// Sends an RPC to a node, possibly this one. Both sides limit the size to 1 MiB, and the time to `timeout` or at
+    /// most a minute.
     pub async fn call(&self, to: NodeId, request: Bytes, timeout: Duration) -> Result<Bytes, CallError> {
         if to != self.id() {
             return self.0.mesh.call(to, Class::Application, request, timeout).await;
@@ -320,18 +320,18 @@ impl Membership {
         }
     }
 
-    /// Makes a token with which `uses` nodes can join within `ttl`. Only an anchor can.
+    /// Creates a token that admits `uses` nodes within `ttl`. Anchors only.
     pub async fn create_token(&self, uses: u32, ttl: Duration) -> Result<String, TokenError> {
         enrollment::create(&self.0.state, uses, ttl).await
     }
 
-    /// A certificate for who made `request` (PKCS #10 as PEM), with which `name` may use the API of every node for `life`.
-    /// Only an anchor can.
+    /// Issues a certificate for `request` (PKCS #10, PEM) that lets user `name` access every node's API for `life`.
+    /// Anchors only.
     pub fn issue_user(&self, name: &Label, request: &str, life: Duration) -> Result<UserCertificate, UserError> {
         self.issue_with_role((name, None), request, life)
     }
 
-    /// As [`Self::issue_user`], with restrictions.
+    /// Like [`Self::issue_user`], with an optional role that restricts access.
     pub fn issue_with_role(
         &self,
         user: (&Label, Option<&crate::pki::Role>),
@@ -341,12 +341,12 @@ impl Membership {
         users::issue(&self.0.state, user, request, life)
     }
 
-    /// How this node serves its API to others, and whom it trusts there.
+    /// The API server's TLS configuration and the trusted roots.
     pub fn api_tls(&self) -> Result<(ServerConfig, Roots), PkiError> {
         users::api_tls(&self.0.state)
     }
 
-    /// What an operator should know now.
+    /// The active alarms.
     #[must_use]
     pub fn alarms(&self) -> Vec<Alarm> {
         alarms::all(&self.0.state, &self.0.mesh, &self.0.gossip)
@@ -358,18 +358,18 @@ impl Membership {
         self.0.state.counted()
     }
 
-    /// What is left of deleted objects, and which members it waits for.
+    /// Tombstone statistics, and the members that block their collection.
     #[must_use]
     pub fn tombstones(&self) -> Tombstones {
         self.0.state.core().tombstones()
     }
 
-    /// Returns when it has stopped: by [`Self::shutdown`], or by itself, because one of its tasks failed.
+    /// Waits until the peer stops, through [`Self::shutdown`] or because one of its tasks failed.
     pub async fn stopped(&self) {
         self.0.state.stop.cancelled().await;
     }
 
-    /// Leaves the gossip, closes connections and the store. Bounded by 5 s.
+    /// Stops gossip, and closes the connections and the store. Takes at most 5 s.
     pub async fn shutdown(&self) {
         let inner = &self.0;
         inner.state.stop.cancel();
@@ -377,7 +377,7 @@ impl Membership {
         let all = async {
             inner.mesh.close().await;
             if let Some(engine) = engine {
-                // It returns at its next turn; a panic in it was reported already.
+                // The engine exits on its next iteration. A panic in it has already been reported.
                 let _ended = engine.await;
             }
             inner.state.disk.close().await;
@@ -388,36 +388,35 @@ impl Membership {
     }
 }
 
-/// How long a shutdown may take.
 const SHUTDOWN: Duration = Duration::from_secs(5);
 
-/// Why a node cannot start.
+/// Failure to start a node.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The directory holds no node.
     #[error("{0} holds no node: make a cluster with `fabric-node init` or join one with `fabric-node join TOKEN`")]
     NoNode(PathBuf),
-    /// Another process has it.
+    /// Another process has locked the store.
     #[error("the store in {0} is in use by another process")]
     InUse(PathBuf),
-    /// It was copied from another machine: two nodes with one key would contradict each other.
+    /// The directory was copied from another machine. Two nodes with one key would publish conflicting records.
     #[error(
         "{0} belongs to another machine (its machine id is not this one's): a copied node must not run. Remove the \
          directory and join with a token; if this machine just got another id, and the node runs nowhere else, remove \
          the line \"machine\" from node.json"
     )]
     Cloned(PathBuf),
-    /// Its store is gone. With an empty one the node would contradict what it said, and an anchor grant again what it
-    /// granted to others.
+    /// The store is missing. With an empty one, the node would contradict its earlier records, and an anchor would
+    /// grant keys twice.
     #[error(
         "the store {0} is missing or empty, and a node must not run without its records and votes: restore the file, \
          or reset the node with `fabric-node reset --yes` and join again with a token"
     )]
     NoStore(PathBuf),
-    /// The file was another node's.
+    /// The store belongs to another node.
     #[error("the store {0} is node {1}'s, not this one's: put this node's own file back")]
     ForeignStore(PathBuf, NodeId),
-    /// A file of the directory cannot be read or written.
+    /// A file in the data directory cannot be read or written.
     #[error("{0}: {1}")]
     Io(PathBuf, #[source] std::io::Error),
     /// The endpoint could not be bound, the store is broken, …
@@ -425,37 +424,32 @@ pub enum StartError {
     Other(String),
 }
 
-/// Why there is no token.
+/// Failure to create a join token.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
-    /// Tokens are made where they can be redeemed: on these nodes.
+    /// This node is not an anchor. Lists the anchors, which can create and redeem tokens.
     #[error("only an anchor can make tokens")]
     NotAnchor(Vec<NodeId>),
-    /// It became one a moment ago.
+    /// This node has just become an anchor and lacks the CA key.
     #[error("this anchor does not hold the cluster's CA key yet; try again in a moment")]
     NoKey,
-    /// The disk refused.
+    /// Writing to the store failed.
     #[error("the token could not be stored: {0}")]
     Store(String),
-    /// No uses, or a life of zero or of more than 30 days.
+    /// Zero uses, or a lifetime of zero or more than 30 days.
     #[error("{0}")]
     Invalid(String),
 }
 
-/// Makes a cluster of one node in `config.data`.
-#[expect(
-    clippy::unused_async,
-    reason = "the same shape as `join`; the caller need not know that it does no waiting"
-)]
+/// Creates a single-node cluster in `config.data`.
+#[expect(clippy::unused_async, reason = "async for symmetry with `join`")]
 pub async fn init(config: &Config, node_name: Label, cluster_name: Label) -> Result<Outcome, SetupError> {
     setup::init(config, node_name, cluster_name, None)
 }
 
-/// The same, with the objects of a backup: they are this node's versions, under their authors and with their stamps.
-#[expect(
-    clippy::unused_async,
-    reason = "the same shape as `join`; the caller need not know that it does no waiting"
-)]
+/// Like [`init`], restoring objects from a backup. They become this node's writes and keep their authors and
+/// timestamps.
+#[expect(clippy::unused_async, reason = "async for symmetry with `join`")]
 pub async fn init_from(
     config: &Config,
     node_name: Label,
@@ -465,7 +459,7 @@ pub async fn init_from(
     setup::init(config, node_name, cluster_name, Some(objects))
 }
 
-/// Joins the cluster that the token is of. A second try after a lost answer gets what the first one was given.
+/// Joins the cluster that issued the token. A retry after a lost reply receives the same certificate.
 pub async fn join(config: &Config, node_name: Label, token: &str) -> Result<Outcome, SetupError> {
     setup::join(config, node_name, token).await
 }

@@ -7,7 +7,7 @@ use crate::id::NodeId;
 use crate::store::data_dir::Home;
 use crate::store::{Store, StoreError};
 
-/// The node whose home a data directory is. Needs neither its key nor its store.
+/// The ID of the node that owns a data directory. Needs neither its key nor its store.
 pub fn node_of(data: &Path) -> Result<NodeId, StartError> {
     let manifest = Home::at(data).manifest()?;
     manifest
@@ -15,12 +15,12 @@ pub fn node_of(data: &Path) -> Result<NodeId, StartError> {
         .ok_or_else(|| StartError::NoNode(data.to_owned()))
 }
 
-/// Keeps a data directory's daemon from starting, as long as it lives.
+/// A lock that prevents a daemon from starting in a data directory.
 #[derive(Debug)]
-pub struct Hold(#[expect(dead_code, reason = "closing it frees the directory")] Option<Store>);
+pub struct Hold(#[expect(dead_code, reason = "dropping it releases the lock")] Option<Store>);
 
-/// Makes sure that no daemon runs in a data directory, and that none starts there meanwhile. Makes no store where there is
-/// none. One that nobody can use is in nobody's use.
+/// Locks a data directory, failing if a daemon runs in it. Does not create a missing store. A store that cannot be
+/// opened counts as unused.
 pub fn hold(data: &Path) -> Result<Hold, StartError> {
     let path = Home::at(data).store();
     if !path.exists() {
@@ -36,9 +36,9 @@ pub fn hold(data: &Path) -> Result<Hold, StartError> {
     }
 }
 
-/// Removes the node whose home a data directory is: its key, its certificate, its store. The directory must be held.
+/// Deletes the node's key, certificate and store from a locked data directory.
 pub fn forget(data: &Path, hold: Hold) -> Result<(), StartError> {
-    // Open files cannot be removed everywhere; here they can, but a closed store is whole until it goes.
+    // Linux can unlink open files, but closing first keeps the store consistent until it is deleted.
     drop(hold);
     Ok(Home::at(data).forget()?)
 }

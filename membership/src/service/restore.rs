@@ -1,4 +1,4 @@
-//! The first store of a cluster that is made from a backup: the objects as they were, as versions of its first node.
+//! Creates a cluster's initial store from a backup. The restored objects become writes of the first node.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,16 +12,16 @@ use crate::record::{BATCH_RECORDS_MAX, Body, Dot, Intent, Key, VersionVector};
 use crate::replica::{Change, IntentChange};
 use crate::store::{Durable, Store, StoreError};
 
-/// A version of an object from a backup. Several of one object that stand in a backup disagreed there, and do so again.
+/// An object version from a backup. Several versions of one object are a conflict, which the restore preserves.
 #[derive(Debug, Clone)]
 pub struct Restored {
-    /// Where it belongs.
+    /// The object's scope.
     pub scope: Scope,
-    /// Which object.
+    /// The object's key.
     pub key: Key,
-    /// When it was written.
+    /// Time of the original write.
     pub stamp: Stamp,
-    /// Who asked for it then.
+    /// Author of the original write.
     pub author: String,
     /// `None` deletes the object.
     pub body: Option<Body>,
@@ -33,7 +33,7 @@ impl From<StoreError> for SetupError {
     }
 }
 
-/// Writes them into a new store, signed by this node. On disk when it returns; where it fails there is no store.
+/// Writes the objects to a new store, signed by this node, and syncs it. Deletes the store on failure.
 pub(super) fn write(path: &Path, key: &NodeKey, objects: Vec<Restored>) -> Result<(), SetupError> {
     fill(path, key, objects).inspect_err(|_| {
         if let Err(error) = std::fs::remove_file(path) {
@@ -66,7 +66,7 @@ fn fill(path: &Path, key: &NodeKey, objects: Vec<Restored>) -> Result<(), SetupE
     Ok(store.flush()?)
 }
 
-/// Its context is empty: the new cluster saw nothing before it.
+/// Signs a restored version. Its context is empty, because the new cluster has no earlier writes.
 fn signed(key: &NodeKey, object: Restored, counter: u64) -> Result<Signed<Intent>, SetupError> {
     let Restored {
         scope,

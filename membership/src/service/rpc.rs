@@ -19,94 +19,95 @@ use crate::mesh::{Class, Mesh};
 use crate::record::Digest;
 use crate::store::Store;
 
-/// How long an anchor may take.
+/// Timeout for an RPC to an anchor.
 pub(super) const ANCHOR_DEADLINE: Duration = Duration::from_secs(5);
-/// What an anchor says that does not have yet what the list before it witnessed.
+/// Error from an anchor that has not completed its claim ledger handover.
 pub(super) const NOT_SEATED: &str = "this anchor is still taking over the claims of the others; try again";
 
-/// What a node asks another one. Variants are added at the end: those before are what earlier releases speak.
+/// An internal RPC. Add variants only at the end, to stay compatible with earlier releases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Asks an anchor for a key.
+    /// Claims an exclusive key from an anchor.
     Claim {
-        /// Within this scope.
+        /// The key's scope.
         scope: Scope,
         /// The key.
         key: String,
     },
-    /// Gives a key back to an anchor.
+    /// Asks an anchor to free a key.
     Release {
-        /// Within this scope.
+        /// The key's scope.
         scope: Scope,
         /// The key.
         key: String,
     },
-    /// Of one anchor to another: about a change of the cluster record.
+    /// Between anchors: a Paxos message for a configuration change.
     Decree(decree::Request),
-    /// Of one anchor to another: may this node join under this name?
+    /// Between anchors: asks whether a node may join under this name.
     Admit {
-        /// Who joins.
+        /// The joining node.
         node: NodeId,
-        /// As whom.
+        /// The requested name.
         name: Label,
     },
-    /// Of an anchor to another: the key of the authority with this root certificate.
+    /// Between anchors: fetches the CA key for a root certificate.
     Authority {
         /// The digest of the certificate.
         root: Digest,
     },
-    /// Of an anchor to those of the list before: the claims in its ledger behind this one.
+    /// From an anchor to those of the previous list: fetches a page of the claim ledger.
     Claims {
-        /// The version of the list whose ledger is wanted.
+        /// The version of the anchor list whose ledger is requested.
         list: u64,
-        /// Scope as it stands in the ledger, and key.
+        /// The last (scope, key) of the previous page, as stored in the ledger.
         after: Option<(String, String)>,
     },
-    /// Of one anchor to another: the highest counter that it has seen of this node's writes.
+    /// Between anchors: asks for the highest write counter seen from a node.
     Seen {
-        /// Who is to be removed.
+        /// The node being removed.
         node: NodeId,
     },
-    /// Asks an anchor to remove the asker.
+    /// Asks an anchor to remove the caller.
     Leave,
-    /// Asks an anchor for a further certificate for the asker.
+    /// Asks an anchor to renew the caller's certificate.
     Renew,
-    /// Of an anchor to another: to fetch the key of this root certificate (DER) from the asker, and to keep it.
+    /// Between anchors: asks the receiver to fetch a candidate root's key from the caller and store it.
     Prepare {
-        /// Which is about to be trusted.
+        /// The candidate root certificate (DER).
         root: Bytes,
-        /// By those anchors and beside those roots for whom it was made.
+        /// Digest of the anchor list and trusted roots to which the candidate is bound.
         made_for: Digest,
     },
-    /// Of one anchor to another: what it knows against this wire version.
+    /// Between anchors: asks for objections to raising the cluster version.
     Obstacle {
-        /// Which is about to be agreed on.
+        /// The proposed wire version.
         version: u16,
     },
-    /// Asks what time it is there: milliseconds since 1970-01-01.
+    /// Asks for the receiver's time, in milliseconds since the Unix epoch.
     Time,
-    /// Asks whether this is on disk there, which is waited for: at most 64 KiB at once. Since wire version 2.
+    /// Asks the receiver to wait for these writes and confirm that they are on its disk. At most 64 KiB. Since wire
+    /// version 2.
     Keep(Vec<Mark>),
-    /// Of an anchor to whom it is about to remove: to take no changes of objects from here on, or to take them again. It answers
-    /// with the highest counter of what it wrote.
+    /// From an anchor to a node that it is removing: suspends (`true`) or resumes object writes. The reply is the
+    /// node's highest write counter.
     Rest(bool),
 }
 
-/// What an anchor answers to [`Request::Claim`].
+/// An anchor's reply to [`Request::Claim`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Claimed {
-    /// The key is the asker's.
+    /// The key is granted to the caller.
     Given(Acknowledgement),
-    /// It is this node's.
+    /// The given node already holds the key.
     Held(NodeId),
 }
 
-/// Asks another node.
+/// Sends an RPC with the default timeout and decodes the reply.
 pub(super) async fn ask<T: DeserializeOwned>(mesh: &Mesh, node: NodeId, request: &Request) -> Result<T, String> {
     ask_for(mesh, node, request, ANCHOR_DEADLINE).await
 }
 
-/// Asks another node what takes longer.
+/// Sends an RPC with the given timeout and decodes the reply.
 pub(super) async fn ask_for<T: DeserializeOwned>(
     mesh: &Mesh,
     node: NodeId,
@@ -117,14 +118,14 @@ pub(super) async fn ask_for<T: DeserializeOwned>(
     postcard::from_bytes(&answer).map_err(|_| "its answer cannot be read".to_owned())
 }
 
-/// Asks another node; its answer as it came.
+/// Sends an RPC and returns the undecoded reply.
 pub(super) async fn call(mesh: &Mesh, node: NodeId, request: &Request, wait: Duration) -> Result<Bytes, String> {
     let request = postcard::to_stdvec(request).map_err(|error| error.to_string())?;
     let answer = mesh.call(node, Class::Internal, request.into(), wait).await;
     answer.map_err(|error| error.to_string())
 }
 
-/// Answers a call of a member.
+/// Handles an RPC from a member.
 pub(super) async fn answer(state: Arc<State>, mesh: Mesh, from: NodeId, request: Bytes) -> Result<Bytes, String> {
     let bytes = request.len();
     let request: Request = postcard::from_bytes(&request).map_err(|_| "the request cannot be read".to_owned())?;
@@ -162,7 +163,7 @@ pub(super) async fn answer(state: Arc<State>, mesh: Mesh, from: NodeId, request:
     }
 }
 
-/// The connection proves the asker's key, and the record that is known of it says which that is.
+/// Renews the caller's certificate. The connection authenticates the caller, and its node record supplies the key.
 fn renewed(state: &State, from: NodeId) -> Result<Bytes, String> {
     let key = maintenance::key_of(state, from).ok_or_else(|| format!("the record of node {from} is not here yet"))?;
     enrollment::renew(state, &key).map_err(|denied| denied.to_string())
@@ -174,14 +175,14 @@ fn said(answer: &impl Serialize) -> Result<Bytes, String> {
         .map_err(|error| error.to_string())
 }
 
-/// Whether a node is an anchor as far as this one knows.
+/// Fails unless `node` is an anchor in this node's view of the configuration.
 pub(super) fn check_anchor(state: &State, node: NodeId) -> Result<(), String> {
     let roster = state.roster();
     let seat = roster.standing().seat(node);
     seat.map(|_| ()).ok_or_else(|| format!("node {node} is not an anchor"))
 }
 
-/// Decides as an anchor. The decision is on disk when this returns.
+/// Handles a claim as an anchor. A grant is synced to disk before this returns.
 pub(super) async fn claim(state: &Arc<State>, holder: NodeId, scope: Scope, key: String) -> Result<Claimed, String> {
     if key.is_empty() || key.len() > KEY_MAX {
         return Err(format!("a key has 1 to {KEY_MAX} bytes"));
@@ -216,7 +217,7 @@ pub(super) async fn claim(state: &Arc<State>, holder: NodeId, scope: Scope, key:
     }
 }
 
-/// Frees a key that the asker holds. Only who is seated can: who copies ledgers at the moment would have it back.
+/// Frees a key that the caller holds. Refused during a ledger handover, which would copy the claim back in.
 pub(super) async fn release(state: &Arc<State>, holder: NodeId, scope: Scope, key: String) -> Result<(), String> {
     let deciding = state.clone();
     let release = move |store: &Store| {

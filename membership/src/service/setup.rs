@@ -1,4 +1,4 @@
-//! Making a node: as the first of a cluster, or with a token of one. Both leave a directory alone that holds a node.
+//! Creates a node, by initializing a cluster or joining one with a token. An existing node is never overwritten.
 
 use std::path::PathBuf;
 
@@ -14,17 +14,17 @@ use crate::record::node::{Anchors, Cluster};
 use crate::store::data_dir::{AuthorityFiles, Bootstrap, Home, HomeError, Manifest, NodeFiles};
 use crate::wallclock;
 
-/// What `init` and `join` found or made.
+/// The result of `init` or `join`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// A node was made.
+    /// A new node was created.
     Made {
         /// Its id.
         node: NodeId,
         /// Its cluster.
         cluster: Cluster,
     },
-    /// The directory was already a node of that cluster.
+    /// The directory already holds a node of that cluster.
     Already {
         /// Its id.
         node: NodeId,
@@ -33,7 +33,7 @@ pub enum Outcome {
     },
 }
 
-/// Why `init` or `join` did nothing.
+/// Failure of `init` or `join`.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
     /// The directory belongs to another cluster.
@@ -48,30 +48,30 @@ pub enum SetupError {
         /// Its cluster's id.
         id: String,
     },
-    /// A backup makes a new cluster only.
+    /// A backup can only be restored into a new cluster.
     #[error(
         "{0} holds a node already, and nothing was restored: run `fabric-node reset --yes` first, or choose another --data"
     )]
     NotRestored(PathBuf),
-    /// The text is no token.
+    /// The token cannot be parsed.
     #[error("not a join token: {0}; make one with `fabricctl token create` on an anchor")]
     BadToken(String),
     /// The anchor refused the token: unknown, used or expired.
     #[error("the cluster refused the token: {0}; make another one with `fabricctl token create`")]
     Refused(String),
-    /// The anchor refused for another reason than the token, which stays good.
+    /// The anchor refused for a reason unrelated to the token, which stays valid.
     #[error("the cluster did not let this node in: {0}")]
     NotLetIn(String),
-    /// The anchors that agreed were too few; the token stays good.
+    /// Too few anchors agreed. The token stays valid.
     #[error("the cluster did not let this node in: {0}")]
     NoMajority(String),
-    /// An address of the token answered, but not as a node of the token's cluster.
+    /// An address in the token answered, but did not authenticate as a node of the token's cluster.
     #[error(
         "the responding node is not in the token's cluster, or that cluster's CA was replaced since the token was \
          made: {0}; make another token there with `fabricctl token create`"
     )]
     Stranger(String),
-    /// No address of the token answered.
+    /// No address in the token answered.
     #[error(
         "the host where the token was made could not be reached: {0}; check that fabric-node runs there and that its \
          UDP port is reachable"
@@ -80,7 +80,7 @@ pub enum SetupError {
     /// A file of the data directory cannot be read or written.
     #[error("{0}: {1}")]
     Io(PathBuf, #[source] std::io::Error),
-    /// A file is damaged, another set-up is at work, ….
+    /// Any other error, such as a damaged file or a concurrent setup.
     #[error("{0}")]
     Other(String),
 }
@@ -100,7 +100,7 @@ impl From<PkiError> for SetupError {
     }
 }
 
-/// Makes a cluster of one node, with these objects.
+/// Creates a single-node cluster, optionally with restored objects.
 pub(crate) fn init(
     config: &Config,
     node_name: Label,
@@ -152,7 +152,7 @@ pub(crate) fn init(
     made(&home, &files)
 }
 
-/// Joins the cluster that the token is of.
+/// Joins the cluster that issued the token.
 pub(super) async fn join(config: &Config, node_name: Label, token: &str) -> Result<Outcome, SetupError> {
     let token: Token = token
         .parse()

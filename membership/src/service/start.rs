@@ -1,4 +1,4 @@
-//! Starting a peer: from a data directory to running tasks.
+//! Starts a peer: opens the data directory and spawns its tasks.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -31,10 +31,10 @@ use crate::store::{Loaded, Store, StoreError};
 use crate::sync::Sync;
 use crate::wallclock;
 
-/// Events of the mesh that wait for the engine; beyond, peers are slowed down.
+/// Capacity of the engine's queue of mesh events. When it is full, peers get backpressure.
 const EVENTS: usize = 64;
 const COMMANDS: usize = 64;
-/// How long the first writes may take.
+/// Timeout for writing this node's record at startup.
 const FIRST_WRITES: Duration = Duration::from_secs(30);
 
 impl From<HomeError> for StartError {
@@ -104,7 +104,7 @@ pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Member
     let mesh = match Mesh::start(settings, slot.handlers(), events_tx) {
         Ok(mesh) => mesh,
         Err(error) => {
-            // Whoever tries again finds the store free.
+            // Release the store lock so that the caller can retry.
             disk.close().await;
             return Err(error.into());
         }
@@ -162,7 +162,7 @@ pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Member
     .await
 }
 
-/// What a removal took away must not come back from a disk that was not told in time.
+/// Reapplies removals, in case the node stopped before their effects reached the disk.
 async fn leave_out_removed(disk: &Disk, core: &mut Sync, chain: &Chain, own: NodeId) -> Result<(), StartError> {
     for removal in chain.now().removed().values().filter(|removal| removal.node != own) {
         let (node, void) = (removal.node, core.replica().void_after(removal));
@@ -180,7 +180,7 @@ async fn leave_out_removed(disk: &Disk, core: &mut Sync, chain: &Chain, own: Nod
     Ok(())
 }
 
-/// Has the node's own record on disk before anybody gets hold of the peer.
+/// Writes this node's record to disk before the handle is returned.
 async fn begin(membership: Membership, own: NodeRecord) -> Result<Membership, StartError> {
     let said = own.clone();
     let why = match timeout(FIRST_WRITES, own_record::say(&membership.0.state, own)).await {
@@ -222,7 +222,7 @@ async fn open(home: &Home, files: &NodeFiles, events: Arc<Mutex<Events>>) -> Res
     }
     let opened = tokio::task::spawn_blocking(move || open_own(&path, node, had_one)).await;
     let (store, loaded) = opened.map_err(|error| StartError::Other(error.to_string()))??;
-    // Before anything is said or granted.
+    // Record that the store exists before anything is published or granted.
     home.note_store(&files.manifest)?;
     if loaded.forgotten > 0 {
         tracing::warn!(
@@ -239,7 +239,7 @@ async fn open(home: &Home, files: &NodeFiles, events: Arc<Mutex<Events>>) -> Res
     Ok((disk, loaded.replica))
 }
 
-/// Opens the store if it is this node's.
+/// Opens the store and checks that it belongs to this node.
 fn open_own(path: &Path, node: NodeId, had_one: bool) -> Result<(Store, Loaded), StartError> {
     let store = Store::open(path)?;
     let owner = store.owner()?;
@@ -248,7 +248,7 @@ fn open_own(path: &Path, node: NodeId, had_one: bool) -> Result<(Store, Loaded),
     }
     let loaded = store.load(node)?;
     if owner.is_none() {
-        // One of an earlier release does not say whose it is, but has at least its node's own record.
+        // Stores of earlier releases have no owner, but contain at least the node's own record.
         if had_one && loaded.replica.scopes().next().is_none() {
             return Err(StartError::NoStore(path.to_owned()));
         }
@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copied_directory_is_noticed() {
+    fn directory_copied_from_another_machine_is_refused() {
         let data = Path::new("/data");
         assert!(check_machine(data, None, Some("here")).is_ok());
         assert!(check_machine(data, Some("here"), Some("here")).is_ok());

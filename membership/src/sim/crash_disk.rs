@@ -7,15 +7,14 @@ use redb::{Database, StorageBackend};
 
 use crate::store::Store;
 
-/// What lies on the platter, shared between the disk and who pulls the plug.
+/// The synced contents of the disk, shared between the storage backend and the test.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CrashDisk {
     synced: Arc<Mutex<Vec<u8>>>,
 }
 
 impl CrashDisk {
-    /// Opens the store as it is found after the power came back. A store that was open before goes on writing, but to
-    /// nowhere.
+    /// Opens the store as it would be after a power loss. Later writes by a previously opened store are discarded.
     pub(crate) fn open(&mut self) -> Store {
         let found = self.synced.lock().unwrap().clone();
         *self = Self {
@@ -34,7 +33,7 @@ impl CrashDisk {
         .unwrap()
     }
 
-    /// A copy, as a backup that is put back later.
+    /// Copies the synced contents, to simulate restoring a backup later.
     pub(crate) fn backup(&self) -> Self {
         Self {
             synced: Arc::new(Mutex::new(self.synced.lock().unwrap().clone())),

@@ -21,7 +21,7 @@ impl Host {
         Self(SigningKey::from_bytes(&[number; 32]))
     }
 
-    /// One of many.
+    /// Like `new`, for tests with more than 256 nodes.
     pub(crate) fn numbered(number: usize) -> Self {
         let mut seed = [7; 32];
         seed[..8].copy_from_slice(&(number as u64).to_le_bytes());
@@ -32,7 +32,7 @@ impl Host {
         self.0.verifying_key().to_bytes()
     }
 
-    /// What the node says of itself at first start.
+    /// The node record that the node publishes at first start.
     pub(crate) fn record(&self) -> Write {
         let record = NodeRecord {
             name: "host".parse().unwrap(),
@@ -49,14 +49,14 @@ impl Host {
         }
     }
 
-    /// Writes facts and merges them at once.
+    /// Writes facts and merges them into `replica`.
     pub(crate) fn says(&self, replica: &mut Replica, scope: &Scope, millis: u64, writes: Vec<Write>) -> Authored {
         let made = writer::facts(replica, self, scope, writes, stamp(millis)).unwrap();
         assert_eq!(replica.merge(&made.batch).unwrap().change, Some(made.change.clone()));
         made
     }
 
-    /// Writes objects and merges them at once.
+    /// Writes objects and merges them into `replica`.
     pub(crate) fn wants(&self, replica: &mut Replica, scope: &Scope, millis: u64, writes: Vec<Write>) -> Authored {
         let made = writer::intents(replica, self, scope, "test", writes, stamp(millis)).unwrap();
         assert_eq!(replica.merge(&made.batch).unwrap().change, Some(made.change.clone()));
@@ -74,7 +74,7 @@ impl Signer for Host {
     }
 }
 
-/// Takes the certificate for the key.
+/// A certifier that treats the certificate's bytes as the public key.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Trusting;
 
@@ -92,7 +92,7 @@ pub(crate) fn domain(name: &str) -> Scope {
     Scope::Domain(name.parse().unwrap())
 }
 
-/// `K/name` becomes `text`, or goes.
+/// A write that sets `K/name` to `text`, or deletes it for `None`.
 pub(crate) fn write(name: &str, text: Option<&str>) -> Write {
     let body = text.map(|text| Body {
         version: 1,

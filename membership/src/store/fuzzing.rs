@@ -1,17 +1,15 @@
-//! Damaged rows for fuzzers and tests.
-//!
-//! And a store that commits no facts for a while.
+//! Fault injection for fuzzers and tests: stores with corrupt rows, and stores that refuse to commit facts.
 
 use redb::Database;
 use redb::backends::InMemoryBackend;
 
 use super::{Durable, Store, StoreError, rows};
 
-/// Whose the rows are.
+/// The origin of the injected rows.
 const ORIGIN: &str = "aaaaaaaaaaaa";
 
 impl Store {
-    /// A store in memory with these rows: number of the table, and what stands there.
+    /// Creates an in-memory store with raw rows, each given as (table selector, value).
     pub(crate) fn planted<'a>(planted: impl Iterator<Item = (u8, &'a [u8])>) -> Result<Self, StoreError> {
         let store = Self::with(Database::builder().create_with_backend(InMemoryBackend::new())?)?;
         let write = store.begin(Durable::Later)?;
@@ -42,11 +40,11 @@ mod refusing {
     use super::{Durable, Store, StoreError, rows};
 
     const ASIDE: TableDefinition<'_, (&str, &str, &str, &str), &[u8]> = TableDefinition::new("aside");
-    /// No fact fits in there.
+    /// Takes the facts table's name with a different type, so that opening that table fails.
     const IN_PLACE: TableDefinition<'_, u64, u64> = TableDefinition::new("facts");
 
     impl Store {
-        /// From here on commits with facts fail.
+        /// Makes commits that contain facts fail.
         pub(crate) fn refuse_facts(&self) -> Result<(), StoreError> {
             let write = self.begin(Durable::Before)?;
             write.rename_table(rows::FACTS, ASIDE)?;
@@ -54,7 +52,7 @@ mod refusing {
             Ok(write.commit()?)
         }
 
-        /// They do no more.
+        /// Undoes `refuse_facts`.
         pub(crate) fn take_facts(&self) -> Result<(), StoreError> {
             let write = self.begin(Durable::Before)?;
             write.delete_table(IN_PLACE)?;

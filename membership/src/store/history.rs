@@ -1,5 +1,5 @@
-//! Versions of objects that others replaced, kept per scope in the order in which they were replaced. Bounded: the first
-//! ones go. What counts is not here but among the objects, so that nothing of it is ever dropped for this.
+//! The history of replaced object versions, per scope and in order of replacement. It is bounded by dropping the oldest
+//! entries. Current versions are in a different table, so trimming never affects them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -14,20 +14,20 @@ use crate::record::signed::{Raw, Signed};
 use crate::record::{Digest, Intent, Key};
 use crate::replica::Replaced;
 
-/// Most replaced versions that are kept of one scope.
+/// Maximum replaced versions kept per scope.
 pub const VERSIONS_MAX: u64 = 10_000;
-/// Most bytes of them.
+/// Maximum total size of the replaced versions kept per scope.
 pub const BYTES_MAX: u64 = 8 * 1024 * 1024;
 
-/// Scope, when it was replaced (milliseconds, logical), digest.
+/// Scope, time of replacement (milliseconds, logical), digest.
 type Place<'a> = (&'a str, u64, u32, [u8; 32]);
 
-/// (scope, when it was replaced, digest) → signed version.
+/// (scope, time of replacement, digest) → signed version.
 const HISTORY: TableDefinition<'_, Place<'_>, &[u8]> = TableDefinition::new("history");
 /// scope → (versions, bytes) in [`HISTORY`].
 const TOTALS: TableDefinition<'_, &str, (u64, u64)> = TableDefinition::new("history totals");
 
-/// Keeps a version with the stamp of the one that replaced it, or its own if it went without one.
+/// Adds a version and trims the history. `at` is its successor's timestamp, or its own if it has no successor.
 pub(super) fn keep(
     write: &WriteTransaction,
     scope: &str,
@@ -63,8 +63,7 @@ fn size(version: &[u8]) -> u64 {
 }
 
 impl Store {
-    /// Every version of the objects of a scope that is still known: those that count, and those that were replaced. Rows
-    /// that cannot be read are left out.
+    /// All current and replaced versions of a scope's objects. Unreadable rows are skipped.
     pub fn history(&self, scope: &Scope) -> Result<Vec<Signed<Intent>>, StoreError> {
         let (read, of) = (self.database.begin_read()?, rows::scope(scope));
         let mut rows = Vec::new();
@@ -76,7 +75,7 @@ impl Store {
             rows.push(Bytes::copy_from_slice(version.value()));
         }
         match read.open_table(HISTORY) {
-            // A store in which nothing was ever replaced.
+            // The table is created when the first version is replaced.
             Err(TableError::TableDoesNotExist(_)) => {}
             Err(error) => return Err(error.into()),
             Ok(history) => {
@@ -92,7 +91,7 @@ impl Store {
         Ok(versions.filter(|version| known.insert(version.digest())).collect())
     }
 
-    /// What is still known of the former versions of the objects that these are versions of.
+    /// The replaced versions of the objects that the versions in `of` belong to.
     pub fn replaced(&self, of: &[Signed<Intent>]) -> Result<Vec<Replaced>, StoreError> {
         let mut objects: BTreeMap<&Scope, BTreeSet<&Key>> = BTreeMap::new();
         for Intent { scope, key, .. } in of.iter().map(Signed::value) {
@@ -117,7 +116,7 @@ impl Store {
     }
 }
 
-/// The places of a scope.
+/// The key range of a scope's history.
 fn all_of(scope: &str) -> RangeInclusive<Place<'_>> {
     (scope, 0, 0, [0; 32])..=(scope, u64::MAX, u32::MAX, [u8::MAX; 32])
 }
@@ -143,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn every_version_is_kept_with_the_one_that_replaced_it() {
+    fn replaced_versions_are_committed_with_their_successor() {
         let (host, mut disk) = (Host::new(1), CrashDisk::default());
         let (mut store, mut replica) = (disk.open(), Replica::default());
         let mut wants = |store: &Store, at, text, durable| {
@@ -160,14 +159,14 @@ mod tests {
         assert_eq!(
             texts(&store, "a"),
             ["1", "2", "-"],
-            "what was not synced is lost with its record"
+            "an unsynced version is lost in a crash"
         );
         assert_eq!(store.history(&domain("blue")).unwrap(), []);
     }
 
-    /// An own write may be committed before the version of another node that it replaces.
+    /// A local write may be committed before the remote version that it replaces.
     #[test]
-    fn a_version_that_comes_after_its_successor_is_history_at_once() {
+    fn version_arriving_after_its_successor_goes_to_history() {
         let (host, mut disk) = (Host::new(1), CrashDisk::default());
         let (store, mut replica) = (disk.open(), Replica::default());
         let [one, two] = [1, 2].map(|at| {
@@ -181,9 +180,9 @@ mod tests {
         assert_eq!(read.open_table(rows::INTENTS).unwrap().iter().unwrap().count(), 1);
     }
 
-    /// What a version replaces may have been committed after that was planned.
+    /// A replaced version may be committed after its successor's change was planned.
     #[test]
-    fn what_is_there_already_is_replaced_and_known_with_what_did_it() {
+    fn commit_replaces_dominated_rows_and_records_when() {
         let (host, mut disk) = (Host::new(1), CrashDisk::default());
         let (store, mut replica) = (disk.open(), Replica::default());
         let mut wants = |at, name: &str, text: &str| {
@@ -216,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_go_when_there_are_too_many_and_what_counts_stays() {
+    fn history_drops_oldest_entries_but_not_current_versions() {
         let (host, mut disk) = (Host::new(1), CrashDisk::default());
         let (store, mut replica) = (disk.open(), Replica::default());
         let large = "x".repeat(12_000);
@@ -235,13 +234,16 @@ mod tests {
         assert_eq!(
             texts(&store, "kept"),
             std::slice::from_ref(&large),
-            "it counts, however old it is"
+            "a current version is never trimmed"
         );
         assert_eq!(texts(&store, "small"), ["1", "2"]);
         let left = texts(&store, "a");
         let bytes: u64 = left.iter().map(|text| text.len() as u64).sum();
         assert!(bytes > BYTES_MAX / 2 && bytes <= BYTES_MAX + 12_100, "{bytes}");
-        assert!(!left.iter().any(|text| text.starts_with("2 ")), "the first is gone");
+        assert!(
+            !left.iter().any(|text| text.starts_with("2 ")),
+            "the oldest was trimmed"
+        );
         assert!(
             left.last()
                 .is_some_and(|text| text.starts_with(&format!("{} ", rounds - 1)))

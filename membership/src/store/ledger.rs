@@ -1,5 +1,6 @@
-//! An anchor's ledger of claims: who has which key. It is handed on to who becomes an anchor, and cleared of those who are out.
-//! A row has one holder, or all that may be it where anchors were lost with the answer.
+//! An anchor's ledger of claims, which maps each key to its holder. The ledger is handed over to new anchors, and
+//! removed nodes' claims are deleted. A key has several possible holders if the anchors that knew the real one were
+//! lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -19,11 +20,11 @@ pub struct ClaimRow {
     pub scope: String,
     /// The claimed key.
     pub key: String,
-    /// Who has it, or may have it: then there are rows for others, too.
+    /// The holder. If it is uncertain, there is a row for each possible holder.
     pub holder: NodeId,
 }
 
-/// The holders of a key as they are on disk, with a space between them.
+/// Parses a key's holders, which are stored separated by spaces.
 fn read(held: &str) -> Result<BTreeSet<NodeId>, StoreError> {
     let parsed = held.split(' ').map(|holder| holder.parse());
     parsed
@@ -36,9 +37,9 @@ fn written(holders: &BTreeSet<NodeId>) -> String {
     holders.join(" ")
 }
 
-/// One key.
+/// Operations on one key.
 impl Store {
-    /// The anchor's decision on a key, on disk when this returns: the first that asks gets it, for good.
+    /// Decides a claim request: the first requester gets the key. A grant is durable when this returns.
     pub fn grant(&self, scope: &Scope, key: &str, holder: NodeId) -> Result<Granted, StoreError> {
         let write = self.begin(Durable::Before)?;
         let granted = {
@@ -63,7 +64,7 @@ impl Store {
         Ok(granted)
     }
 
-    /// Frees a key of that node's, on disk when this returns.
+    /// Releases `holder`'s claim on a key. Durable when this returns.
     pub fn release(&self, scope: &Scope, key: &str, holder: NodeId) -> Result<(), StoreError> {
         let write = self.begin(Durable::Before)?;
         let was_held = {
@@ -126,9 +127,9 @@ impl Store {
     }
 }
 
-/// The ledger as a whole.
+/// Operations on the whole ledger.
 impl Store {
-    /// The claims on at most `most` keys behind one, ascending, and whether there are more.
+    /// One page of the ledger: the claims on up to `most` keys after `after`, in order, and whether more follow.
     pub fn claims(&self, after: Option<(String, String)>, most: usize) -> Result<(Vec<ClaimRow>, bool), StoreError> {
         let transaction = self.database.begin_read()?;
         let table = transaction.open_table(rows::CLAIMS)?;
@@ -150,8 +151,8 @@ impl Store {
         Ok((claims, entries.next().is_some()))
     }
 
-    /// Puts these claims, ascending, in place of all that were there, and sets a value of a small table, both or neither, on disk when
-    /// this returns.
+    /// Completes a handover: replaces the ledger with `claims`, which must be sorted, and sets one key-value entry in
+    /// the same transaction. Durable when this returns.
     pub fn take_seat(&self, claims: &[ClaimRow], table: &str, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         let write = self.begin(Durable::Before)?;
         {
@@ -169,7 +170,7 @@ impl Store {
         Ok(())
     }
 
-    /// Frees all keys of nodes that are out, on disk when this returns. Says how many.
+    /// Releases all claims of these removed nodes, and returns the number of keys affected. Durable when this returns.
     pub fn release_all(&self, holders: &BTreeSet<NodeId>) -> Result<usize, StoreError> {
         let write = self.begin(Durable::Before)?;
         let mut freed = 0;
@@ -212,7 +213,7 @@ mod tests {
     use crate::sim::fixture::{Host, domain};
 
     #[test]
-    fn a_ledger_is_handed_on_in_pages_and_cleared_of_who_is_out() {
+    fn ledger_supports_paging_handover_and_bulk_release() {
         let [a, b] = [Host::new(1).id(), Host::new(2).id()];
         let mut disk = CrashDisk::default();
         let store = disk.open();
@@ -245,14 +246,14 @@ mod tests {
         assert_eq!(
             theirs.claims(None, 9).unwrap(),
             (first, false),
-            "what it had before is gone"
+            "the handover replaces the previous ledger"
         );
         assert_eq!(theirs.get("seat", b"since").unwrap().as_deref(), Some(b"7".as_slice()));
         assert_eq!(theirs.grant(&domain("red"), "0", b).unwrap(), Granted::Held(a));
     }
 
     #[test]
-    fn a_key_that_one_of_two_has_is_nobodys_else_and_the_others_once_one_gives_it_back() {
+    fn contested_key_is_blocked_until_one_holder_releases_it() {
         let [a, b, c] = [Host::new(1).id(), Host::new(2).id(), Host::new(3).id()];
         let mut disk = CrashDisk::default();
         let (store, red) = (disk.open(), domain("red"));
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn one_node_does_not_get_all_keys() {
+    fn claims_per_node_are_limited() {
         let [a, b] = [Host::new(1).id(), Host::new(2).id()];
         let mut disk = CrashDisk::default();
         let (store, red) = (disk.open(), domain("red"));

@@ -1,5 +1,5 @@
-//! Reading the replica back. Signatures are not checked again: what is here was checked before it was written. What
-//! does not fit together is an error if it is this node's own, and is else forgotten, for others have it.
+//! Loads the replica from the store. Signatures were verified before writing and are not checked again. Inconsistent
+//! local facts are an error; inconsistent remote records are dropped, since they can be pulled again.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +13,12 @@ use crate::record::signed::{Content, Raw, Signed, SignedError};
 use crate::record::{Fact, Head, Intent};
 use crate::replica::Replica;
 
-/// What a store held.
+/// The loaded contents of a store.
 #[derive(Debug)]
 pub struct Loaded {
-    /// All of it; the keyring is empty.
+    /// The replica, with an empty keyring.
     pub replica: Replica,
-    /// How many origins' facts of a scope, or versions of objects, did not fit together and were forgotten.
+    /// The number of fact sets and object versions dropped as inconsistent or unreadable.
     pub forgotten: usize,
 }
 
@@ -84,7 +84,7 @@ fn read_facts(store: &Store) -> Result<BTreeMap<Origin, Vec<Bytes>>, StoreError>
     Ok(facts)
 }
 
-/// Whether the facts were what the head says, and are now held.
+/// Merges one origin's stored facts. Returns false if they do not match the head.
 fn merge_facts(replica: &mut Replica, head: Bytes, facts: Vec<Bytes>) -> bool {
     let batch = || -> Option<FactBatch> {
         let head: Signed<Head> = trust(&head).ok()?;
@@ -95,7 +95,7 @@ fn merge_facts(replica: &mut Replica, head: Bytes, facts: Vec<Bytes>) -> bool {
     batch().is_some_and(|batch| replica.merge(&Batch::Facts(batch)).is_ok())
 }
 
-/// Removes all rows of these origins, so that their next set does not meet leftovers.
+/// Removes all rows of these origins, so that stale rows do not mix with their next set.
 fn forget(store: &Store, origins: &[Origin]) -> Result<(), StoreError> {
     if origins.is_empty() {
         return Ok(());

@@ -1,7 +1,9 @@
-//! The store: what must survive the process, in one `redb` file. Own records are on disk before anybody hears of them
-//! ([`Durable::Before`]); others' records are a cache that may lag ([`Durable::Later`]), since they can be pulled again.
-//! Beside records it keeps the versions of objects that were replaced, the anchor's ledger of claims, and small opaque
-//! tables for its neighbours. Calls block on the disk; an async caller moves them to a thread.
+//! Persistent state, in one `redb` file.
+//!
+//! Local records are synced before they are sent ([`Durable::Before`]). Remote records are a cache that may lag
+//! ([`Durable::Later`]), since they can be pulled again. The store also holds the history of replaced versions, an
+//! anchor's ledger of claims, and small key-value tables for other modules. Calls block on disk I/O, so async callers
+//! must move them to a thread.
 
 pub(crate) mod data_dir;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -31,34 +33,34 @@ pub use ledger::ClaimRow;
 pub use load::Loaded;
 pub(crate) use removal::VOID_MAX;
 
-/// The format of the tables. A store of another one is refused.
+/// The version of the table layout. A store with a different one is refused.
 const FORMAT: u64 = 1;
 
-/// When a commit is on disk.
+/// When a commit becomes durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durable {
-    /// Before the call returns: fsynced.
+    /// Before the call returns, by fsync.
     Before,
-    /// With the next commit that is durable before it returns, or never if the process dies first.
+    /// With the next `Before` commit. It is lost if the process dies first.
     Later,
 }
 
-/// Why the store does not answer.
+/// Why a store operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// Another process has the file.
+    /// Another process has the file open.
     #[error("the store {0} is in use by another process")]
     InUse(PathBuf),
-    /// Written by another version of the software.
+    /// The store was written by an incompatible software version.
     #[error("the store has format {found}, this version reads {FORMAT}; run the version that wrote it")]
     Format {
-        /// What it says.
+        /// The store's format version.
         found: u64,
     },
-    /// Rows that only this node can have written do not fit together.
+    /// Rows that cannot be recovered from peers are inconsistent.
     #[error("the store is damaged: {0}")]
     Damaged(String),
-    /// The disk refused, or the file is broken.
+    /// An I/O error, or a corrupt file.
     #[error("the store could not be read or written: {0}")]
     Disk(#[source] Box<redb::Error>),
 }
@@ -75,25 +77,25 @@ impl StoreError {
     }
 }
 
-/// Bytes of the file that are kept in memory. It is read as a whole at the start only; what is written lies in the kernel's
-/// cache too.
+/// The size of redb's cache, in bytes. It can be small: the file is read in full only at startup, and the kernel's page
+/// cache holds recent writes.
 const CACHE: usize = 1 << 20;
 
-/// Key and value of an opaque table.
+/// A key and value from a key-value table.
 pub type Entry = (Vec<u8>, Vec<u8>);
 
-/// An open store. Clones are not needed: all calls take `&self` and commits queue up inside.
+/// An open store. It can be shared by reference, and serialises commits internally.
 #[derive(Debug)]
 pub struct Store {
     /// The file, if [`Self::open`] opened it.
     path: Option<PathBuf>,
     database: Database,
-    /// How many keys of the anchor's ledger each node has, once somebody asked for one.
+    /// The number of claimed keys per node in the ledger, computed on first use.
     held: Mutex<Option<BTreeMap<NodeId, usize>>>,
 }
 
 impl Store {
-    /// Opens the file, or makes it.
+    /// Opens the store, creating it if necessary.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         // Only its owner may read it.
         let mut file = OpenOptions::new();
@@ -106,7 +108,7 @@ impl Store {
         })
     }
 
-    /// Takes the file as it is, so that nobody else can open it. Fails if there is no store in it.
+    /// Opens and locks an existing store, without checking its format. Fails if the file holds no store.
     pub(crate) fn hold(path: &Path) -> Result<Self, StoreError> {
         let database = Database::builder().set_cache_size(CACHE).open(path);
         let database = database.map_err(|error| unopened(path, error))?;
@@ -117,7 +119,7 @@ impl Store {
         })
     }
 
-    /// A store on another kind of disk, as a simulated one.
+    /// Creates a store on an open database, such as one with a simulated disk.
     pub fn with(database: Database) -> Result<Self, StoreError> {
         let store = Self {
             path: None,
@@ -156,13 +158,13 @@ impl Store {
         Ok(write)
     }
 
-    /// What was committed: the replica without its keyring. `me` is the node whose own rows must be whole; others' rows
-    /// that are not are forgotten, and pulled again.
+    /// Loads the replica, without its keyring. Inconsistent facts of node `me` are an error; those of other nodes are
+    /// dropped, to be pulled again.
     pub fn load(&self, me: NodeId) -> Result<Loaded, StoreError> {
         load::load(self, me)
     }
 
-    /// Writes changes in one transaction: all or nothing.
+    /// Writes changes atomically, in one transaction.
     pub fn commit(&self, changes: &[Change], durable: Durable) -> Result<(), StoreError> {
         let write = self.begin(durable)?;
         for change in changes {
@@ -171,7 +173,7 @@ impl Store {
         Ok(write.commit()?)
     }
 
-    /// Makes all that was committed durable.
+    /// Makes all earlier commits durable.
     pub fn flush(&self) -> Result<(), StoreError> {
         Ok(self.begin(Durable::Before)?.commit()?)
     }
@@ -184,9 +186,9 @@ fn unopened(path: &Path, error: DatabaseError) -> StoreError {
     }
 }
 
-/// Small opaque tables. Keys and values are the caller's affair.
+/// Small key-value tables, whose contents are opaque to the store.
 impl Store {
-    /// One value.
+    /// Reads a value.
     pub fn get(&self, table: &str, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let read = self.database.begin_read()?;
         Ok(read
@@ -195,7 +197,7 @@ impl Store {
             .map(|value| value.value().to_vec()))
     }
 
-    /// All of a table, ascending by key.
+    /// All entries of a table, sorted by key.
     pub fn entries(&self, table: &str) -> Result<Vec<Entry>, StoreError> {
         let read = self.database.begin_read()?;
         let mut entries = Vec::new();
@@ -209,18 +211,18 @@ impl Store {
         Ok(entries)
     }
 
-    /// Sets a value, on disk when this returns.
+    /// Sets a value. Durable when this returns.
     pub fn put(&self, table: &str, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         self.update(table, key, |_| (Some(value.to_vec()), ()))
     }
 
-    /// Removes a value, on disk when this returns.
+    /// Removes a value. Durable when this returns.
     pub fn delete(&self, table: &str, key: &[u8]) -> Result<(), StoreError> {
         self.update(table, key, |_| (None, ()))
     }
 
-    /// Reads, decides and writes with nothing in between, on disk when this returns. The closure gets the value and
-    /// tells what becomes of it, and what the caller wants to know.
+    /// Atomically reads and replaces a value. `decide` gets the current value, and returns the new one (`None` to
+    /// remove it) and a result for the caller. Durable when this returns.
     pub fn update<R>(
         &self,
         table: &str,

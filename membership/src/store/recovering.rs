@@ -1,18 +1,19 @@
-//! Reopens the store after an error, such as a full disk. redb refuses all I/O until then, and loses the commits that were not durable.
+//! Reopens the store after an error, such as a full disk. redb refuses all I/O until then, and loses the commits that
+//! were not durable.
 
 use std::path::PathBuf;
 
 use super::{Durable, Store, StoreError};
 use crate::replica::Change;
 
-/// So many changes make a commit durable even if nobody waits for it.
+/// With this many unsynced changes, a commit is made durable even if no writer waits for it.
 const UNSYNCED_MAX: usize = 64;
 
 pub(crate) struct Recovering {
     path: Option<PathBuf>,
     store: Option<Store>,
     failed: bool,
-    /// Changes that the replica in memory has, and that the file may lack.
+    /// Changes that the in-memory replica has, but the file may lack.
     unsynced: Vec<Change>,
 }
 
@@ -26,7 +27,8 @@ impl Recovering {
         }
     }
 
-    /// Commits groups of changes, each with whether its writer waits. After a failure, only the others are written later.
+    /// Commits groups of changes, each with a flag for whether its writer awaits the result. After a failure, only the
+    /// groups that are not awaited are retried.
     pub(crate) fn commit(&mut self, groups: impl Iterator<Item = (Vec<Change>, bool)>) -> Result<(), StoreError> {
         let mut durable = self.unsynced.len() >= UNSYNCED_MAX;
         let groups = groups.inspect(|(_, awaited)| durable |= awaited);

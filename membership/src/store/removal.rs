@@ -1,5 +1,4 @@
-//! What becomes of a node that was removed from the cluster: its facts go, and what it wrote beyond the cut is kept apart
-//! for people to look at, bounded.
+//! Persists a node's removal: deletes its facts, and keeps a bounded list of its invalidated versions for operators.
 
 use redb::ReadableTable;
 
@@ -9,14 +8,14 @@ use crate::record::Intent;
 use crate::record::signed::{Raw, Signed};
 use crate::replica::Change;
 
-/// The small table of void versions; the key is the version's digest.
+/// The key-value table of invalidated versions, keyed by digest.
 const VOID: &str = "void";
-/// Most that are kept.
+/// Maximum invalidated versions kept.
 pub(crate) const VOID_MAX: usize = 1_000;
 
 impl Store {
-    /// Removes all facts of a node, makes these changes, and keeps these versions as void: all or nothing, on disk when this
-    /// returns.
+    /// Atomically deletes a node's facts, applies `changes` and records the invalidated versions `void`. Durable when
+    /// this returns.
     pub fn remove(&self, node: NodeId, changes: &[Change], void: &[Signed<Intent>]) -> Result<(), StoreError> {
         let write = self.begin(Durable::Before)?;
         {
@@ -32,14 +31,14 @@ impl Store {
         Ok(write.commit()?)
     }
 
-    /// Keeps versions as void, on disk some time later.
+    /// Records invalidated versions, without waiting for the disk.
     pub fn keep_void(&self, void: &[Signed<Intent>]) -> Result<(), StoreError> {
         let write = self.begin(Durable::Later)?;
         keep_void(&write, void)?;
         Ok(write.commit()?)
     }
 
-    /// The versions that are kept as void, by digest.
+    /// The recorded invalidated versions, sorted by digest.
     pub fn void(&self) -> Result<Vec<Signed<Intent>>, StoreError> {
         let entries = self.entries(VOID)?;
         let read = |bytes: Vec<u8>| Signed::trust(Raw::new(bytes.into()).ok()?).ok();
@@ -72,7 +71,7 @@ mod tests {
     use crate::sim::fixture::{Host, domain, write};
 
     #[test]
-    fn a_removed_node_is_gone_from_the_disk_and_its_void_versions_are_kept() {
+    fn removal_deletes_facts_and_records_invalidated_versions() {
         let (a, b, scope) = (Host::new(1), Host::new(2), domain("red"));
         let mut replica = Replica::default();
         let made = [
@@ -104,6 +103,6 @@ mod tests {
         assert_eq!(store.void().unwrap(), removed.void);
         assert_eq!(removed.void[0].value().key.name.as_ref(), "late");
         store.keep_void(&removed.void).unwrap();
-        assert_eq!(store.void().unwrap().len(), 1, "the same one once");
+        assert_eq!(store.void().unwrap().len(), 1, "a version is recorded only once");
     }
 }

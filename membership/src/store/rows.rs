@@ -1,4 +1,4 @@
-//! The tables and their rows. The system scope's name is empty, which no label is.
+//! Table definitions and row updates. The system scope is keyed by the empty string, which is not a valid label.
 
 use bytes::Bytes;
 use redb::{ReadableTable, TableDefinition, WriteTransaction};
@@ -20,15 +20,15 @@ pub(super) const FORMAT: TableDefinition<'_, &str, u64> = TableDefinition::new("
 pub(super) const HEADS: TableDefinition<'_, (&str, &str), &[u8]> = TableDefinition::new("heads");
 /// (scope, origin, kind, name) → signed fact.
 pub(super) const FACTS: TableDefinition<'_, (&str, &str, &str, &str), &[u8]> = TableDefinition::new("facts");
-/// (scope, kind, name, digest) → signed version. The digest in the key lets two commits on one object pass in any
-/// order: neither overwrites the other one's version.
+/// (scope, kind, name, digest) → signed version. With the digest in the key, two commits to one object never overwrite
+/// each other, so their order does not matter.
 pub(super) const INTENTS: TableDefinition<'_, IntentRow, &[u8]> = TableDefinition::new("intents");
 /// (scope, claimed key) → holder.
 pub(super) const CLAIMS: TableDefinition<'_, (&str, &str), &str> = TableDefinition::new("claims");
 /// (table, key) → value.
 pub(super) const KV: TableDefinition<'_, (&str, &[u8]), &[u8]> = TableDefinition::new("kv");
 
-/// Makes all tables, so that reading an empty store finds them.
+/// Creates all tables, so that reads of an empty store succeed.
 pub(super) fn make_tables(write: &WriteTransaction) -> Result<(), StoreError> {
     write.open_table(HEADS)?;
     write.open_table(FACTS)?;
@@ -38,7 +38,7 @@ pub(super) fn make_tables(write: &WriteTransaction) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// A scope as it stands in keys.
+/// A scope's representation in row keys.
 pub(super) fn scope(scope: &Scope) -> &str {
     match scope {
         Scope::System => "",
@@ -117,7 +117,7 @@ fn put_intents(write: &WriteTransaction, change: &IntentChange) -> Result<(), St
     Ok(())
 }
 
-/// When a version goes: with the one that replaces it, or if none does, as of its own time.
+/// The history timestamp of a removed version: its successor's, or its own if it has no successor.
 fn gone_at(row: &[u8], key: &Key, change: &IntentChange) -> Stamp {
     let Some(gone) = read(row) else {
         return Stamp::default();
@@ -127,8 +127,8 @@ fn gone_at(row: &[u8], key: &Key, change: &IntentChange) -> Stamp {
     by.map(|by| by.stamp).max().unwrap_or(gone.stamp)
 }
 
-/// The versions of an object that are there already. What replaced a version may have come before it, and what it replaces may have
-/// come meanwhile: two commits may pass in any order.
+/// The stored versions of an object. Commits can be reordered, so these may include a new version's successor, or a
+/// predecessor that arrived after the change was planned.
 fn beside(
     intents: &impl ReadableTable<IntentRow, &'static [u8]>,
     of: &str,
@@ -143,12 +143,12 @@ fn beside(
     Ok(rows)
 }
 
-/// The version in a row, if it can be read.
+/// Decodes a row's signed version, or returns `None` if it is malformed.
 pub(super) fn signed(row: &[u8]) -> Option<Signed<Intent>> {
     Signed::trust(Raw::new(Bytes::copy_from_slice(row)).ok()?).ok()
 }
 
-/// What it says.
+/// Like `signed`, but returns only the value.
 fn read(row: &[u8]) -> Option<Intent> {
     Some(signed(row)?.value().clone())
 }

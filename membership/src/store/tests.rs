@@ -1,4 +1,4 @@
-//! The store against real files and against a disk that loses power.
+//! Tests the store on real files and on a simulated disk that loses power.
 
 pub(crate) mod power_loss;
 
@@ -21,7 +21,7 @@ fn roots(replica: &Replica) -> Vec<(Scope, crate::record::Digest)> {
 }
 
 #[test]
-fn what_was_committed_is_loaded() {
+fn committed_records_are_loaded() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("store");
     let host = Host::new(1);
@@ -56,7 +56,7 @@ fn what_was_committed_is_loaded() {
 }
 
 #[test]
-fn a_store_of_another_format_is_refused() {
+fn store_with_unknown_format_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("store");
     drop(Store::open(&path).unwrap());
@@ -69,7 +69,7 @@ fn a_store_of_another_format_is_refused() {
 }
 
 #[test]
-fn damage_to_own_rows_is_an_error_and_to_others_is_forgotten() {
+fn damaged_local_rows_fail_and_damaged_remote_rows_are_dropped() {
     let (mine, other) = (Host::new(1), Host::new(2));
     let mut disk = CrashDisk::default();
     let store = disk.open();
@@ -99,14 +99,14 @@ fn damage_to_own_rows_is_an_error_and_to_others_is_forgotten() {
     assert_eq!(
         store.load(mine.id()).unwrap().forgotten,
         0,
-        "its rows are gone, nothing is left to forget"
+        "the first load deleted the damaged rows"
     );
     damage(&mine);
     assert!(matches!(store.load(mine.id()), Err(StoreError::Damaged(_))));
 }
 
 #[test]
-fn after_a_crash_all_that_was_durable_is_there() {
+fn durable_commits_survive_crash() {
     let host = Host::new(1);
     let mut disk = CrashDisk::default();
     let mut store = disk.open();
@@ -128,12 +128,12 @@ fn after_a_crash_all_that_was_durable_is_there() {
     assert_eq!(
         texts,
         [stamp(1)],
-        "the durable commit took the one before with it, the one after is lost"
+        "a durable commit syncs earlier commits, but not later ones"
     );
 }
 
 #[test]
-fn two_commits_on_one_object_pass_in_any_order() {
+fn commits_of_concurrent_versions_keep_both() {
     let (mine, other) = (Host::new(1), Host::new(2));
     let scope = domain("red");
     let own = writer::intents(
@@ -168,7 +168,7 @@ fn two_commits_on_one_object_pass_in_any_order() {
 }
 
 #[test]
-fn a_key_is_granted_once_and_that_survives_a_crash() {
+fn grant_is_exclusive_and_survives_crash() {
     let [a, b] = [Host::new(1).id(), Host::new(2).id()];
     let scope = domain("red");
     let mut disk = CrashDisk::default();
@@ -185,7 +185,7 @@ fn a_key_is_granted_once_and_that_survives_a_crash() {
 }
 
 #[test]
-fn opaque_tables_do_not_see_each_other() {
+fn key_value_tables_are_isolated() {
     let mut disk = CrashDisk::default();
     let store = disk.open();
     store.put("a", b"2", b"two").unwrap();
@@ -207,7 +207,7 @@ fn opaque_tables_do_not_see_each_other() {
 }
 
 #[test]
-fn others_may_not_read_it() {
+fn store_file_is_readable_only_by_owner() {
     use std::os::unix::fs::PermissionsExt as _;
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("store");

@@ -1,5 +1,4 @@
-//! What one replica says to another one that asks: its roots, what it holds of a scope, and what the other one lacks.
-//! Pure reading.
+//! Read-only builders for repair messages: root hashes, summaries of a scope, and the records that a requester lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,16 +8,16 @@ use crate::replica::facts::{self, OriginFacts};
 use crate::replica::{Replica, Siblings};
 use crate::wire::{FRAME_MAX, Have, Item, Listed, Message, Part, Pull, Short, short};
 
-/// Scopes with no more objects than this are listed at once, which saves a round trip.
+/// Scopes with at most this many objects are listed in the first pull, which saves a round trip.
 const LIST_AT_ONCE: usize = 512;
-/// Most objects in the lists of one pull: 32 bytes each must fit a frame.
+/// Maximum number of objects listed in one pull. At 32 bytes each, they must fit in a frame.
 const LISTED_MAX: usize = 24_000;
-/// Scopes in one frame of roots: a scope and its root take about 100 bytes.
+/// Root hashes per frame. A scope and its hash take about 100 bytes.
 const ROOTS_MAX: usize = 8_000;
-/// Bytes of records in one part of an answer; the rest of the frame is for what is around them.
+/// Record bytes per response part. The rest of the frame is reserved for encoding overhead.
 const PART_BYTES: usize = FRAME_MAX - 64 * 1024;
 
-/// The roots of all scopes, in as many messages as it takes.
+/// The root hashes of all scopes, split into messages.
 pub(super) fn roots(replica: &Replica) -> Vec<Message> {
     let roots: Vec<_> = replica
         .scopes()
@@ -30,7 +29,7 @@ pub(super) fn roots(replica: &Replica) -> Vec<Message> {
         .collect()
 }
 
-/// The heads held in a scope, those left out for which `whole` asks for everything.
+/// The stored heads of a scope. Omits origins for which `whole` is true, so that their full fact sets are sent.
 pub(super) fn vector(replica: &Replica, scope: &Scope, whole: impl Fn(NodeId) -> bool) -> Vec<Have> {
     let have = |held: &OriginFacts| {
         let head = held.head.value();
@@ -48,7 +47,7 @@ pub(super) fn vector(replica: &Replica, scope: &Scope, whole: impl Fn(NodeId) ->
         .collect()
 }
 
-/// The sums of a scope's buckets as a pull carries them.
+/// The non-zero bucket sums of a scope, truncated for the wire.
 pub(super) fn sums(replica: &Replica, scope: &Scope) -> Vec<(u8, Short)> {
     let sums = replica
         .sums(scope)
@@ -60,7 +59,8 @@ pub(super) fn sums(replica: &Replica, scope: &Scope) -> Vec<(u8, Short)> {
         .collect()
 }
 
-/// The lists of these buckets, or of all if none are named and the scope is small, and whether some were left out.
+/// Lists the objects in these buckets, or in all buckets if none are given and the scope is small. Also returns whether
+/// the result was truncated.
 pub(super) fn lists(replica: &Replica, scope: &Scope, buckets: Option<&BTreeSet<u8>>) -> (Vec<Listed>, bool) {
     let small = replica.intents(scope).take(LIST_AT_ONCE + 1).count() <= LIST_AT_ONCE;
     if buckets.is_none() && !small {
@@ -88,22 +88,22 @@ fn entry(siblings: &Siblings) -> (Short, Short) {
     (short(&siblings.key_digest()), short(&siblings.digest()))
 }
 
-/// Buckets in which the asker differs and that it did not list, though it holds something there. Empty if the answer
-/// can be exact.
+/// The differing buckets that are non-empty at the requester but not listed in its pull. If there are none, the
+/// response can be exact.
 pub(super) fn unlisted(replica: &Replica, pull: &Pull) -> BTreeSet<u8> {
     let listed: BTreeSet<u8> = pull.listed.iter().map(|listed| listed.bucket).collect();
     let held: BTreeSet<u8> = pull.sums.iter().map(|&(bucket, _)| bucket).collect();
     &(&differing(replica, pull) & &held) - &listed
 }
 
-/// Buckets in which the asker differs.
+/// The buckets whose sums differ from the requester's.
 pub(super) fn differing(replica: &Replica, pull: &Pull) -> BTreeSet<u8> {
     let mine: BTreeSet<_> = sums(replica, &pull.scope).into_iter().collect();
     let theirs: BTreeSet<_> = pull.sums.iter().copied().collect();
     mine.symmetric_difference(&theirs).map(|&(bucket, _)| bucket).collect()
 }
 
-/// Whether the asker holds facts that this replica lacks.
+/// Whether the requester has facts that this replica lacks.
 pub(super) fn lacks_facts(replica: &Replica, pull: &Pull) -> bool {
     pull.vector.iter().any(|have| {
         let mine = replica
@@ -113,7 +113,8 @@ pub(super) fn lacks_facts(replica: &Replica, pull: &Pull) -> bool {
     })
 }
 
-/// The records the asker lacks, objects only if they are asked for, and whether there are more than fit one answer.
+/// The records that the requester lacks, including objects only if `objects` is set. Also returns whether the response
+/// was truncated.
 pub(super) fn items(replica: &Replica, pull: &Pull, objects: bool) -> (Vec<Item>, bool) {
     let mut answer = Answer::default();
     facts_for(replica, &pull.scope, &pull.vector, &mut answer);
@@ -131,7 +132,7 @@ struct Answer {
 }
 
 impl Answer {
-    /// Adds what belongs together, unless the answer is full. One that exceeds the limit alone is sent alone.
+    /// Adds a group of records atomically, unless the response is full. A group that exceeds the limit is sent alone.
     fn add(&mut self, items: Vec<Item>) {
         let bytes: usize = items.iter().map(Item::len).sum();
         if self.bytes > 0 && self.bytes + bytes > ANSWER_BYTES_MAX {
@@ -146,7 +147,7 @@ impl Answer {
 
 fn facts_for(replica: &Replica, scope: &Scope, vector: &[Have], answer: &mut Answer) {
     let known: BTreeMap<_, _> = vector.iter().map(|have| (have.origin, have)).collect();
-    // Who writes little comes first, so that a flood of one does not keep others' from coming.
+    // Smallest writers first, so that one origin's flood cannot starve the others.
     let mut heads: Vec<_> = replica.heads(scope).collect();
     heads.sort_by_key(|held| replica.usage(held.head.value().origin).fact_bytes);
     for held in heads {
@@ -165,7 +166,8 @@ fn facts_for(replica: &Replica, scope: &Scope, vector: &[Have], answer: &mut Ans
     }
 }
 
-/// Whether the facts after what the asker has lead it to the head: no withdrawn one that it has not heard of is gone.
+/// Whether the requester can catch up incrementally: it has the same epoch and has missed no withdrawal below the
+/// floor.
 fn follows(have: &Have, held: &OriginFacts) -> bool {
     let head = held.head.value();
     have.epoch == head.epoch && have.seq < head.seq && have.seq.saturating_add(1) >= head.floor
@@ -199,12 +201,12 @@ fn objects_for(replica: &Replica, pull: &Pull, answer: &mut Answer) {
     }
 }
 
-/// An answer in frames. There is always a last part, even if nothing is lacking.
+/// Splits a response into frames. Even an empty response has a last part.
 pub(super) fn parts(id: u64, items: Vec<Item>, more: bool) -> Vec<Message> {
     let mut parts: Vec<Vec<Item>> = vec![Vec::new()];
     let mut bytes = 0;
     for item in items {
-        // An item is its bytes, a tag and a length.
+        // Each item also needs a tag and a length prefix.
         bytes += item.len() + 4;
         if bytes > PART_BYTES {
             bytes = item.len() + 4;

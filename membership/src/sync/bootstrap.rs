@@ -1,10 +1,10 @@
 //! Fetches a large scope from several peers in parallel.
 //!
-//! A peer that is done gets the next ones; once all are given out, those of the slowest are asked for again from who is
-//! idle. What is behind all buckets is one plain pull, which finds little left.
+//! The buckets are handed out in windows, and a peer that finishes gets the next one. Once all are assigned, idle peers
+//! repeat the oldest outstanding requests. An ordinary pull at the end fetches the remainder.
 //!
-//! A pull of some buckets needs no message of its own. It claims to hold everything elsewhere: sums that match nothing and
-//! are not listed, and heads above all that there can be.
+//! A windowed pull needs no message type of its own. Outside the window, it sends unlisted sums that match nothing and
+//! maximal heads, so the peer returns nothing from those buckets.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,21 +14,21 @@ use crate::record::Digest;
 use crate::replica::Replica;
 use crate::wire::{Have, Listed, Short, short};
 
-/// Buckets of the first pulls; then as many as an answer holds.
+/// Initial window size in buckets. It then adapts to the response size.
 const FIRST: usize = 8;
-/// Most at once, so that there are some for every peer.
+/// Maximum window size, so that every peer gets some buckets.
 const MOST: usize = 32;
 
 /// Buckets that are pulled together.
 pub(super) type Window = BTreeSet<u8>;
 
-/// What is left to be pulled of one scope.
+/// Progress of the parallel pull of one scope.
 #[derive(Debug)]
 pub(super) struct Fill {
     left: VecDeque<u8>,
-    /// How many buckets are asked for at once.
+    /// The current window size in buckets.
     width: usize,
-    /// Who was asked for what, the longest under way first.
+    /// Outstanding requests, oldest first.
     out: Vec<(NodeId, Window)>,
 }
 
@@ -43,13 +43,13 @@ impl Default for Fill {
 }
 
 impl Fill {
-    /// What to ask this peer for; nothing if all is there.
+    /// The next window to request from this peer; `None` when the transfer is complete.
     pub(super) fn next(&mut self, peer: NodeId) -> Option<Window> {
         let count = self.width.min(self.left.len());
         let mut window: Window = self.left.drain(..count).collect();
         if window.is_empty() {
             window = self.out.first().map(|(_, window)| window.clone())?;
-            // Whoever is slow is not asked for by everybody at once.
+            // Rotate, so that idle peers do not all repeat the same slow request.
             let slow = self.out.remove(0);
             self.out.push(slow);
         }
@@ -57,7 +57,7 @@ impl Fill {
         Some(window)
     }
 
-    /// A peer answered for these buckets.
+    /// Records a peer's response for a window and adapts the window size. A truncated window is requeued.
     pub(super) fn done(&mut self, peer: NodeId, window: &Window, more: bool, bytes: usize) {
         self.out.retain(|(asked, of)| *asked != peer && (more || of != window));
         if more {
@@ -68,7 +68,7 @@ impl Fill {
         }
     }
 
-    /// A peer does not answer.
+    /// Requeues the windows of an unresponsive peer, unless another peer is fetching them too.
     pub(super) fn give_back(&mut self, peer: NodeId) {
         let (lost, out) = std::mem::take(&mut self.out)
             .into_iter()
@@ -88,14 +88,15 @@ fn bucket_of(origin: NodeId) -> u8 {
     Digest::of(&[origin.as_str().as_bytes()]).0[0]
 }
 
-/// What a pull of some buckets claims to hold.
+/// The summary of local state that a pull sends.
 pub(super) struct Claims {
     pub(super) vector: Vec<Have>,
     pub(super) sums: Vec<(u8, Short)>,
     pub(super) listed: Vec<Listed>,
 }
 
-/// What is held in a window, and everything elsewhere.
+/// Builds the summary for a windowed pull: the real state inside the window, and placeholders that suppress records
+/// outside it.
 pub(super) fn claims(held: &Replica, scope: &Scope, window: &Window, vector: Vec<Have>, known: &Replica) -> Claims {
     let (listed, _) = answer::lists(held, scope, Some(window));
     let there: BTreeMap<u8, Short> = answer::sums(held, scope).into_iter().collect();
@@ -124,7 +125,7 @@ pub(super) fn claims(held: &Replica, scope: &Scope, window: &Window, vector: Vec
     }
 }
 
-/// A head above all that there can be.
+/// A head that ranks above any real one, so that the peer sends none of this origin's facts.
 pub(super) fn everything_of(origin: NodeId) -> Have {
     Have {
         origin,
@@ -141,12 +142,12 @@ mod tests {
     use crate::sim::fixture::Host;
 
     #[test]
-    fn each_bucket_is_asked_for_until_somebody_answers() {
+    fn silent_peers_buckets_are_requested_from_another() {
         let [a, b] = [Host::new(1).id(), Host::new(2).id()];
         let mut fill = Fill::default();
         let first = fill.next(a).unwrap();
         let mut seen = Window::new();
-        // One peer never answers, the other one does it all.
+        // Peer a never responds, so b must fetch every bucket.
         while let Some(window) = fill.next(b) {
             seen.extend(&window);
             fill.done(b, &window, false, 100);
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_cut_or_lost_is_asked_for_again() {
+    fn truncated_and_lost_windows_are_requested_again() {
         let [a, b] = [Host::new(1).id(), Host::new(2).id()];
         let mut fill = Fill::default();
         let cut = fill.next(a).unwrap();

@@ -1,6 +1,6 @@
 //! Exchanges the acknowledgements that tombstone garbage collection needs.
 //!
-//! What may be collected when is told in `collect`.
+//! The collection rules are in `replica::gc`. This module also resynchronises a scope after a disk restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,35 +15,37 @@ use crate::record::{Digest, Intent};
 use crate::replica::gc::{self, Observer, Seen};
 use crate::replica::{Change, Replica};
 
-/// Between two looks at the tombstones: at least this, at most twice, and longer by as much for every so many members.
+/// Base interval between tombstone scans. It grows by this much per `MEMBERS_PER_PACE` members, and jitter can double
+/// it.
 const PACE: Duration = Duration::from_secs(10);
 const MEMBERS_PER_PACE: usize = 50;
 
-/// How long after it connected a peer is taken at its word: by then it knows whether its disk is an old one too.
+/// How long a peer must be connected before its state is trusted. By then it would have detected its own disk being
+/// old.
 const NOTICED: Duration = Duration::from_secs(5);
 
-/// How long two nodes differ, though this one took in all that the other one holds and nothing changed, until that is told; and
-/// how long a node meets only such others until it doubts its own disk. Two looks: who
-/// collected tombstones at the first differs until the others do.
+/// How long two nodes may still differ after a complete pull, with no changes, before that is reported. Also how long a
+/// node must differ from every peer before it suspects its own disk. This spans two scans, because a node that collects
+/// tombstones first differs until the others do too.
 const STUBBORN: Duration = Duration::from_secs(40);
 
-/// The tombstones that a node holds.
+/// Statistics of the tombstones that a node stores.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Tombstones {
-    /// How many.
+    /// Number of tombstones.
     pub count: usize,
-    /// Their bytes as signed.
+    /// Total size of their signed encodings.
     pub bytes: usize,
-    /// Members that have not confirmed all of them: collection waits for them.
+    /// Members whose missing confirmations block collection.
     pub waiting_for: BTreeSet<NodeId>,
 }
 
-/// How many times as long all takes among so many.
+/// The factor by which intervals grow with the cluster size.
 fn stretch(members: &BTreeSet<NodeId>) -> u32 {
     u32::try_from(members.len() / MEMBERS_PER_PACE + 1).unwrap_or(u32::MAX)
 }
 
-/// What one peer holds of a scope, while the objects of a restored disk are compared with it.
+/// A separate copy of one peer's objects in a scope, against which a restored disk is compared.
 #[derive(Debug)]
 pub(super) struct Shadow {
     peer: NodeId,
@@ -51,7 +53,7 @@ pub(super) struct Shadow {
 }
 
 impl Sync {
-    /// The tombstones of all scopes, and who holds them back.
+    /// Counts the tombstones of all scopes, and finds the members that block their collection.
     #[must_use]
     pub fn tombstones(&self) -> Tombstones {
         let members = gc::members(&self.replica);
@@ -65,7 +67,7 @@ impl Sync {
         all
     }
 
-    /// There are other members, though the replica may not have heard of them yet.
+    /// Records that other members exist, even if the replica has no records of them yet.
     pub fn expect_others(&mut self) {
         self.accompanied = true;
     }
@@ -82,7 +84,8 @@ impl Sync {
         }
     }
 
-    /// Takes up the floors that this node's own facts tell, and collects again what the disk had not forgotten yet.
+    /// Loads the floors from this node's own facts at startup, and collects tombstones whose deletion did not reach the
+    /// disk.
     pub(super) fn restore_floors(&mut self) {
         let scopes: Vec<Scope> = self.replica.scopes().cloned().collect();
         for scope in scopes {
@@ -91,7 +94,7 @@ impl Sync {
         }
     }
 
-    /// Looks at the tombstones, if it is time to.
+    /// Scans the scopes with tombstones when due, and publishes new confirmations.
     pub(super) fn look_at_tombstones(&mut self, now: Duration, rng: &mut dyn RngCore) {
         if now < self.next_look {
             return;
@@ -118,7 +121,8 @@ impl Sync {
         }
     }
 
-    /// What the merged change means for tombstones.
+    /// Schedules a scope for the next scan if a merged change contains a confirmation. Applies this node's own floor at
+    /// once.
     pub(super) fn note_for_tombstones(&mut self, change: &Change) {
         if let Change::Facts(change) = change
             && change.put.iter().any(|fact| fact.value().key == gc::key())
@@ -131,7 +135,8 @@ impl Sync {
         }
     }
 
-    /// The floor is what this node's own fact says, which is on disk.
+    /// Sets the scope's floor from this node's own confirmation, which is on disk, and collects the tombstones below
+    /// it.
     fn take_floor(&mut self, scope: &Scope) {
         if gc::is_void(&self.replica, scope, self.me) {
             self.void.insert(scope.clone());
@@ -156,15 +161,15 @@ impl Sync {
     }
 }
 
-/// A difference from others that repair does not close: this node's disk may be an old one that ran on alone, so that
-/// nothing that it says of itself tells it. As long as anybody is met who holds the same, it is the others' affair.
+/// A difference from peers that repair does not resolve. This node may have a restored disk that ran in isolation, so
+/// that its facts reveal no fork. It does not suspect itself while any peer has the same state.
 #[derive(Debug, Default)]
 pub(super) struct Doubt {
-    /// What this node has held all the time.
+    /// This node's root hash, unchanged since tracking began.
     root: Digest,
-    /// What connected peers hold in place of it.
+    /// The differing root hashes of connected peers.
     others: BTreeMap<NodeId, Other>,
-    /// Since when nobody was met who holds the same.
+    /// Since when no peer has matched this node's root hash.
     alone: Option<Duration>,
     stage: Stage,
 }
@@ -173,35 +178,36 @@ pub(super) struct Doubt {
 struct Other {
     root: Digest,
     since: Duration,
-    /// It did not close in time.
+    /// Whether the difference has outlasted the timeout.
     lasts: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Stage {
-    /// It may close still.
+    /// The difference may still resolve by itself.
     #[default]
     Watched,
-    /// It is compared with a peer as an old disk is.
+    /// The scope is being resynchronised, as after a disk restore.
     Open,
-    /// It was.
+    /// The resynchronisation has finished.
     Done,
 }
 
-/// A restored disk.
+/// Resynchronisation after a disk restore.
 impl Sync {
-    /// A peer was asked for all that this node lacks of a scope, and told this root before.
+    /// Tracks a difference that remains after a complete pull. `theirs` is the root hash that the peer sent before the
+    /// pull.
     pub(super) fn doubt(&mut self, scope: &Scope, peer: NodeId, theirs: Digest, now: Duration) {
         let root = self.replica.root(scope);
         if root == theirs {
             return self.believe(peer, Some(scope));
         }
         if root == Digest::default() {
-            // Nothing that is not there can be old.
+            // An empty scope has no stale objects.
             self.doubts.remove(scope);
             return;
         }
-        // Until all have collected a tombstone they differ, too.
+        // Nodes also differ until all of them have collected a tombstone.
         let patience = STUBBORN * stretch(&gc::members(&self.replica));
         let doubt = self.doubts.entry(scope.clone()).or_default();
         if doubt.root != root {
@@ -227,7 +233,7 @@ impl Sync {
         }
     }
 
-    /// A peer holds the same, in this scope or in all.
+    /// Clears the suspicion because a peer has the same state in this scope, or in all scopes if `None`.
     fn believe(&mut self, peer: NodeId, scope: Option<&Scope>) {
         let of_it = |(doubted, _): &(&Scope, &mut Doubt)| scope.is_none_or(|scope| scope == *doubted);
         for (_, doubt) in self.doubts.iter_mut().filter(of_it) {
@@ -240,7 +246,7 @@ impl Sync {
         self.doubts.retain(|_, doubt| !doubt.others.is_empty());
     }
 
-    /// A peer is gone, and what it held with it.
+    /// Forgets the differences with a peer that disconnected or was removed.
     pub(super) fn forget_differences(&mut self, peer: NodeId) {
         self.doubts.retain(|_, doubt| {
             doubt.others.remove(&peer);
@@ -248,7 +254,7 @@ impl Sync {
         });
     }
 
-    /// Scopes in which this node and others go on holding different things, though neither lacks what the other one has.
+    /// Scopes that keep differing from a peer although repair finds nothing to transfer.
     pub fn differing(&self) -> impl Iterator<Item = &Scope> {
         let lasts = |doubt: &Doubt| doubt.others.values().any(|other| other.lasts);
         let lasting = self.doubts.iter().filter(move |(_, doubt)| lasts(doubt));
@@ -256,14 +262,13 @@ impl Sync {
         same.map(|(scope, _)| scope)
     }
 
-    /// Whether the objects of a scope may be older than what this node said of them.
+    /// Whether this node knows or suspects that its objects in a scope come from a restored disk.
     pub(super) fn is_doubtful(&self, scope: &Scope) -> bool {
         let open = |doubt: &Doubt| doubt.stage == Stage::Open && doubt.root == self.replica.root(scope);
         self.void.contains(scope) || self.doubts.get(scope).is_some_and(open)
     }
 
-    /// Before a pull: while this node's disk is known or thought to be older than what it said, what one peer holds is kept
-    /// apart.
+    /// Sets up a shadow replica before a pull if the scope needs resynchronising, and drops it otherwise.
     pub(super) fn prepare_shadow(&mut self, scope: &Scope, peer: NodeId) {
         let alive = |shadow: &Shadow| self.peers.contains_key(&shadow.peer);
         let doubted = self.is_doubtful(scope) && self.may_go_by(scope, peer);
@@ -275,13 +280,13 @@ impl Sync {
         }
     }
 
-    /// What a pull of a scope from a peer is built of: what this node holds, or only what it heard of that peer.
+    /// The replica that a pull from this peer describes: its shadow if there is one, otherwise the local replica.
     pub(super) fn held_for(&self, scope: &Scope, peer: NodeId) -> &Replica {
         let shadow = self.shadows.get(scope).filter(|shadow| shadow.peer == peer);
         shadow.map_or(&self.replica, |shadow| &shadow.replica)
     }
 
-    /// Keeps apart what the peer sent. Says whether that was more than was known of it.
+    /// Merges the peer's versions into its shadow replica. Returns whether that changed the shadow.
     pub(super) fn shade(&mut self, scope: &Scope, peer: NodeId, versions: &[Raw]) -> bool {
         let Some(shadow) = self.shadows.get_mut(scope).filter(|shadow| shadow.peer == peer) else {
             return false;
@@ -291,7 +296,7 @@ impl Sync {
                 .replica
                 .merge(&Batch::Intents(batch))
                 .is_ok_and(|merged| merged.change.is_some()),
-            // Nothing can be concluded from a part.
+            // An incomplete shadow is useless for the comparison.
             Err(_) => {
                 self.shadows.remove(scope);
                 false
@@ -299,7 +304,7 @@ impl Sync {
         }
     }
 
-    /// All that a peer holds of a scope was taken in.
+    /// Handles a completed pull of a scope, and finishes a resynchronisation with this peer.
     pub(super) fn compared(&mut self, scope: &Scope, peer: NodeId, now: Duration) {
         let seen = gc::seen(&self.replica, scope, peer);
         if let Some(shadow) = self.shadows.remove(scope) {
@@ -320,7 +325,7 @@ impl Sync {
         }
     }
 
-    /// A peer holds the same.
+    /// Handles a peer whose root hash matches in this scope, or in all scopes if `None`.
     pub(super) fn equal(&mut self, peer: NodeId, scope: Option<&Scope>) {
         self.believe(peer, scope);
         let void: Vec<Scope> = self
@@ -336,13 +341,13 @@ impl Sync {
         }
     }
 
-    /// Whether a peer had the time to notice that its own disk is old.
+    /// Whether a peer has been connected long enough to detect that its own disk is old.
     fn is_settled_peer(&self, peer: NodeId, now: Duration) -> bool {
         self.peers.get(&peer).is_some_and(|peer| now >= peer.up + NOTICED)
     }
 
-    /// Whether the objects of a scope can be put right by what this peer holds. If nobody knows better than this node, then
-    /// by whoever is there, once all are.
+    /// Whether a scope may be resynchronised from this peer. If no member is authoritative, any peer qualifies once all
+    /// members are connected, or if none has published a confirmation.
     fn may_go_by(&self, scope: &Scope, peer: NodeId) -> bool {
         let members = gc::members(&self.replica);
         let authorities = gc::authorities(&self.replica, scope, self.me, &members);
@@ -351,13 +356,14 @@ impl Sync {
         authorities.contains(&peer) || nobody && (self.observer(scope, &members).gathered || !members.iter().any(said))
     }
 
-    /// Objects of an old disk may be deleted ones: they are not handed out, if somebody knows better.
+    /// Whether this node serves the scope's objects. A restored disk may hold deleted objects, so it serves them only
+    /// if no other member is authoritative.
     pub(super) fn hands_out(&self, scope: &Scope) -> bool {
         let members = gc::members(&self.replica);
         !self.void.contains(scope) || gc::authorities(&self.replica, scope, self.me, &members).is_empty()
     }
 
-    /// Drops what the peer vouches for and does not hold. Says whether there was such.
+    /// Drops the versions that the peer has confirmed but does not store. Returns whether there were any.
     fn give_up(&mut self, scope: &Scope, theirs: &Replica, seen: Option<&Seen>) -> bool {
         let vouched = seen.map(Seen::seen).unwrap_or_default();
         let there = |version: &Signed<Intent>| {
@@ -374,7 +380,7 @@ impl Sync {
         true
     }
 
-    /// Vouches for nothing, in the epoch that holds: what it holds is compared with each writer's word again.
+    /// Publishes an empty confirmation in the current epoch, so that every writer's statement is verified again.
     fn confirm_anew(&mut self, scope: &Scope) {
         let seen = Seen {
             epoch: self.replica.head(scope, self.me).map_or(1, |head| head.epoch),
@@ -393,7 +399,7 @@ mod tests {
     use crate::replica::writer;
     use crate::sim::fixture::{Host, Trusting, domain, write};
 
-    /// A node that holds something of domain red, and others that hold something else.
+    /// A node with one fact in domain red, three peer IDs, and a root hash that differs from the node's.
     fn alone() -> (Sync, [NodeId; 3], Digest) {
         let (host, mut replica) = (Host::new(1), Replica::default());
         let said = vec![write("web", Some("x"))];
@@ -409,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_that_lasts_is_told_until_it_closes() {
+    fn persistent_difference_is_reported_until_resolved() {
         let (mut sync, [one, ..], theirs) = alone();
         let red = domain("red");
         for (at, told) in [
@@ -419,15 +425,15 @@ mod tests {
         ] {
             sync.doubt(&red, one, theirs, at);
             assert_eq!(differing(&sync), told);
-            assert_eq!(sync.is_doubtful(&red), !told.is_empty(), "nobody holds the same");
+            assert_eq!(sync.is_doubtful(&red), !told.is_empty(), "no peer has the same state");
         }
         sync.equal(one, Some(&red));
         assert_eq!((differing(&sync), sync.is_doubtful(&red)), (vec![], false));
     }
 
-    /// Else one member could have all others drop what it does not hold.
+    /// Otherwise a single member could make all others drop the versions that it lacks.
     #[test]
-    fn who_agrees_with_anybody_does_not_doubt_its_own_disk() {
+    fn node_matching_any_peer_does_not_resynchronise() {
         let (mut sync, [one, two, same], theirs) = alone();
         let red = domain("red");
         for round in 0..10 {
@@ -445,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_still_taking_in_what_it_lacks_is_no_difference() {
+    fn peer_that_is_catching_up_is_not_reported() {
         let (mut sync, [joiner, ..], _) = alone();
         for second in 0..60 {
             let theirs = Digest::of(&[&[second]]);
@@ -455,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn scopes_of_which_nothing_is_held_take_no_memory() {
+    fn differences_in_empty_scopes_are_not_tracked() {
         let (mut sync, [liar, ..], theirs) = alone();
         for number in 0..10 {
             sync.doubt(&domain(&format!("d{number}")), liar, theirs, Duration::ZERO);

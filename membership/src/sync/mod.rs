@@ -1,5 +1,5 @@
-//! Replication between peers as a state machine: `handle(event, now, rng)` answers with effects that the shell obeys
-//! in order. It owns the replica. What it guarantees and how is told in `ALGORITHM.md`.
+//! The sans-I/O replication state machine, which owns the replica. `handle(event, now, rng)` returns effects that the
+//! I/O layer executes in order. `ALGORITHM.md` describes the protocol and its guarantees.
 
 mod answer;
 mod bootstrap;
@@ -39,104 +39,105 @@ pub use quota::{PULLED_BYTES_PER_SECOND, PULLS_PER_SECOND, PUSHED_BYTES_PER_SECO
 pub use crate::replica::{FACT_BYTES_MAX, FACTS_MAX, SIBLINGS_MAX, VERSION_BYTES_MAX, VERSIONS_MAX};
 pub use crate::wire::FRAME_MAX;
 
-/// Most bytes of records in one answer, unless what belongs together is larger alone.
+/// Maximum record bytes per pull response. A single fact set or object that is larger is sent alone.
 const ANSWER_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// How often at least the shell sends [`Event::Tick`].
+/// Maximum interval at which the I/O layer sends [`Event::Tick`].
 pub const TICK: Duration = Duration::from_millis(250);
 
-/// What happens to replication.
+/// An input to the replication state machine.
 #[derive(Debug, Clone)]
 pub enum Event {
-    /// There is a connection to this peer from here on.
+    /// A peer connected.
     PeerUp(NodeId),
-    /// There is none any more.
+    /// A peer disconnected.
     PeerDown(NodeId),
-    /// A frame came from this peer.
+    /// A frame arrived from a peer.
     Frame(NodeId, Bytes),
-    /// An own batch, which is on disk.
+    /// A local batch was synced to disk.
     LocalBatch(Batch),
-    /// Time passed.
+    /// The periodic timer fired.
     Tick,
 }
 
-/// What the shell is to do, in this order.
+/// An action for the I/O layer. Effects must be executed in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Send a frame (at most [`FRAME_MAX`] bytes) to a peer. Dropping it is allowed, if the connection is slow or gone;
-    /// but the frames of one event for one peer, up to 4 MiB, should find room, or a large answer never arrives whole.
+    /// Send a frame of at most [`FRAME_MAX`] bytes to a peer. It may be dropped if the connection is slow or closed.
+    /// The queue should have room for one event's frames to one peer, up to 4 MiB, or large responses never arrive
+    /// complete.
     Send {
-        /// To whom.
+        /// The destination.
         to: NodeId,
-        /// What.
+        /// The encoded message.
         frame: Bytes,
     },
-    /// Others' records were merged and can be read already; commit them in this order, with `Durable::Later`, and own
-    /// batches behind those that were merged before them.
+    /// Commit remote records that are already merged and visible, in this order and with `Durable::Later`. A local
+    /// batch must be committed after the changes merged before it.
     Persist(Change),
-    /// Readers of this scope should look again.
+    /// Notify the readers of this scope.
     ScopeChanged(Scope),
-    /// Peers hold, or held, facts of this node that its own store does not: make `author::reclaim` of them, commit it, and hand
-    /// it back as [`Event::LocalBatch`].
+    /// Republish facts of this node that peers have but its own store lacks: pass them to `writer::reclaim`, commit the
+    /// result, and feed it back as [`Event::LocalBatch`].
     Reclaim(FactBatch),
-    /// Say this of a scope as this node's fact under `collect::key()`, behind what was merged before: it tells others what
-    /// this node has seen, so that tombstones can be collected.
+    /// Publish this confirmation as a fact under `replica::gc::key()`, committed after the changes merged before it.
+    /// Peers need it to collect tombstones.
     Confirm(Scope, Body),
-    /// An operator should know.
+    /// Raise an alarm.
     Alarm(Trouble),
-    /// This version came, and is void: its writer was removed before it told anybody.
+    /// Record a received version that is invalid because it is beyond its removed writer's cutoff.
     Void(Signed<Intent>),
     /// Add to a named counter.
     Count(&'static str, u64),
 }
 
-/// What replication finds wrong with others.
+/// A problem detected by replication.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Trouble {
-    /// Two different things are signed under one number: its disk was copied or restored.
+    /// A node signed different records with the same sequence number, so its disk was copied or restored.
     #[error("node {origin} published conflicting records in scope {scope}: its store was copied or restored")]
     Forked {
-        /// Whose facts.
+        /// The node that published the facts.
         origin: NodeId,
-        /// Where.
+        /// The affected scope.
         scope: Scope,
     },
-    /// A node writes more, or faster, than any node may.
+    /// A node exceeds a storage or rate limit.
     #[error("node {origin} is over its quota: {why}; its excess writes are rejected; check that node, or remove it")]
     OverQuota {
-        /// Who signed it.
+        /// The node that signed the records.
         origin: NodeId,
-        /// Which limit.
+        /// The limit that it exceeds.
         why: &'static str,
     },
-    /// A peer does not take in what this node writes.
+    /// A peer rejects this node's writes.
     #[error("node {by} rejects this node's writes: {why}")]
     NotTaken {
-        /// Who says so.
+        /// The rejecting peer.
         by: NodeId,
-        /// In its words, short and plain.
+        /// The peer's reason, truncated and sanitized.
         why: String,
     },
-    /// A peer hands on less than an origin signed.
+    /// A peer relays fewer facts than their origin signed.
     #[error(
         "node {from} withholds records of node {origin} in scope {scope}: the local copy is stale until another peer \
          relays them; check {from}, or remove it"
     )]
     Withheld {
-        /// Who answered.
+        /// The peer that sent the incomplete response.
         from: NodeId,
-        /// Whose facts.
+        /// The node that published the facts.
         origin: NodeId,
-        /// Where.
+        /// The affected scope.
         scope: Scope,
     },
-    /// A peer asks more than any node has to.
+    /// A peer exceeds the rate limit for pull responses.
     #[error("node {from} sends excessive sync requests and is rate-limited; check that node, or remove it")]
     AsksTooMuch {
-        /// Who.
+        /// The requesting peer.
         from: NodeId,
     },
-    /// A peer sends frames that are wrong.
+    /// A peer sent an invalid frame.
     #[error("node {from} sent a frame that was refused: {reason}")]
     BadFrame {
         /// The sender; not necessarily the author.
@@ -147,7 +148,7 @@ pub enum Trouble {
 }
 
 impl Trouble {
-    /// A stable name of the kind of trouble.
+    /// The stable alarm name.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -161,39 +162,40 @@ impl Trouble {
     }
 }
 
-/// The replication of one node.
+/// The replication state machine of one node.
 pub struct Sync {
     me: NodeId,
     replica: Replica,
     certify: Box<dyn Certify + Send + std::marker::Sync>,
     peers: BTreeMap<NodeId, Peer>,
     speech: Speech,
-    /// Origins whose facts do not lead from what is held to their head: the next pull asks for all of them.
+    /// Origins whose facts had a gap. The next pull requests their full fact sets.
     whole: BTreeSet<(Scope, NodeId)>,
-    /// Once all that a peer had to say was taken in.
+    /// Whether a complete comparison with a peer has finished since startup.
     met: bool,
     next_repair: Duration,
     next_look: Duration,
-    /// There are other members.
+    /// Whether other members are known to exist.
     accompanied: bool,
-    /// Scopes in which there may be something to confirm.
+    /// Scopes that may need a new confirmation.
     unconfirmed: BTreeSet<Scope>,
-    /// Scopes in which this node's disk is older than what it said of them.
+    /// Scopes in which this node's confirmation is invalid because its disk was restored.
     void: BTreeSet<Scope>,
-    /// In which epoch peers held facts of this node that it did not know of itself.
+    /// Per scope, the epoch of the last facts of this node that peers had but it lacked.
     reclaimed: BTreeMap<Scope, u64>,
     shadows: BTreeMap<Scope, Shadow>,
     doubts: BTreeMap<Scope, Doubt>,
-    /// Scopes that several peers send at once.
+    /// Scopes being pulled from several peers in parallel.
     fills: BTreeMap<Scope, Fill>,
     credits: Credits,
     answers: Answers,
-    /// Scopes, and origins of facts, of which something was refused of late: until when they are not pulled.
+    /// Until when pulls are paused after exceeding the rate limit: per scope for objects (`sated`), per origin for
+    /// facts (`muted`).
     sated: BTreeMap<Scope, Duration>,
     muted: BTreeMap<NodeId, Duration>,
     lost: Lost,
     next_id: u64,
-    /// Void versions that came already.
+    /// Invalidated versions that were already received.
     void_heard: BTreeSet<Digest>,
     changed: BTreeSet<Scope>,
     effects: Vec<Effect>,
@@ -209,8 +211,7 @@ impl fmt::Debug for Sync {
 }
 
 impl Sync {
-    /// Starts with what was loaded. The keyring is filled from the node records in it, and with `own`, this node's
-    /// public key.
+    /// Starts from a loaded replica. Fills the keyring from its node records and with `own`, this node's public key.
     #[must_use]
     pub fn new(own: &[u8; 32], mut replica: Replica, certify: Box<dyn Certify + Send + std::marker::Sync>) -> Self {
         replica.learn(own);
@@ -249,32 +250,32 @@ impl Sync {
             effects: Vec::new(),
         };
         sync.restore_floors();
-        // A crash may have brought back what had been let go of.
+        // A crash may have restored records that were evicted for exceeding a quota.
         let writers = sync.replica.writers();
         sync.trim(writers, Duration::ZERO);
         sync
     }
 
-    /// What this node holds.
+    /// This node's replica.
     #[must_use]
     pub fn replica(&self) -> &Replica {
         &self.replica
     }
 
-    /// Allows each node this much from here on.
+    /// Overrides the per-node storage limits.
     #[cfg(test)]
     pub(crate) fn allow(&mut self, limits: crate::replica::Limits) {
         self.replica = std::mem::take(&mut self.replica).allowing(limits);
     }
 
-    /// Whether this node has once compared what it holds with a peer, and taken in what it lacked.
+    /// Whether this node has compared state with a peer since startup, and pulled what it lacked.
     #[must_use]
     pub fn has_met(&self) -> bool {
         self.met
     }
 
-    /// Forgets a node that was removed from the cluster; see [`Replica::remove`]. What it tells is to be on disk before the next
-    /// event. `now` is as for [`Self::handle`].
+    /// Applies a node's removal; see [`Replica::remove`]. The result must be persisted before the next event. `now` is
+    /// as for [`Self::handle`].
     pub fn remove(&mut self, removal: &Removal, past: &[Replaced], now: Duration) -> Removed {
         self.whole.retain(|(_, origin)| *origin != removal.node);
         self.lost.forget(removal.node);
@@ -285,7 +286,7 @@ impl Sync {
         removed
     }
 
-    /// Takes one event. `now` is the time since any fixed moment; it must not go back.
+    /// Handles one event. `now` is monotonic time since an arbitrary start.
     pub fn handle(&mut self, event: Event, now: Duration, rng: &mut dyn RngCore) -> Vec<Effect> {
         match event {
             Event::PeerUp(peer) => self.peer_up(peer, now),
@@ -323,7 +324,7 @@ impl Sync {
         self.effects.push(Effect::Alarm(Trouble::BadFrame { from, reason }));
     }
 
-    /// Sends a message. Says how large it is, if it can be sent.
+    /// Sends a message. Returns its encoded size, or `None` if it cannot be encoded.
     fn send(&mut self, to: NodeId, message: &Message) -> Option<usize> {
         let Ok(frame) = wire::encode_as(message, self.speech.with(to)) else {
             self.effects.push(Effect::Count("frames_not_sent", 1));

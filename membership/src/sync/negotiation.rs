@@ -10,19 +10,19 @@ use crate::id::NodeId;
 use crate::wire::versions::FIRST;
 use crate::wire::{self, Message, SINCE_NOT_TAKEN, Versions};
 
-/// How long a node that was told why its records are not taken is not told again.
+/// Minimum interval between rejection notices to one node.
 const TOLD: Duration = Duration::from_secs(60);
 
-/// Who speaks what.
+/// The wire versions of this node, the cluster and each peer.
 #[derive(Debug)]
 pub(super) struct Speech {
-    /// This node.
+    /// The versions that this node supports.
     pub(super) own: Versions,
-    /// What the cluster agreed on.
+    /// The cluster version.
     agreed: u16,
-    /// What was found out when the peer connected.
+    /// The version negotiated with each connected peer.
     peers: BTreeMap<NodeId, u16>,
-    /// Connected peers that were told why their records are not taken, and when.
+    /// When each connected peer was last notified that its records are rejected.
     told: BTreeMap<NodeId, Duration>,
 }
 
@@ -38,12 +38,12 @@ impl Default for Speech {
 }
 
 impl Speech {
-    /// The version for a peer; the first one where nothing was found out.
+    /// The version negotiated with a peer; the first version if there is none.
     pub(super) fn with(&self, peer: NodeId) -> u16 {
         self.peers.get(&peer).copied().unwrap_or(FIRST)
     }
 
-    /// The version that most peers are likely to be spoken to in.
+    /// The highest negotiated version, which most peers are likely to use.
     pub(super) fn usual(&self) -> u16 {
         self.peers.values().copied().max().unwrap_or(FIRST)
     }
@@ -55,24 +55,24 @@ impl Speech {
 }
 
 impl Sync {
-    /// Has it speak these versions; all that the software speaks unless told otherwise.
+    /// Sets the supported wire versions. The default is all versions that the software implements.
     #[must_use]
     pub fn speaking(mut self, versions: Versions) -> Self {
         self.speech.own = versions;
         self
     }
 
-    /// Takes the version that this node and a peer speak with each other, before `PeerUp`.
+    /// Sets the version negotiated with a peer. Call it before `PeerUp`.
     pub fn speaks(&mut self, peer: NodeId, version: u16) {
         self.speech.peers.insert(peer, version);
     }
 
-    /// Takes the version that the cluster agreed on: what only that one has is said from here on.
+    /// Sets the cluster version, which enables the messages introduced up to that version.
     pub fn agree(&mut self, version: u16) {
         self.speech.agreed = version;
     }
 
-    /// The same frame for these peers, each in its version.
+    /// Sends one frame to several peers, labelled with each peer's version.
     pub(super) fn send_all(&mut self, frame: &Bytes, peers: Vec<NodeId>) {
         let mut made: BTreeMap<u16, Bytes> = BTreeMap::new();
         for to in peers {
@@ -85,7 +85,8 @@ impl Sync {
         }
     }
 
-    /// Tells a node that its records are not taken in, if it is connected and the cluster speaks a version that has this.
+    /// Notifies a node that its records are rejected, if it is connected and both it and the cluster version support
+    /// the message.
     pub(super) fn tell_not_taken(&mut self, origin: NodeId, why: &'static str, now: Duration) {
         let speech = &mut self.speech;
         let version = speech.agreed.min(speech.with(origin));
@@ -98,7 +99,7 @@ impl Sync {
         self.send(origin, &Message::NotTaken { why });
     }
 
-    /// A peer does not take what this node writes.
+    /// Handles a peer's notice that it rejects this node's writes.
     pub(super) fn hear_not_taken(&mut self, by: NodeId, why: &str) {
         self.effects.push(Effect::Count("records_not_taken", 1));
         let why = wire::plain(why);

@@ -16,9 +16,9 @@ use crate::record::batch::{Batch, RawFacts};
 use crate::record::signed::Signed;
 use crate::wire::{self, Message, RawBatch};
 
-/// Up to this many peers, the writer tells all of them.
+/// With up to this many peers, the writer pushes to all of them.
 const ALL: usize = 32;
-/// Above, each node tells this many of what it sees for the first time: the next one in a ring of all, and random ones.
+/// With more peers, each node forwards new records to this many: its ring successor and random ones.
 const FEW: usize = 6;
 
 impl Sync {
@@ -43,7 +43,7 @@ impl Sync {
         };
         match wire::encode_as(&Message::Push(raw), self.speech.usual()) {
             Ok(frame) => self.spread(&frame, None, rng),
-            // Too large to be pushed: whoever sees the root will pull it.
+            // Too large for one frame: announce the root hashes, so that peers pull it.
             Err(_) => self.spread_roots(rng),
         }
     }
@@ -72,7 +72,7 @@ impl Sync {
         chosen
     }
 
-    /// The peer behind this node when all stand in a ring by their ids.
+    /// This node's successor in the ring of peers ordered by ID.
     fn next_in_ring(&self) -> Option<NodeId> {
         let behind = self.peers.range((Bound::Excluded(self.me), Bound::Unbounded)).next();
         behind.or_else(|| self.peers.first_key_value()).map(|(&peer, _)| peer)

@@ -1,8 +1,9 @@
-//! What one node may write, so that no member can fill the memory and disks of the others, or keep them busy. Everything is
-//! charged to who signed it, never to who relayed it, and only if it changes something. What comes too fast is not merged and
-//! not passed on; it is asked for again later, so it is delayed, not lost. How much a node may have in all, and how many
-//! versions of one object side by side, is the join's affair, so that all nodes keep the same (`replica/limits.rs`,
-//! `replica/siblings.rs`): here it is counted and named.
+//! Per-node rate limits, so that no member can exhaust the memory, disk or CPU of the others.
+//!
+//! Records are charged to their signer, never to a relay, and only if they change the replica. Excess records are
+//! neither merged nor forwarded; they are pulled later, so they are delayed but not lost. The storage and sibling
+//! limits are part of the merge, so that all nodes keep the same records (`replica/limits.rs`, `replica/siblings.rs`).
+//! This module counts and reports their violations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,36 +20,38 @@ use crate::wire::{Have, Message};
 pub const PUSHES_PER_SECOND: u32 = 10_000;
 /// Bytes per second that one origin may push.
 pub const PUSHED_BYTES_PER_SECOND: u32 = 8 * 1024 * 1024;
-/// Seconds of pushes that may come at once.
+/// Burst size for pushes, in seconds at the full rate.
 const PUSH_BURST: u32 = 10;
-/// Records of one origin per second that are pulled.
+/// Records per second that are accepted from one origin by pull.
 pub const PULLS_PER_SECOND: u32 = 20_000;
-/// Bytes of one origin per second that are pulled.
+/// Bytes per second that are accepted from one origin by pull.
 pub const PULLED_BYTES_PER_SECOND: u32 = 16 * 1024 * 1024;
-/// Seconds of pulls that may come at once: all that one writer may have, for a peer that starts with nothing.
+/// Burst size for pulls, in seconds at the full rate. It covers a writer's whole storage quota, which an empty node
+/// must fetch.
 const PULL_BURST: u32 = 60;
 
-/// Bytes of answers that one peer may get at once: so much, or twice all that there is. A node that starts with nothing lacks less.
+/// Burst size for responses to one peer, in bytes; twice the replica's size if that is larger. This is enough for an
+/// empty node.
 const ANSWER_BURST: u32 = 128 * 1024 * 1024;
-/// Bytes per second that it may get again. To find out what a peer lacks costs far more than to ask.
+/// Sustained response bytes per second for one peer. A response costs far more than a request.
 const ANSWERS_PER_SECOND: u32 = 1024 * 1024;
 
-/// Why some of what a node wrote is not kept.
+/// Alarm text for an exceeded storage limit on facts.
 const TOO_MANY_FACTS: &str = "it has too many facts; those in the last scopes are dropped";
-/// The same of objects.
+/// Alarm text for an exceeded storage limit on objects.
 const TOO_MANY_OBJECTS: &str = "it has written too many objects; the oldest are dropped";
 
-/// After something pulled was refused: how long its scope is not pulled, and its origin's facts are not asked for.
+/// After pulled records exceed the rate limit, how long their scope (for objects) or origin (for facts) is not pulled.
 const SATED: Duration = Duration::from_secs(10);
 
-/// How records came.
+/// How records were delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Way {
     Pushed,
     Pulled,
 }
 
-/// What one origin may still send: full at first, refilled with time.
+/// A token bucket for one origin, initially full.
 #[derive(Debug, Clone, Copy)]
 struct Bucket {
     records: f64,
@@ -66,7 +69,7 @@ impl Bucket {
         }
     }
 
-    /// Pays, if there is enough.
+    /// Refills the bucket, then takes the tokens if there are enough.
     fn pay(&mut self, way: Way, records: usize, size: usize, now: Duration) -> bool {
         let (rate, bytes, burst) = way.rates();
         let since = now.saturating_sub(self.at).as_secs_f64();
@@ -83,13 +86,13 @@ impl Bucket {
     }
 }
 
-/// Counts stay far below what a `u32` holds: a frame has at most a million bytes, an answer a few.
+/// Counts fit easily in a `u32`: a frame has at most about a megabyte, and a response a few.
 fn as_f64(count: usize) -> f64 {
     u32::try_from(count).map_or(f64::INFINITY, f64::from)
 }
 
 impl Way {
-    /// Records and bytes per second, and how many seconds of them at once.
+    /// Records per second, bytes per second, and the burst size in seconds.
     fn rates(self) -> (f64, f64, f64) {
         let (records, bytes, burst) = match self {
             Self::Pushed => (PUSHES_PER_SECOND, PUSHED_BYTES_PER_SECOND, PUSH_BURST),
@@ -99,12 +102,12 @@ impl Way {
     }
 }
 
-/// Bytes of answers that each peer got and did not work off, and as of when.
+/// A leaky bucket of response bytes per peer: its level and the time of its last update.
 #[derive(Debug, Default)]
 pub(super) struct Answers(BTreeMap<NodeId, (f64, Duration)>);
 
 impl Answers {
-    /// What is left of them now.
+    /// Drains a peer's bucket up to `now` and returns its level.
     fn due(&mut self, peer: NodeId, now: Duration) -> f64 {
         let (due, at) = self.0.entry(peer).or_insert((0.0, now));
         *due -= f64::from(ANSWERS_PER_SECOND) * now.saturating_sub(*at).as_secs_f64();
@@ -117,7 +120,7 @@ impl Answers {
     }
 }
 
-/// The credit of all origins.
+/// The token buckets of all origins, separately for pushes and pulls.
 #[derive(Debug, Default)]
 pub(super) struct Credits(BTreeMap<(NodeId, bool), Bucket>);
 
@@ -143,7 +146,7 @@ fn size(change: &Change) -> (usize, usize) {
 }
 
 impl Sync {
-    /// Whether an origin may add this at this pace. If not it is counted, and an operator is told.
+    /// Charges a change to its origin's rate limit. Raises an alarm and returns false if it is exceeded.
     pub(super) fn is_within_quota(&mut self, origin: NodeId, change: &Change, way: Way, now: Duration) -> bool {
         let (records, bytes) = size(change);
         let paid = self.credits.pay(origin, way, records, bytes, now);
@@ -156,7 +159,7 @@ impl Sync {
         paid
     }
 
-    /// Whether a peer that asks is answered. Who asks for the same again and again is not, and an operator is told.
+    /// Whether a peer is within its response rate limit. Raises an alarm if not.
     pub(super) fn may_ask(&mut self, peer: NodeId, now: Duration) -> bool {
         let due = self.answers.due(peer, now);
         let may = due < f64::from(ANSWER_BURST) || due < 2.0 * as_f64(self.replica.bytes());
@@ -167,14 +170,15 @@ impl Sync {
         may
     }
 
-    /// Sends a part of an answer, which the peer pays for.
+    /// Sends a response message and charges it to the peer.
     pub(super) fn reply(&mut self, to: NodeId, message: &Message) {
         if let Some(bytes) = self.send(to, message) {
             self.answers.add(to, bytes);
         }
     }
 
-    /// Whether the facts of a node in this scope are left out, since it has as many as it may in the scopes before.
+    /// Whether an origin's facts in this scope are excluded because earlier scopes fill its quota. Raises an alarm if
+    /// so.
     pub(super) fn leaves_out(&mut self, origin: NodeId, scope: &Scope, now: Duration) -> bool {
         let is_out = origin != self.me && self.replica.has_no_room_for_facts(origin, scope);
         if is_out {
@@ -183,7 +187,7 @@ impl Sync {
         is_out
     }
 
-    /// Whether a version is left out, since its writer has as many later ones as it may.
+    /// Whether a version is excluded because newer ones fill its writer's quota. Raises an alarm if so.
     pub(super) fn crowds_out(&mut self, version: &Signed<Intent>, now: Duration) -> bool {
         let writer = version.value().dot.writer;
         let is_out = writer != self.me && self.replica.is_crowded_out(version);
@@ -193,7 +197,7 @@ impl Sync {
         is_out
     }
 
-    /// Lets go of what others wrote beyond what they may, and names them. This node's own is what it may write.
+    /// Evicts and reports the records of these nodes that exceed their quota. This node's own are limited when written.
     pub(super) fn trim(&mut self, nodes: impl IntoIterator<Item = NodeId>, now: Duration) {
         for node in nodes.into_iter().filter(|node| *node != self.me).collect::<Vec<_>>() {
             for change in self.replica.trim(node) {
@@ -208,7 +212,8 @@ impl Sync {
         }
     }
 
-    /// Some versions of these writers are not kept, the same ones on every node: nothing has to be asked for later.
+    /// Reports writers that exceed the sibling limit. All nodes drop the same versions, so nothing needs to be pulled
+    /// later.
     pub(super) fn name_crowded(&mut self, writers: BTreeSet<NodeId>, now: Duration) {
         for writer in writers {
             let why = "it has written too many concurrent versions of one object";
@@ -229,12 +234,12 @@ impl Sync {
         }
     }
 
-    /// Whether a scope may be pulled again.
+    /// Whether a scope may be pulled, that is, it is not paused by the rate limit.
     pub(super) fn is_hungry(&self, scope: &Scope, now: Duration) -> bool {
         self.sated.get(scope).is_none_or(|until| *until <= now)
     }
 
-    /// What a pull of a scope claims to hold of origins whose facts are not wanted: more than there can be.
+    /// Maximal heads for origins that are paused or over quota, so that a pull does not return their facts.
     pub(super) fn unwanted(&mut self, scope: &Scope, now: Duration) -> Vec<Have> {
         self.muted.retain(|_, until| *until > now);
         let mut origins: BTreeSet<NodeId> = self.replica.without_room_in(scope).collect();

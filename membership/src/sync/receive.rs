@@ -1,5 +1,5 @@
-//! Taking others' records in: check, merge, and say what follows. A record that is wrong spoils the batch it came in
-//! and nothing else.
+//! Verifies and merges remote records, and emits the resulting effects. An invalid record causes only its own batch to
+//! be rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,42 +17,42 @@ use crate::replica::writer::SET_BYTES_MAX;
 use crate::replica::{Change, Gap, IntentChange, SIBLINGS_MAX};
 use crate::wire::Item;
 
-/// Most scopes that others' records may make.
+/// Maximum number of scopes that remote records may create.
 const SCOPES_MAX: usize = 10_000;
 
-/// Most origins, of whom nothing is held, that are remembered since all their facts are to be asked for.
+/// Limit on pending full-set requests, beyond which only origins with stored facts are added.
 const WHOLE_MAX: usize = 1_000;
-/// Void versions that are remembered, so that each is checked and handed over once.
+/// Number of invalidated versions remembered, so that each is verified and reported only once.
 const VOID_HEARD_MAX: usize = 4_096;
 
-/// What became of received records.
+/// The outcome of receiving a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Taken {
-    /// Something was merged.
+    /// Records were merged.
     Changed,
-    /// Nothing of it was of use.
+    /// The batch contained nothing new.
     Known,
-    /// Something before these is missing.
+    /// Earlier records are missing.
     Gap,
-    /// It cannot be judged before the system scope is.
+    /// The signer's key is unknown, so the system scope must be pulled first.
     Unknown,
-    /// It is wrong.
+    /// The batch is invalid.
     Bad,
-    /// Its origin writes too much or too fast.
+    /// The origin exceeds its storage or rate limit.
     Over,
 }
 
-/// What became of an answer.
+/// The outcome of merging a pull response.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Answered {
-    /// Something was merged.
+    /// Records were merged.
     pub(super) changed: bool,
-    /// The same pull, asked again, brings more.
+    /// Repeating the pull will return more records.
     pub(super) again: bool,
 }
 
 impl Sync {
-    /// Takes what a peer answered to a pull that asked for all facts of the `whole` ones.
+    /// Merges a pull response. `whole` lists the origins whose full fact sets were requested.
     pub(super) fn take_answer(
         &mut self,
         from: NodeId,
@@ -98,14 +98,14 @@ impl Sync {
         answered
     }
 
-    /// Has the next pull ask for all facts of an origin. Says whether that is new.
+    /// Makes the next pull request an origin's full fact set. Returns whether the request is new.
     fn ask_for_whole(&mut self, scope: &Scope, origin: NodeId) -> bool {
-        // Anybody can name scopes that there are not.
+        // Bounded, because a peer can name scopes that do not exist.
         let has_room = self.whole.len() < WHOLE_MAX || self.replica.origin(scope, origin).is_some();
         has_room && self.whole.insert((scope.clone(), origin))
     }
 
-    /// Who is asked for all facts of an origin answers with all of them, or tells nothing of it.
+    /// Reports a peer that answered a full-set request with an incomplete set. An honest peer sends all or nothing.
     fn name_withholder(&mut self, from: NodeId, origin: NodeId, scope: &Scope) {
         self.effects.push(Effect::Count("facts_withheld", 1));
         self.effects.push(Effect::Alarm(Trouble::Withheld {
@@ -145,8 +145,8 @@ impl Sync {
         taken
     }
 
-    /// Whether a head says nothing that this node does not know, so that its signature need not be checked. A twin of
-    /// the one that is held is of interest: its origin contradicts itself.
+    /// Whether a head is the stored one or older, so that its signature need not be checked. A different head with the
+    /// same number does not count as old, because it reveals a fork.
     fn is_old(&self, head: &Signed<Head>) -> bool {
         let Head {
             scope,
@@ -161,15 +161,15 @@ impl Sync {
         })
     }
 
-    /// Whether these are facts of this node, and it lacks some of them. Nobody checked yet that it said them.
+    /// Whether the batch, which is not verified yet, contains facts of this node that it lacks.
     fn lacks_own(&self, scope: &Scope, raw: &RawFacts) -> bool {
         let held = self.replica.origin(scope, self.me);
         let said = batch::read_all::<Fact>(raw.facts.clone()).unwrap_or_default();
         held.is_some_and(|held| !facts::missing(said.iter(), held).is_empty())
     }
 
-    /// Facts of this node that came from a peer are never merged as they are: what is held as own must be on disk
-    /// first, and must be what this node goes on from.
+    /// Handles this node's own facts received from a peer. They are republished instead of merged, because own facts
+    /// must be on disk first and must be the state from which this node continues.
     fn take_own(&mut self, batch: FactBatch) -> Taken {
         let scope = &batch.head().value().scope;
         let held = self.replica.origin(scope, self.me);
@@ -193,14 +193,15 @@ impl Sync {
                 let set = OriginFacts::change(held.cloned(), &change);
                 let (mine, theirs) = (held.map(|held| held.head.value().epoch), set.head.value().epoch);
                 let before = self.reclaimed.insert(scope.clone(), theirs);
-                // It said all again above that, and somebody went on from there.
+                // This node already republished in a higher epoch, and yet its facts advanced elsewhere: a clone is
+                // running.
                 if before.is_some_and(|before| before < theirs && mine > Some(before)) {
                     self.effects.push(Effect::Alarm(Trouble::Forked {
                         origin: self.me,
                         scope: scope.clone(),
                     }));
                 }
-                // Its parts were just checked against each other.
+                // Cannot fail: the head and the facts were just checked against each other.
                 if let Ok(all) = FactBatch::new(set.head.clone(), set.after(0)) {
                     self.effects.push(Effect::Reclaim(all));
                 }
@@ -255,7 +256,7 @@ impl Sync {
         }
     }
 
-    /// Sorts out what removed nodes wrote beyond their cut; it is handed to who keeps it, if they did write it.
+    /// Filters out versions beyond a removed writer's cutoff, and reports those with a valid signature.
     fn without_void(&mut self, versions: Vec<Signed<Intent>>) -> Vec<Signed<Intent>> {
         let (void, good): (Vec<_>, Vec<_>) = versions
             .into_iter()
@@ -276,7 +277,7 @@ impl Sync {
         good
     }
 
-    /// Those writers of a change that may not add theirs.
+    /// Charges a change to its writers, and returns those that exceed their rate limit.
     fn writers_over_quota(&mut self, change: &Change, way: (Way, Duration)) -> BTreeSet<NodeId> {
         let Change::Intents(change) = change else {
             return BTreeSet::new();
@@ -299,8 +300,8 @@ impl Sync {
         over.map(|(writer, _)| writer).collect()
     }
 
-    /// Whether exactly this is held, so that its signature need not be checked again; or is not, and will not be: what deleted it
-    /// was collected, or its writer has as many later ones as it may.
+    /// Whether a version can be skipped without checking its signature: it is already stored, its tombstone was
+    /// collected, or newer versions fill its writer's quota.
     fn is_settled(&mut self, scope: &Scope, version: &Signed<Intent>, now: Duration) -> bool {
         let siblings = self.replica.intent(scope, &version.value().key);
         if siblings.is_some_and(|siblings| siblings.versions().any(|held| held.digest() == version.digest())) {
@@ -337,7 +338,7 @@ impl Sync {
         self.admit(from, scope, change, way.1)
     }
 
-    /// Takes a change in that no quota forbids.
+    /// Applies a change that has passed the rate limit.
     fn admit(&mut self, from: NodeId, scope: &Scope, change: Change, now: Duration) -> Taken {
         if let Err(why) = self.check(scope, &change) {
             return self.refuse(from, &BatchError::Inconsistent(why));
@@ -355,8 +356,8 @@ impl Sync {
         Taken::Changed
     }
 
-    /// Refuses what an honest node never writes and what would do lasting harm: it could not be handed on, or would
-    /// keep those who come later from judging its origin's other records.
+    /// Rejects changes that no honest node writes and that would do lasting harm: too many scopes, a fact set too large
+    /// to relay, or the loss of the node record that later joiners need to verify the origin.
     fn check(&self, scope: &Scope, change: &Change) -> Result<(), &'static str> {
         if !self.replica.has_room_for(scope, SCOPES_MAX) {
             return Err("there are too many scopes");
@@ -398,8 +399,8 @@ impl Sync {
     }
 }
 
-/// Whether there are more versions of an object by one writer than an honest peer holds. To find those that count, each is
-/// compared with each.
+/// Whether one writer has more versions of an object than an honest peer stores. Merging them would take quadratic
+/// time.
 fn has_too_many(versions: &[Signed<Intent>]) -> bool {
     let mut counts: BTreeMap<(&Key, NodeId), usize> = BTreeMap::new();
     versions.iter().map(Signed::value).any(|version| {

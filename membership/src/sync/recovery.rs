@@ -1,6 +1,7 @@
 //! Returns to a node the facts that it lost when its disk was restored.
 //!
-//! It is kept for the node, which is told and says it again. Not on disk: it is lost with the last one that held it.
+//! When a fork makes this node discard another node's facts, it keeps them and sends them to their origin, which
+//! republishes them. They are kept only in memory, so they are lost if every peer that has them stops first.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +14,17 @@ use crate::replica::FactChange;
 use crate::replica::facts::{self, OriginFacts};
 use crate::wire::{Message, RawBatch};
 
-/// Most bytes that are kept of one node, and of all. Nobody can fill the place of the others.
+/// Maximum bytes kept per origin and in total, so that one origin cannot use up the space of the others.
 const OF_ONE: usize = 1024 * 1024;
 const OF_ALL: usize = 64 * 1024 * 1024;
-/// Facts in one message: 16 kB each at most, so that they fit a frame.
+/// Facts per message. At up to 16 kB each, they fit in a frame.
 const AT_ONCE: usize = 56;
 
-/// Facts that others have to hear of themselves, by whom they are and where.
+/// Discarded facts to return to their origin, by origin and scope.
 #[derive(Debug, Default)]
 pub(super) struct Lost(BTreeMap<(NodeId, Scope), Owed>);
 
-/// Facts that are not there any more, ascending, and the former head with its last fact.
+/// Discarded facts in sequence order, with the former head and its last fact.
 #[derive(Debug)]
 struct Owed {
     head: Signed<Head>,
@@ -36,7 +37,7 @@ impl Owed {
         self.facts.iter().map(|fact| fact.raw().len()).sum()
     }
 
-    /// As they travel: the last fact proves the head, so it stands behind each part.
+    /// Splits the facts into batches. Each ends with the head's last fact, which is needed to verify the head.
     fn to_raw(&self) -> impl Iterator<Item = RawFacts> {
         let parts = self.facts.chunks(AT_ONCE);
         parts.map(|part| {
@@ -50,7 +51,7 @@ impl Owed {
 }
 
 impl Lost {
-    /// Forgets a node that is out.
+    /// Drops the facts kept for a removed node.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.0.retain(|(of, _), _| *of != node);
     }
@@ -64,7 +65,7 @@ impl Lost {
 }
 
 impl Sync {
-    /// Before a change is made of what a node says of itself: keeps what would be lost by it.
+    /// Saves the facts that a change would discard. Call it before applying the change.
     pub(super) fn keep_lost(&mut self, change: &FactChange) {
         let Head { origin, scope, .. } = change.head.value();
         let place = (*origin, scope.clone());
@@ -94,7 +95,7 @@ impl Sync {
         }
     }
 
-    /// Tells a node what it said, if it is connected.
+    /// Sends a node its discarded facts, if it is connected.
     pub(super) fn tell_lost(&mut self, node: NodeId) {
         if !self.peers.contains_key(&node) {
             return;

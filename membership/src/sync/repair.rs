@@ -1,6 +1,8 @@
-//! Finding and closing differences with one peer: root of roots, roots, then scope by scope, `System` first, a pull and
-//! its answer. One pull per peer is under way at a time; a lost frame costs its deadline, never a wrong merge. What several
-//! peers could send is asked of one of them; a scope with much to send is shared out among all (see `fill`).
+//! Anti-entropy repair: compares the root of roots, then the per-scope root hashes, then pulls each differing scope,
+//! `System` first.
+//!
+//! Each peer has at most one pull outstanding. A lost frame causes a timeout, never an incorrect merge. A scope that
+//! several peers offer is pulled from one of them, or from all in parallel if it is large (see `bootstrap`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -15,25 +17,25 @@ use crate::record::Digest;
 use crate::replica::writer::SET_BYTES_MAX;
 use crate::wire::{Item, Message, Part, Pull};
 
-/// Between two repairs: at least this, and at most twice.
+/// Minimum interval between repairs. Jitter can double it.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long nothing of an answer may come.
+/// Timeout for the next part of a response.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How long an answer may take in all.
+/// Timeout for a whole response.
 const ANSWER_TIME: Duration = Duration::from_secs(60);
-/// How long one peer is given to send what another one could send too.
+/// Delay before a scope that is being pulled is also requested from another peer.
 const HEDGE: Duration = Duration::from_secs(1);
-/// How often one pull may be asked for detail before it makes do with a part.
+/// Maximum number of `Detail` round trips per pull, after which a partial response is accepted.
 const DETAILS_MAX: u8 = 4;
-/// Most scopes waiting for a pull from one peer; a later repair sees the rest.
+/// Maximum number of scopes queued per peer. A later repair finds the rest.
 const QUEUE_MAX: usize = 10_000;
-/// Most bytes of answers that are not whole yet, of all peers together: beyond, no further ones are asked for.
+/// Limit on the buffered bytes of incomplete responses from all peers. Above it, no new pulls start.
 const HELD_MAX: usize = 64 * 1024 * 1024;
 
-/// What is under way with a connected peer.
+/// The repair state of a connected peer.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    /// Since when it is connected.
+    /// When the peer connected.
     pub(super) up: Duration,
     asked: Option<Asked>,
     queue: VecDeque<Want>,
@@ -45,18 +47,18 @@ pub(super) struct Peer {
 struct Want {
     scope: Scope,
     back: bool,
-    /// The root that the peer told. Who has it by then need not ask.
+    /// The root hash that the peer announced. The pull is skipped if the local hash matches by then.
     told: Option<Digest>,
 }
 
-/// A pull that waits for its answer.
+/// An outstanding pull.
 #[derive(Debug)]
 struct Asked {
     id: u64,
     want: Want,
-    /// Of some buckets only.
+    /// The requested buckets, if this is part of a parallel pull.
     window: Option<Window>,
-    /// All facts of these were asked for.
+    /// The origins whose full fact sets were requested.
     whole: BTreeSet<NodeId>,
     partial: bool,
     details: u8,
@@ -67,22 +69,22 @@ struct Asked {
     items: Vec<Item>,
 }
 
-/// How to ask for a scope.
+/// Options for a pull.
 #[derive(Debug, Default)]
 struct How {
-    /// List these.
+    /// The buckets whose objects to list.
     buckets: Option<BTreeSet<u8>>,
     details: u8,
     window: Option<Window>,
 }
 
-/// Whose turn it is to send a scope.
+/// Whether to pull a queued scope from a peer.
 enum Turn {
-    /// Nobody's: it is there.
+    /// No: the scope is already up to date.
     Over,
-    /// Another peer's, for now.
+    /// Not yet: it is being pulled from another peer.
     Others,
-    /// This peer's.
+    /// Yes, optionally only a window of buckets.
     This(Option<Window>),
 }
 
@@ -115,7 +117,7 @@ impl Sync {
         self.ask_all(now);
     }
 
-    /// Whatever a peer was asked, it is not waited for.
+    /// Abandons the outstanding and queued pulls from a peer.
     fn forget(&mut self, peer: NodeId) {
         if let Some(known) = self.peers.get_mut(&peer) {
             *known = Peer::up(known.up);
@@ -194,12 +196,12 @@ impl Sync {
         self.notice_met(from);
     }
 
-    /// Nothing is under way with a peer that told its roots.
+    /// Marks the initial comparison as done if no pull from this peer is outstanding or queued.
     fn notice_met(&mut self, peer: NodeId) {
         self.met |= self.peers.get(&peer).is_some_and(Peer::is_idle);
     }
 
-    /// Pulls a scope from a peer, once what is under way with it is done.
+    /// Queues a pull of a scope from a peer. With `back`, the peer pulls in return if it lacks anything.
     pub(super) fn want(&mut self, from: NodeId, scope: Scope, back: bool, now: Duration) {
         let told = None;
         self.enqueue(from, Want { scope, back, told });
@@ -213,7 +215,7 @@ impl Sync {
         }
     }
 
-    /// Whoever waited for others may have its turn.
+    /// Starts queued pulls on idle peers, which may have been waiting for another peer's pull.
     fn ask_all(&mut self, now: Duration) {
         let waiting = self
             .peers
@@ -230,7 +232,7 @@ impl Sync {
         if self.held_bytes() > HELD_MAX {
             return;
         }
-        // The latest question for a scope counts: whoever was asked before is slow.
+        // Use each scope's most recent pull for hedging: the peers asked earlier are already known to be slow.
         let mut busy: BTreeMap<Scope, Duration> = BTreeMap::new();
         for asked in self.peers.values().filter_map(|peer| peer.asked.as_ref()) {
             let since = busy.entry(asked.want.scope.clone()).or_default();
@@ -276,7 +278,7 @@ impl Sync {
         }
     }
 
-    /// Bytes of answers that are not whole yet.
+    /// Buffered bytes of incomplete responses.
     pub(super) fn held_bytes(&self) -> usize {
         let asked = self.peers.values().filter_map(|peer| peer.asked.as_ref());
         asked.map(|asked| asked.bytes).sum()
@@ -452,7 +454,7 @@ impl Sync {
         self.notice_met(from);
     }
 
-    /// Much is lacking of a scope: whoever else could send it is asked too.
+    /// Starts a parallel pull if a response was truncated and other peers also offer the scope.
     fn share(&mut self, scope: &Scope, more: bool) {
         let others = self.peers.values().any(|peer| peer.queued.contains(scope));
         if more && others && !self.is_doubtful(scope) && !self.fills.contains_key(scope) {

@@ -23,7 +23,7 @@ use crate::sim::fixture::{Host, domain, stamp, write};
 
 const RECORDED: &str = include_str!("version-1.txt");
 
-/// Bytes, and whether they are read and come out the same.
+/// An encoded sample, with a check that such bytes decode and re-encode unchanged.
 struct Sample {
     name: String,
     bytes: Vec<u8>,
@@ -40,7 +40,7 @@ fn recorded() -> BTreeMap<&'static str, Vec<u8>> {
 }
 
 #[test]
-fn what_version_1_said_is_read_and_written_for_ever() {
+fn version_1_encoding_is_unchanged() {
     let (recorded, samples) = (recorded(), samples());
     let missing = samples.iter().filter(|it| !recorded.contains_key(it.name.as_str()));
     let missing: String = missing
@@ -49,10 +49,10 @@ fn what_version_1_said_is_read_and_written_for_ever() {
     assert!(missing.is_empty(), "not recorded:\n{missing}");
     for Sample { name, bytes, reads } in &samples {
         let kept = &recorded[name.as_str()];
-        assert!(reads(kept), "{name} is not read as it was");
-        assert_eq!(kept, bytes, "{name} is not written as it was");
+        assert!(reads(kept), "{name} does not round-trip");
+        assert_eq!(kept, bytes, "{name} is encoded differently");
     }
-    assert_eq!(recorded.len(), samples.len(), "nothing of it is forgotten");
+    assert_eq!(recorded.len(), samples.len(), "every recorded line must have a sample");
 }
 
 fn frame(bytes: &[u8]) -> bool {
@@ -92,7 +92,7 @@ fn sample(name: &str, bytes: Vec<u8>, reads: fn(&[u8]) -> bool) -> Sample {
     Sample { name, bytes, reads }
 }
 
-/// Two facts and two versions of objects of one node, the second of which deletes.
+/// Two facts and two object versions from one node. The second of each is a deletion.
 fn batches() -> (RawFacts, Vec<Raw>, Scope) {
     let (host, red, replica) = (Host::new(1), domain("red"), &mut Replica::default());
     replica.learn(&host.public());
@@ -242,7 +242,7 @@ fn sealed(standing: &Standing, act: Act) -> Sealed {
     Sealed { decree, ballot, seals }
 }
 
-/// The chain as it was kept before it had a wire version.
+/// Checks a chain stored in the format that had no wire version.
 fn kept(bytes: &[u8]) -> bool {
     let Ok(kept) = postcard::from_bytes::<Kept>(bytes) else {
         return false;

@@ -1,7 +1,8 @@
-//! What peers say to each other about their replicas: one message per frame, a version byte and postcard. A frame is
-//! decoded only if it is whole and within bounds; nothing is allocated from a length that the frame does not fill. Which
-//! messages there are depends on the version; the form of a message never changes, so that a frame may be passed on under
-//! another version. [`versions`] decides which version two nodes speak.
+//! The replication protocol's messages and their encoding: one message per frame, as a version byte and postcard.
+//!
+//! Only complete frames within the size limit are decoded, and no allocation is sized by a length that exceeds the
+//! frame. The version determines which messages exist. A message's encoding never changes, so a frame can be relayed
+//! under another version. [`versions`] negotiates the version between two nodes.
 
 #[cfg(test)]
 mod golden_tests;
@@ -20,12 +21,12 @@ use crate::record::{Digest, VersionVector};
 /// Largest frame, in bytes.
 pub const FRAME_MAX: usize = 1024 * 1024;
 
-/// Since this version a node is told by others that they do not take its records.
+/// The first wire version with [`Message::NotTaken`].
 pub(crate) const SINCE_NOT_TAKEN: u16 = 2;
-/// Most bytes of the reason in [`Message::NotTaken`].
+/// Maximum characters shown of the reason in [`Message::NotTaken`].
 const REASON_MAX: usize = 200;
 
-/// The first half of a digest: enough to see a difference, half the bytes.
+/// The first half of a digest, which is enough to detect differences.
 pub(crate) type Short = [u8; 16];
 
 pub(crate) fn short(digest: &Digest) -> Short {
@@ -38,19 +39,19 @@ pub(crate) fn short(digest: &Digest) -> Short {
 /// One frame's content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Message {
-    /// "This is my root of roots; tell me your roots if yours differs."
+    /// The sender's root of roots. The receiver replies with `Roots` if its own differs.
     Hello { root: Digest },
-    /// The roots of the sender's scopes, `System` first.
+    /// The root hashes of the sender's scopes, `System` first.
     Roots(Vec<(Scope, Digest)>),
-    /// "Send me what I lack of a scope."
+    /// Requests the records of a scope that the sender lacks.
     Pull(Pull),
-    /// "We differ in these buckets: pull again and list them." `id` is the pull's.
+    /// Asks the sender of pull `id` to pull again and list these differing buckets.
     Detail { id: u64, buckets: Vec<u8> },
-    /// A part of the answer to a pull.
+    /// One part of the response to a pull.
     Part(Part),
     /// A batch that was just written.
     Push(RawBatch),
-    /// "What you signed I do not take in, for this reason." Since version 2.
+    /// Tells a node that its records are being refused, and why. Since version 2.
     NotTaken { why: String },
 }
 
@@ -69,31 +70,31 @@ impl Message {
     }
 }
 
-/// Another node's words, as far as they are worth showing.
+/// Sanitises text from a peer for display: strips control characters and truncates it.
 pub(crate) fn plain(words: &str) -> String {
     let shown = words.chars().filter(|c| !c.is_control());
     shown.take(REASON_MAX).collect()
 }
 
-/// What the sender holds of a scope, so that the receiver sees what it lacks.
+/// Summarises the sender's state of a scope, so that the receiver can compute what the sender lacks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Pull {
-    /// Chosen by the sender; the parts of the answer carry it.
+    /// Chosen by the sender and echoed in the response.
     pub(crate) id: u64,
     pub(crate) scope: Scope,
-    /// The heads of the origins it holds.
+    /// The sender's head for each origin.
     pub(crate) vector: Vec<Have>,
-    /// The sums of its buckets, those left out that hold nothing.
+    /// The digest sums of the sender's non-empty buckets.
     pub(crate) sums: Vec<(u8, Short)>,
-    /// What is in some buckets. A bucket without a sum needs no list.
+    /// The contents of some buckets. An empty bucket needs no listing.
     pub(crate) listed: Vec<Listed>,
-    /// Differing buckets that are not listed are left for another time.
+    /// If set, the responder skips differing buckets that are not listed.
     pub(crate) partial: bool,
-    /// The receiver may pull in return if the sender holds what it lacks.
+    /// Allows the receiver to pull in return if it lacks records that the sender has.
     pub(crate) back: bool,
 }
 
-/// The head that is held of an origin.
+/// The sender's current head for one origin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Have {
     pub(crate) origin: NodeId,
@@ -102,28 +103,28 @@ pub(crate) struct Have {
     pub(crate) head: Digest,
 }
 
-/// The objects in one bucket: hash of the key, hash of its versions.
+/// The objects in one bucket, as (hash of the key, hash of its versions).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Listed {
     pub(crate) bucket: u8,
     pub(crate) objects: Vec<(Short, Short)>,
 }
 
-/// A part of an answer.
+/// One part of the response to a pull.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Part {
-    /// Of the pull it answers.
+    /// The ID of the pull.
     pub(crate) id: u64,
-    /// 0, 1, 2, ….
+    /// The position in the response, from 0.
     pub(crate) index: u32,
     /// No part follows.
     pub(crate) last: bool,
-    /// The answer was cut at its limit: pull again for the rest.
+    /// The response was truncated at its size limit; pull again for the rest.
     pub(crate) more: bool,
     pub(crate) items: Vec<Item>,
 }
 
-/// One record of an answer. The facts of an origin follow its head, ascending.
+/// One record of a response. An origin's facts follow its head in ascending order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Item {
     Head(Raw),
@@ -138,11 +139,11 @@ impl Item {
     }
 }
 
-/// A batch as it travels.
+/// The wire form of a batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RawBatch {
     Facts(RawFacts),
-    /// `after` is what the writer had seen of the scope: who has not must not see these alone.
+    /// `after` holds the writer's causal dependencies in the scope. A receiver that lacks them must pull instead.
     Intents {
         scope: Scope,
         after: VersionVector,
@@ -150,7 +151,7 @@ pub(crate) enum RawBatch {
     },
 }
 
-/// Why a frame is not a message.
+/// Why a frame cannot be encoded or decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
     #[error("a frame of {0} bytes is larger than {FRAME_MAX}")]
@@ -161,13 +162,13 @@ pub(crate) enum FrameError {
     Malformed,
 }
 
-/// The frame of a message, in the first version that has it.
+/// Encodes a message under the first version that defines it.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn encode(message: &Message) -> Result<Bytes, FrameError> {
     encode_as(message, message.since())
 }
 
-/// The frame of a message in this version, which must have it.
+/// Encodes a message under `version`. Fails if that version does not define it.
 pub(crate) fn encode_as(message: &Message, version: u16) -> Result<Bytes, FrameError> {
     if version < message.since() {
         return Err(FrameError::Malformed);
@@ -180,7 +181,7 @@ pub(crate) fn encode_as(message: &Message, version: u16) -> Result<Bytes, FrameE
     Ok(frame.into())
 }
 
-/// The same message under another version, which must have it.
+/// Replaces a frame's version byte. The caller ensures that `version` defines the message.
 pub(crate) fn relabel(frame: &Bytes, version: u16) -> Bytes {
     match (frame.split_first(), u8::try_from(version)) {
         (Some((&labelled, message)), Ok(version)) if labelled != version => [&[version], message].concat().into(),
@@ -188,13 +189,13 @@ pub(crate) fn relabel(frame: &Bytes, version: u16) -> Bytes {
     }
 }
 
-/// The message in a frame of any version that this software speaks.
+/// Decodes a frame of any version that this software supports.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn decode(frame: &[u8]) -> Result<Message, FrameError> {
     decode_as(frame, Versions::OWN)
 }
 
-/// The message in a frame of one of these versions.
+/// Decodes a frame whose version is in `spoken`.
 pub(crate) fn decode_as(frame: &[u8], spoken: Versions) -> Result<Message, FrameError> {
     if frame.len() > FRAME_MAX {
         return Err(FrameError::TooLarge(frame.len()));
@@ -216,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_survives_its_frame_and_nothing_may_follow_it() {
+    fn message_round_trips_and_bad_frames_are_rejected() {
         let message = Message::Detail {
             id: 7,
             buckets: vec![0, 255],
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn each_version_has_its_messages() {
+    fn message_requires_version_that_defines_it() {
         let message = Message::NotTaken { why: "so".to_owned() };
         let frame = encode(&message).unwrap();
         assert_eq!(decode(&frame), Ok(message.clone()));
@@ -241,7 +242,7 @@ mod tests {
         assert_eq!(
             decode(&relabel(&frame, 1)),
             Err(FrameError::Malformed),
-            "version 1 has it not"
+            "version 1 does not define this message"
         );
         let old = Versions::up_to(1).unwrap();
         assert_eq!(decode_as(&frame, old), Err(FrameError::Version(2, old)));
@@ -253,13 +254,13 @@ mod tests {
     }
 
     #[test]
-    fn words_of_others_are_short_and_plain() {
+    fn peer_text_is_sanitised_and_truncated() {
         assert_eq!(plain("a\u{1b}[31mb\n"), "a[31mb");
         assert_eq!(plain(&"ä".repeat(1_000)).chars().count(), REASON_MAX);
     }
 
     #[test]
-    fn a_huge_length_without_its_bytes_is_malformed() {
+    fn length_beyond_frame_is_malformed() {
         // Roots, with 2^63 entries announced.
         let frame = [1, 1, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 1];
         assert_eq!(decode(&frame), Err(FrameError::Malformed));
@@ -267,7 +268,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_message_or_an_error(mut frame in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_does_not_panic(mut frame in proptest::collection::vec(any::<u8>(), 0..200)) {
             if let Some(first) = frame.first_mut() {
                 *first = 1 + *first % 2;
             }

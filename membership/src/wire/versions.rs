@@ -1,6 +1,5 @@
-//! Which versions of the wire a node speaks, and which one two nodes speak with each other. A version says which messages
-//! there are and which forms of records are written; what it means is told in `ALGORITHM.md`. Pure: who speaks what, and
-//! what the cluster agreed on, come as arguments.
+//! Wire version negotiation. A version determines which messages exist and which record formats are written; see
+//! `ALGORITHM.md`. No I/O: the supported ranges and the cluster version are passed in.
 
 use std::fmt;
 
@@ -8,45 +7,45 @@ use serde::{Deserialize, Serialize};
 
 /// The first version.
 pub const FIRST: u16 = 1;
-/// Frames have one byte for it.
+/// The highest possible version, because a frame stores it in one byte.
 const LAST: u16 = 255;
 
-/// From the oldest to the newest version that a node speaks: at least one, none below [`FIRST`].
+/// The inclusive range of versions that a node supports. It is never empty and starts at [`FIRST`] or above.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Versions {
     min: u16,
     max: u16,
 }
 
-/// A version that this software does not speak.
+/// A version that this software does not support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this software supports wire versions {own}, not {asked}", own = Versions::OWN)]
 pub struct Unspoken {
     asked: u16,
 }
 
-/// Two nodes that cannot talk to each other.
+/// Two nodes have no usable wire version in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NoCommon {
-    /// What this node speaks.
+    /// The versions that this node supports.
     pub ours: Versions,
-    /// What the other one offers.
+    /// The versions that the peer offers.
     pub theirs: Versions,
-    /// What the cluster agreed on, as far as this node knows.
+    /// The cluster version, as known to this node.
     pub agreed: u16,
 }
 
 impl Versions {
-    /// What this software speaks: every version, because released clusters start at the first.
+    /// The versions that this software supports: all of them, because released clusters start at the first.
     pub const OWN: Self = Self { min: FIRST, max: 7 };
 
-    /// From one version to another; `None` where there is none in between.
+    /// The range `min..=max`, or `None` if it is empty or out of bounds.
     #[must_use]
     pub fn new(min: u16, max: u16) -> Option<Self> {
         (FIRST <= min && min <= max && max <= LAST).then_some(Self { min, max })
     }
 
-    /// What this software speaks, but nothing newer than this.
+    /// The versions that this software supports, capped at `max`.
     pub fn up_to(max: u16) -> Result<Self, Unspoken> {
         let own = Self::OWN;
         match own.speaks(max) {
@@ -55,25 +54,26 @@ impl Versions {
         }
     }
 
-    /// The oldest and the newest, as they are written.
+    /// The range as (oldest, newest), which is its encoded form.
     #[must_use]
     pub const fn pair(self) -> (u16, u16) {
         (self.min, self.max)
     }
 
-    /// The newest.
+    /// The newest version.
     #[must_use]
     pub fn max(self) -> u16 {
         self.max
     }
 
-    /// Whether this version is among them.
+    /// Whether `version` is in the range.
     #[must_use]
     pub fn speaks(self, version: u16) -> bool {
         (self.min..=self.max).contains(&version)
     }
 
-    /// What is offered to a peer: nothing older than what the cluster agreed on. Who is too old itself says what it is.
+    /// The range to offer a peer, starting at the cluster version `agreed`. A node that does not support that version
+    /// offers its whole range.
     #[must_use]
     pub fn offered(self, agreed: u16) -> Self {
         match self.speaks(agreed) {
@@ -82,7 +82,7 @@ impl Versions {
         }
     }
 
-    /// The newest version that both speak and that is not older than what the cluster agreed on.
+    /// The newest version that both sides support, provided that it is not below the cluster version `agreed`.
     pub fn common(self, theirs: Self, agreed: u16) -> Result<u16, NoCommon> {
         let (newest, oldest) = (self.max.min(theirs.max), self.min.max(theirs.min).max(agreed));
         let ours = self;
@@ -93,14 +93,14 @@ impl Versions {
 }
 
 impl NoCommon {
-    /// Whether the other one is the older.
+    /// Whether the peer's newest version is older than this node's.
     #[must_use]
     pub fn they_are_older(&self) -> bool {
         self.theirs.max < self.ours.max
     }
 }
 
-/// As `1 to 2`, or as `2`.
+/// Formats as `1 to 2`, or as `2`.
 impl fmt::Display for Versions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.min == self.max {
@@ -110,7 +110,7 @@ impl fmt::Display for Versions {
     }
 }
 
-/// What a node says of itself, if it makes sense.
+/// Validates a range that a node advertises.
 impl TryFrom<(u16, u16)> for Versions {
     type Error = ();
 
@@ -119,20 +119,19 @@ impl TryFrom<(u16, u16)> for Versions {
     }
 }
 
-/// What each side of a connection says first. A later release may say more behind it.
+/// The first message from each side of a connection. Later releases may append fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
-    /// Oldest and newest wire version it speaks.
+    /// The oldest and newest wire versions that the sender supports.
     pub(crate) wire: (u16, u16),
 }
 
 impl Hello {
-    /// What a node says that speaks these.
     pub(crate) fn of(versions: Versions) -> Self {
         Self { wire: versions.pair() }
     }
 
-    /// Reads what the other side says.
+    /// Decodes a peer's hello, ignoring trailing bytes.
     pub(crate) fn read(bytes: &[u8]) -> Option<Versions> {
         let hello: Self = postcard::from_bytes(bytes).ok()?;
         hello.wire.try_into().ok()
@@ -150,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn the_highest_common_version_is_spoken_and_none_below_the_agreed_one() {
+    fn negotiates_highest_common_version_not_below_cluster_version() {
         let (old, mixed, new) = (versions(1, 1), versions(1, 2), versions(2, 3));
         assert_eq!(mixed.common(mixed, 1), Ok(2));
         assert_eq!(mixed.common(old, 1), Ok(1));
@@ -158,19 +157,23 @@ mod tests {
         let apart = new.common(old, 1).unwrap_err();
         assert!(apart.they_are_older());
         assert!(!old.common(new, 1).unwrap_err().they_are_older());
-        assert!(mixed.common(old, 2).is_err(), "older than what was agreed on");
-        assert!(old.common(old, 2).is_err(), "who is too old itself refuses as well");
+        assert!(mixed.common(old, 2).is_err(), "the peer is below the cluster version");
+        assert!(old.common(old, 2).is_err(), "an outdated node also refuses");
     }
 
     #[test]
-    fn nobody_offers_what_the_cluster_left_behind() {
+    fn offer_starts_at_cluster_version() {
         assert_eq!(versions(1, 2).offered(1), versions(1, 2));
         assert_eq!(versions(1, 2).offered(2), versions(2, 2));
-        assert_eq!(versions(1, 1).offered(2), versions(1, 1), "it says what it is");
+        assert_eq!(
+            versions(1, 1).offered(2),
+            versions(1, 1),
+            "an outdated node offers its own range"
+        );
     }
 
     #[test]
-    fn a_limit_is_a_version_of_this_software() {
+    fn version_cap_must_be_supported() {
         assert_eq!(Versions::up_to(1).map(Versions::pair), Ok((1, 1)));
         assert_eq!(Versions::up_to(7), Ok(Versions::OWN));
         let error = Versions::up_to(9).unwrap_err().to_string();
@@ -179,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_without_sense_is_none_and_may_go_on() {
+    fn hello_allows_trailing_bytes_and_rejects_invalid_ranges() {
         let said = postcard::to_stdvec(&Hello::of(Versions::OWN)).unwrap();
         assert_eq!(Hello::read(&said), Some(Versions::OWN));
         assert_eq!(Hello::read(&[&said[..], b"more"].concat()), Some(Versions::OWN));
@@ -190,13 +193,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn both_ends_come_to_the_same(a in 1_u16..6, b in 0_u16..3, c in 1_u16..6, d in 0_u16..3, agreed in 1_u16..6) {
+        fn negotiation_is_symmetric(a in 1_u16..6, b in 0_u16..3, c in 1_u16..6, d in 0_u16..3, agreed in 1_u16..6) {
             let (one, two) = (versions(a, a + b), versions(c, c + d));
             let (here, there) = (one.common(two, agreed).ok(), two.common(one, agreed).ok());
             prop_assert_eq!(here, there);
             if let Some(version) = here {
                 prop_assert!(one.speaks(version) && two.speaks(version) && version >= agreed);
-                prop_assert!(!(one.speaks(version + 1) && two.speaks(version + 1)), "it is the highest");
+                prop_assert!(!(one.speaks(version + 1) && two.speaks(version + 1)), "a higher common version exists");
             }
         }
     }

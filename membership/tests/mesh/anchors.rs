@@ -1,4 +1,4 @@
-//! Several anchors: how they come about, what goes on without them and what does not, and who holds the cluster's key.
+//! Tests multiple anchors: automatic promotion, operation without a quorum, and distribution of the CA key.
 
 use std::time::Duration;
 
@@ -17,12 +17,12 @@ fn sorted(peers: &[&Membership]) -> Vec<NodeId> {
     ids
 }
 
-/// Three nodes that became anchors by themselves, each with the cluster's key.
+/// Starts three nodes and waits until all are anchors and hold the CA key.
 pub(crate) async fn three() -> ([Host; 3], [Membership; 3]) {
     three_at(membership::wire::Versions::OWN.max()).await
 }
 
-/// The same in a cluster that starts at this wire version.
+/// Like `three`, with this initial cluster version.
 pub(crate) async fn three_at(version: u16) -> ([Host; 3], [Membership; 3]) {
     let (one, a) = Host::found_at("one", version).await;
     let (two, b) = Host::join("two", &a).await;
@@ -31,25 +31,25 @@ pub(crate) async fn three_at(version: u16) -> ([Host; 3], [Membership; 3]) {
         sees(peer, &others.map(|other| (other, Liveness::Live))).await;
     }
     let all = sorted(&[&a, &b, &c]);
-    until("all three are anchors on all three", || {
+    until("all three nodes list all three as anchors", || {
         [&a, &b, &c].iter().all(|peer| anchors(peer) == all)
     })
     .await;
     let hosts = [one, two, three];
-    until("all three hold the key", || {
+    until("all three nodes hold the CA key", || {
         hosts.iter().all(|host| host.file("authority.key").exists())
     })
     .await;
     (hosts, [a, b, c])
 }
 
-/// A node joins with a token of this anchor.
+/// Joins a new node with a token from this anchor.
 async fn tries_to_join(name: &str, anchor: &Membership) -> Result<Outcome, SetupError> {
     let token = anchor.create_token(1, DEADLINE).await.unwrap();
     join(&Host::new().config, label(name), &token).await
 }
 
-/// Claims again until the claim outlives any of the anchors.
+/// Repeats a claim until it would survive the removal of any one anchor.
 async fn firm(peer: &Membership, key: &str) -> Claim {
     let claimed = tokio::time::timeout(DEADLINE, async {
         loop {
@@ -59,10 +59,10 @@ async fn firm(peer: &Membership, key: &str) -> Claim {
             }
         }
     });
-    claimed.await.expect("all anchors witness it")
+    claimed.await.expect("all anchors acknowledge the claim")
 }
 
-/// Whether others take it for a proof.
+/// Whether the peer accepts the claim's proof.
 fn counts(peer: &Membership, claim: &Claim) -> bool {
     let cluster = peer.cluster();
     let proof = peer.read(|replica| claim.verify(&cluster.anchors, replica.keyring(), cluster.id));
@@ -70,39 +70,39 @@ fn counts(peer: &Membership, claim: &Claim) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_claim_outlives_the_anchors_that_witnessed_it() {
+async fn firm_claim_survives_removal_of_its_first_anchor() {
     let (_one, a) = Host::found("one").await;
     let (_two, b) = Host::join("two", &a).await;
     sees(&a, &[(&b, Liveness::Live)]).await;
-    // Of the only anchor there is.
+    // Acknowledged by the only anchor so far.
     let early = b.claim(red(), "10.0.0.1").await.unwrap();
     assert!(early.is_firm(&b.cluster().anchors));
     let (_three, c) = Host::join("three", &a).await;
-    until("all are anchors", || {
+    until("all nodes are anchors", || {
         [&a, &b, &c].iter().all(|peer| anchors(peer).len() == 3)
     })
     .await;
     assert!(!early.is_firm(&b.cluster().anchors) && b.lacks_witnesses(&early));
     let firm = firm(&b, "10.0.0.1").await;
     b.remove_node("one").await.unwrap();
-    until("c knows that it is out", || anchors(&c).len() == 2).await;
+    until("c applies the removal", || anchors(&c).len() == 2).await;
     for peer in [&b, &c] {
         assert!(counts(peer, &firm) && !counts(peer, &early));
     }
 }
 
-/// It takes a moment until a new anchor witnesses claims.
+/// Claims a key and asserts success. The claim may wait for a new anchor's ledger handover.
 async fn claims(peer: &Membership, key: &str) {
     let claimed = peer.claim(red(), key).await;
     assert!(claimed.is_ok(), "{key}: {claimed:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_have_one_anchor_and_the_third_makes_three() {
+async fn cluster_grows_from_one_anchor_to_three() {
     let (one, a) = Host::found("one").await;
     let (two, b) = Host::join("two", &a).await;
     sees(&a, &[(&b, Liveness::Live)]).await;
-    // What one anchor alone witnessed must hold when there are three.
+    // A claim granted by the single anchor must stay valid once there are three.
     let held = b.claim(red(), "10.0.0.1").await.unwrap();
     assert_eq!((anchors(&a), a.anchors().majority), (vec![a.id()], 1));
     assert!(matches!(b.create_token(1, DEADLINE).await, Err(TokenError::NotAnchor(of)) if of == [a.id()]));
@@ -111,12 +111,12 @@ async fn two_nodes_have_one_anchor_and_the_third_makes_three() {
 
     let (three, c) = Host::join("three", &a).await;
     let all = sorted(&[&a, &b, &c]);
-    until("all are anchors on all", || {
+    until("all nodes list all three as anchors", || {
         [&a, &b, &c].iter().all(|peer| anchors(peer) == all)
     })
     .await;
     assert_eq!(c.anchors().majority, 2);
-    until("all hold the key", || {
+    until("all anchors hold the CA key", || {
         [&one, &two, &three]
             .iter()
             .all(|host| host.file("authority.key").exists())
@@ -130,12 +130,16 @@ async fn two_nodes_have_one_anchor_and_the_third_makes_three() {
     assert_eq!(mode & 0o777, 0o600);
     let firm = firm(&b, "10.0.0.1").await;
     assert_eq!((held.witnesses.len(), firm.witnesses.len()), (1, 3));
-    assert_eq!(b.claim(red(), "10.0.0.1").await, Ok(firm), "it stays what it is");
+    assert_eq!(
+        b.claim(red(), "10.0.0.1").await,
+        Ok(firm),
+        "a repeated claim is unchanged"
+    );
     let taken = ClaimError::Held {
         key: "10.0.0.1".into(),
         holder: b.id(),
     };
-    // The two later ones alone are a majority, and know what the first one gave away.
+    // The two new anchors form a quorum by themselves, and know the first anchor's grants.
     claims(&c, "10.0.0.2").await;
     a.shutdown().await;
     sees(&c, &[(&a, Liveness::Dead), (&b, Liveness::Live)]).await;
@@ -145,7 +149,7 @@ async fn two_nodes_have_one_anchor_and_the_third_makes_three() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_joins_waits_for_an_anchor_that_is_away_for_a_moment() {
+async fn join_waits_for_restarting_anchor() {
     let (hosts, [a, b, c]) = three().await;
     let token = a.create_token(1, DEADLINE).await.unwrap();
     b.shutdown().await;
@@ -156,7 +160,7 @@ async fn who_joins_waits_for_an_anchor_that_is_away_for_a_moment() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_majority_nobody_joins_and_all_else_goes_on() {
+async fn lost_quorum_blocks_joins_and_claims_but_not_writes() {
     let (hosts, [a, b, c]) = three().await;
     claims(&c, "10.0.0.1").await;
     let early = a.create_token(1, DEADLINE).await.unwrap();
@@ -185,34 +189,34 @@ async fn without_a_majority_nobody_joins_and_all_else_goes_on() {
     let c = hosts[2].start().await;
     sees(&c, &[(&a, Liveness::Live), (&b, Liveness::Dead)]).await;
     sees(&a, &[(&c, Liveness::Live), (&b, Liveness::Dead)]).await;
-    until("what was written arrives", || c.holds(&intent) && c.holds(&fact)).await;
+    until("the writes replicate", || c.holds(&intent) && c.holds(&fact)).await;
     // The token was not spent by the refusal.
     let joined = join(&fourth.config, label("four"), &early).await;
     assert!(matches!(joined, Ok(Outcome::Made { .. })), "{joined:?}");
-    // The two that it left could decide nothing any more.
+    // Dropping c would leave a and the dead b, which have no quorum.
     let blind = a.drop_anchor("three").await;
     assert!(
         matches!(&blind, Err(DecreeError::Stranded(lost)) if *lost == [b.id()]),
         "{blind:?}"
     );
-    // The key goes with the place.
+    // A demoted anchor also loses the CA key.
     a.drop_anchor("two").await.unwrap();
     assert_eq!((anchors(&a), a.anchors().majority), (sorted(&[&a, &c]), 2));
     let b = hosts[1].start().await;
-    until("it hears that it is no anchor", || anchors(&b) == sorted(&[&a, &c])).await;
-    until("it deletes the key", || !hosts[1].file("authority.key").exists()).await;
+    until("b learns that it was demoted", || anchors(&b) == sorted(&[&a, &c])).await;
+    until("b deletes the CA key", || !hosts[1].file("authority.key").exists()).await;
     assert!(matches!(
         b.create_token(1, DEADLINE).await,
         Err(TokenError::NotAnchor(_))
     ));
     a.add_anchor("two").await.unwrap();
-    until("it gets the key again", || hosts[1].file("authority.key").exists()).await;
+    until("b fetches the CA key again", || hosts[1].file("authority.key").exists()).await;
     let again = a.add_anchor("two").await;
     assert!(matches!(again, Err(DecreeError::Illegal(_))), "{again:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_existing_cluster_goes_on_without_any_anchor() {
+async fn cluster_keeps_working_without_any_anchor() {
     let (hosts, [a, b, c]) = three().await;
     let (four, d) = Host::join("four", &b).await;
     let (_five, e) = Host::join("five", &c).await;
@@ -226,8 +230,8 @@ async fn an_existing_cluster_goes_on_without_any_anchor() {
         ],
     )
     .await;
-    assert_eq!(anchors(&e).len(), 3, "it grows no further by itself");
-    until("the list is known", || anchors(&d).len() == 3).await;
+    assert_eq!(anchors(&e).len(), 3, "automatic promotion stops at three anchors");
+    until("d knows all three anchors", || anchors(&d).len() == 3).await;
     claims(&d, "10.0.0.1").await;
     for peer in [&a, &b, &c] {
         peer.shutdown().await;
@@ -243,13 +247,13 @@ async fn an_existing_cluster_goes_on_without_any_anchor() {
     )
     .await;
     let mark = write(&d, "net", "1").await;
-    until("writes spread", || e.holds(&mark)).await;
+    until("the write replicates", || e.holds(&mark)).await;
     let held = d.claim(red(), "10.0.0.1").await;
-    assert!(held.is_ok(), "what it has needs no anchor: {held:?}");
+    assert!(held.is_ok(), "an existing claim needs no anchor: {held:?}");
     d.shutdown().await;
     let d = four.start().await;
-    assert_eq!(anchors(&d).len(), 3, "the cluster record is on its disk");
-    until("it finds the others without an anchor", || {
+    assert_eq!(anchors(&d).len(), 3, "the cluster configuration is persisted");
+    until("d reconnects to e without an anchor", || {
         d.members()
             .iter()
             .any(|member| member.id == e.id() && member.rtt.is_some())
@@ -263,11 +267,11 @@ async fn an_existing_cluster_goes_on_without_any_anchor() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_anchors_that_decide_at_once_both_get_what_can_be() {
+async fn concurrent_anchor_changes_are_serialized() {
     let (_hosts, [a, b, c]) = three().await;
     let (_four, _d) = Host::join("four", &a).await;
     let (_five, _e) = Host::join("five", &b).await;
-    until("all know all", || {
+    until("a and b are connected to all members", || {
         [&a, &b]
             .iter()
             .all(|peer| peer.members().iter().filter(|m| m.rtt.is_some()).count() == 4)
@@ -275,7 +279,7 @@ async fn two_anchors_that_decide_at_once_both_get_what_can_be() {
     .await;
     let (first, second) = tokio::join!(a.add_anchor("four"), b.add_anchor("five"));
     assert!(first.is_ok() && second.is_ok(), "{first:?} {second:?}");
-    until("all have both", || {
+    until("all nodes see both new anchors", || {
         [&a, &b, &c].iter().all(|peer| anchors(peer).len() == 5)
     })
     .await;
@@ -283,15 +287,15 @@ async fn two_anchors_that_decide_at_once_both_get_what_can_be() {
     assert_eq!(versions, [5, 5, 5]);
     let (first, second) = tokio::join!(a.drop_anchor("three"), b.drop_anchor("three"));
     assert!(first.is_ok() || second.is_ok(), "{first:?} {second:?}");
-    until("it is gone on all", || {
+    until("all nodes see the demotion", || {
         [&a, &b, &c].iter().all(|peer| anchors(peer).len() == 4)
     })
     .await;
 }
 
-/// Two anchors must not let in two nodes under one name.
+/// Two anchors must not admit two nodes with the same name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_name_is_given_once_whichever_anchor_is_asked() {
+async fn node_name_is_unique_across_anchors() {
     let (_hosts, [a, b, _c]) = three().await;
     let tokens = [
         a.create_token(1, DEADLINE).await.unwrap(),
@@ -310,14 +314,14 @@ async fn one_name_is_given_once_whichever_anchor_is_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_is_said_where_no_majority_can_be_reached() {
+async fn unreachable_quorum_raises_alarm() {
     let (_hosts, [a, b, c]) = three().await;
     let alarm = || a.alarms().into_iter().find(|alarm| alarm.name == "anchors-unreachable");
     c.shutdown().await;
     sees(&a, &[(&b, Liveness::Live), (&c, Liveness::Dead)]).await;
     assert_eq!(alarm(), None, "two of three are enough");
     b.shutdown().await;
-    until("it is said", || alarm().is_some()).await;
+    until("the alarm is raised", || alarm().is_some()).await;
     let words = alarm().map(|alarm| alarm.message).unwrap_or_default();
     assert!(
         words.contains(&b.id().to_string()) && words.contains("2 of 3"),

@@ -1,4 +1,5 @@
-//! Certificates that end: renewed in time under traffic, renewed at the door by members who were away, and by nobody else.
+//! Tests certificate renewal: before expiry under traffic, and after expiry through the join listener, for members
+//! only.
 
 use std::time::Duration;
 
@@ -9,17 +10,17 @@ use membership::service::{Liveness, Membership, init, join};
 use crate::lab::{DEADLINE, Host, counter, label, sees, until, write};
 use crate::strangers::now;
 
-/// Of the certificates that are renewed while a test looks on.
+/// A certificate lifetime short enough to observe renewals.
 const SHORT: Duration = Duration::from_secs(6);
 
-/// A host whose node makes certificates of this life.
+/// A host whose node issues certificates with this lifetime.
 pub(crate) fn host(life: Duration) -> Host {
     let mut host = Host::new();
     host.config.certificate_life = life;
     host
 }
 
-/// The first node of a cluster.
+/// Starts the first node of a cluster.
 pub(crate) async fn found(name: &str, life: Duration) -> (Host, Membership) {
     let host = host(life);
     init(&host.config, label(name), label("lab")).await.unwrap();
@@ -27,7 +28,7 @@ pub(crate) async fn found(name: &str, life: Duration) -> (Host, Membership) {
     (host, peer)
 }
 
-/// A further node.
+/// Joins and starts another node.
 pub(crate) async fn joined(name: &str, anchor: &Membership, life: Duration) -> (Host, Membership) {
     let host = host(life);
     let token = anchor.create_token(1, DEADLINE).await.unwrap();
@@ -36,7 +37,7 @@ pub(crate) async fn joined(name: &str, anchor: &Membership, life: Duration) -> (
     (host, peer)
 }
 
-/// The certificate that a peer knows of a node.
+/// A node's published certificate, as known to this peer.
 pub(crate) fn leaf(peer: &Membership, of: NodeId) -> Leaf {
     let member = peer.members().into_iter().find(|member| member.id == of).unwrap();
     Leaf::parse(&member.record.certificate).unwrap()
@@ -54,13 +55,13 @@ fn alarm(peer: &Membership, name: &str) -> Option<String> {
         .next()
 }
 
-/// Keeps where it listens, so that others find it after a restart.
+/// Fixes the listen address, so that peers find the node after a restart.
 fn pin(host: &mut Host, peer: &Membership) {
     let own = peer.members().into_iter().find(|member| member.id == peer.id());
     host.config.listen = own.unwrap().record.addresses[0];
 }
 
-/// A peer lets go of its port when its last task ends.
+/// Restarts a node, retrying until the previous instance's last task has released the port.
 pub(crate) async fn restart(host: &Host) -> Membership {
     let started = tokio::time::timeout(DEADLINE, async {
         loop {
@@ -74,14 +75,14 @@ pub(crate) async fn restart(host: &Host) -> Membership {
 }
 
 async fn ended(leaf: &Leaf) {
-    until("the certificate has ended", || {
+    until("the certificate has expired", || {
         now() > leaf.not_after + Duration::from_secs(1)
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificates_are_renewed_under_traffic_and_no_connection_is_lost() {
+async fn renewal_under_traffic_drops_no_connection() {
     let (_one, a) = found("one", SHORT).await;
     let (_two, b) = joined("two", &a, SHORT).await;
     let (three, c) = joined("three", &a, SHORT).await;
@@ -101,46 +102,43 @@ async fn certificates_are_renewed_under_traffic_and_no_connection_is_lost() {
         assert!(now() < limit, "not renewed in time: {:?}", a.alarms());
         n += 1;
         if !(0..3).any(renewed) {
-            // Of two dials that cross one ends; that is over long before the first renewal.
+            // Simultaneous dials close one duplicate link. That is over long before the first renewal.
             lost = all.map(|peer| counter(peer, "links_down"));
         }
         let mark = write(all[n % 3], "net", &n.to_string()).await;
-        until("a write arrives", || all.iter().all(|peer| peer.holds(&mark))).await;
+        until("the write replicates", || all.iter().all(|peer| peer.holds(&mark))).await;
     }
     assert_eq!(all.map(|peer| counter(peer, "links_down")), lost, "after {n} writes");
     assert!(changed.has_changed().unwrap());
     changed.mark_unchanged();
-    // Who comes anew meets certificates that are good: the first ones ended long ago.
+    // The initial certificates have expired, so a new node can connect only if the renewed ones are in use.
     assert!(first.iter().all(|leaf| leaf.not_after < now()));
     let (_four, d) = joined("four", &a, SHORT).await;
-    until("all know the fourth", || connected(&d) == 3).await;
+    until("the fourth node connects to all members", || connected(&d) == 3).await;
     c.shutdown().await;
     let c = restart(&three).await;
-    until("its certificate is the later one after a restart", || {
-        connected(&c) == 3
-    })
-    .await;
+    until("c reconnects with its renewed certificate", || connected(&c) == 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_whose_certificate_has_ended_gets_another_one_at_the_door() {
-    // The anchor's own certificate lives long.
+async fn expired_member_renews_through_join_listener() {
+    // The anchor's own certificate has the normal lifetime.
     let (mut one, a) = Host::found("one").await;
     a.shutdown().await;
     one.config.certificate_life = Duration::from_secs(3);
     let a = restart(&one).await;
     let (two, b) = joined("two", &a, SHORT).await;
     sees(&a, &[(&b, Liveness::Live)]).await;
-    // A host that was let in, and never came.
+    // A host that joined but never started.
     let (never, token) = (Host::new(), a.create_token(1, DEADLINE).await.unwrap());
     join(&never.config, label("never"), &token).await.unwrap();
-    // One that will be removed while it is away.
+    // A node that will be removed while it is offline.
     let (three, c) = joined("three", &a, SHORT).await;
     sees(&c, &[(&a, Liveness::Live), (&b, Liveness::Live)]).await;
     let gone = c.id();
     c.shutdown().await;
     b.shutdown().await;
-    until("they are away", || connected(&a) == 0).await;
+    until("b and c are disconnected", || connected(&a) == 0).await;
     a.remove_node("three").await.unwrap();
     let last = [
         leaf(&a, b.id()),
@@ -150,17 +148,17 @@ async fn a_member_whose_certificate_has_ended_gets_another_one_at_the_door() {
     ended(&last).await;
 
     let b = two.start().await;
-    until("it is back", || connected(&a) == 1 && connected(&b) == 1).await;
-    until("all know its certificate", || leaf(&a, b.id()).not_after > now()).await;
+    until("b reconnects", || connected(&a) == 1 && connected(&b) == 1).await;
+    until("a sees b's renewed certificate", || leaf(&a, b.id()).not_after > now()).await;
 
     let (stranger, c) = (never.start().await, three.start().await);
     for (peer, why) in [(&stranger, "not known here as a member"), (&c, "was removed")] {
-        until("it is told why not", || {
+        until("the alarm gives the reason for the refusal", || {
             alarm(peer, "certificate-expired").is_some_and(|words| words.contains(why))
         })
         .await;
     }
-    until("its other connections are refused", || {
+    until("their mesh connections are refused", || {
         counter(&a, "refused_certificate") > 0
     })
     .await;
@@ -168,38 +166,38 @@ async fn a_member_whose_certificate_has_ended_gets_another_one_at_the_door() {
     let known: Vec<NodeId> = a.members().into_iter().map(|member| member.id).collect();
     assert!(!known.contains(&gone) && !known.contains(&stranger.id()));
     let leaf = Leaf::parse(&std::fs::read(three.file("node.der")).unwrap()).unwrap();
-    assert!(leaf.not_after < now(), "it got none");
+    assert!(leaf.not_after < now(), "the removed node got no new certificate");
 }
 
-/// It knows only who is no anchor any more; the one that is joined meanwhile.
+/// The only anchor that the member knows has been demoted, and the current one joined while it was offline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_was_away_while_the_anchors_changed_finds_them() {
+async fn expired_member_finds_anchors_that_changed_while_offline() {
     let (_one, a) = found("one", SHORT).await;
     let (two, b) = joined("two", &a, SHORT).await;
     until("both are connected", || connected(&a) == 1 && connected(&b) == 1).await;
     b.shutdown().await;
-    until("it is away", || connected(&a) == 0).await;
+    until("b is disconnected", || connected(&a) == 0).await;
     let last = leaf(&a, b.id());
     let (three, c) = joined("three", &a, SHORT).await;
-    until("the third is there", || connected(&a) == 1 && connected(&c) == 1).await;
+    until("c is connected", || connected(&a) == 1 && connected(&c) == 1).await;
     a.add_anchor("three").await.unwrap();
-    until("it holds the key", || three.file("authority.key").exists()).await;
+    until("c holds the CA key", || three.file("authority.key").exists()).await;
     c.drop_anchor("one").await.unwrap();
-    until("it is the only anchor", || a.cluster().anchors.nodes == [c.id()]).await;
+    until("c is the only anchor", || a.cluster().anchors.nodes == [c.id()]).await;
     ended(&last).await;
 
     let b = restart(&two).await;
-    until("it is back", || connected(&b) == 2).await;
+    until("b reconnects", || connected(&b) == 2).await;
     assert_eq!(b.cluster().anchors.nodes, [c.id()]);
-    until("all know its certificate", || leaf(&a, b.id()).not_after > now()).await;
+    until("a sees b's renewed certificate", || leaf(&a, b.id()).not_after > now()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_of_which_half_the_certificates_have_ended_heals_itself() {
+async fn cluster_recovers_when_half_the_certificates_expire() {
     let (_one, a) = found("one", SHORT).await;
     let (_two, b) = joined("two", &a, SHORT).await;
     let (three, c) = joined("three", &a, SHORT).await;
-    until("they are anchors", || {
+    until("all three nodes are anchors", || {
         [&a, &b, &c].iter().all(|peer| peer.cluster().anchors.nodes.len() == 3)
     })
     .await;
@@ -212,7 +210,7 @@ async fn a_cluster_of_which_half_the_certificates_have_ended_heals_itself() {
             .all(|peer| connected(peer) == 5 && peer.cluster().anchors.nodes.len() == 3)
     })
     .await;
-    until("the third holds the key", || three.file("authority.key").exists()).await;
+    until("c holds the CA key", || three.file("authority.key").exists()).await;
     let ends = [&c, &d, &e].map(|peer| leaf(peer, peer.id()));
     for peer in [&c, &d, &e] {
         peer.shutdown().await;
@@ -226,7 +224,7 @@ async fn a_cluster_of_which_half_the_certificates_have_ended_heals_itself() {
         all.iter().all(|peer| connected(peer) == 5)
     })
     .await;
-    until("all hold the same", || {
+    until("all nodes converge", || {
         let root = a.read(|replica| replica.root_of_roots());
         all.iter()
             .all(|peer| peer.holds(&mark) && peer.read(|replica| replica.root_of_roots()) == root)
@@ -235,7 +233,7 @@ async fn a_cluster_of_which_half_the_certificates_have_ended_heals_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_was_off_until_all_certificates_had_ended_starts() {
+async fn cluster_restarts_after_all_certificates_expire() {
     let (mut one, a) = found("one", SHORT).await;
     let (mut two, b) = joined("two", &a, SHORT).await;
     until("both are connected", || connected(&a) == 1 && connected(&b) == 1).await;
@@ -249,10 +247,13 @@ async fn a_cluster_that_was_off_until_all_certificates_had_ended_starts() {
     let last = ends.into_iter().max_by_key(|leaf| leaf.not_after).unwrap();
     ended(&last).await;
     let b = restart(&two).await;
-    until("it says what is wrong", || alarm(&b, "certificate-expired").is_some()).await;
+    until("b reports its expired certificate", || {
+        alarm(&b, "certificate-expired").is_some()
+    })
+    .await;
     let a = restart(&one).await;
     until("both are connected again", || connected(&a) == 1 && connected(&b) == 1).await;
-    until("nothing is wrong", || {
+    until("the alarms clear", || {
         alarm(&a, "certificate-expired").is_none() && alarm(&b, "certificate-expired").is_none()
     })
     .await;

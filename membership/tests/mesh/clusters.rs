@@ -1,5 +1,5 @@
-//! Two clusters on one wire: members of one find those of the other where they look for their own. Nothing crosses, what is
-//! refused is counted and shown, and both go on.
+//! Tests two clusters on one network, whose members dial each other's addresses. No data may cross, refusals must be
+//! counted and reported, and both clusters must keep working.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -20,21 +20,21 @@ fn own_address(peer: &Membership) -> SocketAddr {
     address(peer, peer.id()).unwrap()
 }
 
-/// All connections that were refused, by either side.
+/// Number of connections refused by either side.
 fn refused(peer: &Membership) -> u64 {
     let all = peer.counters();
     let refused = all.into_iter().filter(|(name, _)| name.starts_with("refused_"));
     refused.map(|(_, n)| n).sum()
 }
 
-/// Whether a peer shows that it refused, or was refused by, who is at an address.
+/// Whether the peer has a `peer-refused` alarm that mentions this address.
 fn names(peer: &Membership, place: SocketAddr) -> bool {
     let alarms = peer.alarms();
     let mut named = alarms.iter().filter(|alarm| alarm.name == "peer-refused");
     named.any(|alarm| alarm.message.contains(&place.to_string()))
 }
 
-/// Everybody who signed anything that a peer holds.
+/// The signers of all records in the peer's replica.
 fn signers(peer: &Membership) -> Vec<NodeId> {
     peer.read(|replica| {
         let scopes: Vec<&Scope> = replica.scopes().collect();
@@ -50,7 +50,7 @@ fn signers(peer: &Membership) -> Vec<NodeId> {
     })
 }
 
-/// A node of this name whose daemon listens where somebody else's did.
+/// Joins and starts a node on an address that another node used before.
 async fn join_at(place: SocketAddr, name: &str, anchor: &Membership) -> (Host, Membership) {
     let mut host = Host::new();
     host.config.listen = place;
@@ -61,24 +61,24 @@ async fn join_at(place: SocketAddr, name: &str, anchor: &Membership) -> (Host, M
     (host, peer)
 }
 
-/// Each writes, and all of this cluster have it.
+/// Writes on each peer and waits until all of them converge.
 async fn goes_on(peers: &[&Membership], text: &str) {
     for (n, peer) in peers.iter().enumerate() {
         let name = format!("{text}-{n}");
         let marks = [write(peer, &name, text).await, say(peer, &name, text).await];
         for other in peers {
-            until("it arrives", || marks.iter().all(|mark| other.holds(mark))).await;
+            until("the writes replicate", || marks.iter().all(|mark| other.holds(mark))).await;
         }
     }
     let root = |peer: &Membership| peer.read(membership::replica::Replica::root_of_roots);
-    until("they hold the same", || {
+    until("the peers converge", || {
         peers.iter().all(|peer| root(peer) == root(peers[0]))
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_clusters_that_meet_stay_two() {
+async fn clusters_sharing_addresses_stay_isolated() {
     let live = Liveness::Live;
     let (_h1, a1) = Host::found("one").await;
     let (mut h2, a2) = Host::join("two", &a1).await;
@@ -87,23 +87,23 @@ async fn two_clusters_that_meet_stay_two() {
     let (mut g2, b2) = Host::join("two", &b1).await;
     sees(&a1, &[(&a2, live), (&a3, live)]).await;
     sees(&b1, &[(&b2, live)]).await;
-    // The same object in both, so that it shows whose it is.
+    // Write the same key in both clusters, with values that identify the cluster.
     for (peer, text) in [(&a1, "a"), (&b1, "b")] {
         write(peer, "lan", text).await;
     }
     let of_a = [a1.id(), a2.id(), a3.id()];
 
-    // A member dies, and one of the other cluster comes to be where it was: its own look for it there.
+    // A member stops and a node of the other cluster takes its address, which its former peers keep dialling.
     let place = own_address(&a2);
     stop(a2).await;
     let (_g3, b3) = join_at(place, "three", &b1).await;
-    until("they are refused where their own was", || {
+    until("dials to the reused address are refused", || {
         refused(&b3) > 0 && names(&a1, place) && names(&a3, place)
     })
     .await;
     assert!(counter(&a1, "refused_certificate") > 0, "{:?}", a1.counters());
 
-    // Members of both say that they are where one of the other cluster is.
+    // A member of each cluster advertises an address of the other cluster.
     let (at_a, at_b) = (own_address(&a1), own_address(&b1));
     for (host, peer, first, wrong) in [(&mut h3, a3, &a1, at_b), (&mut g2, b2, &b1, at_a)] {
         let (id, own) = (peer.id(), own_address(&peer));
@@ -111,14 +111,14 @@ async fn two_clusters_that_meet_stay_two() {
         host.config.listen = own;
         host.config.advertise = vec![wrong, own];
         let peer = again(host).await;
-        until("it is told", || address(first, id) == Some(wrong)).await;
+        until("the wrong address is published", || address(first, id) == Some(wrong)).await;
         stop(peer).await;
-        until("it is looked for there", || names(first, wrong)).await;
+        until("the dial to the wrong address is refused", || names(first, wrong)).await;
     }
-    until("both refuse", || refused(&a1) > 1 && refused(&b1) > 1).await;
+    until("both clusters count refusals", || refused(&a1) > 1 && refused(&b1) > 1).await;
     let (a3, b2) = (again(&h3).await, again(&g2).await);
 
-    // Both go on, each with its own.
+    // Both clusters keep replicating internally.
     let blue: [&Membership; 3] = [&b1, &b2, &b3];
     goes_on(&[&a1, &a3], "amid").await;
     goes_on(&blue, "amid").await;
@@ -152,16 +152,19 @@ async fn two_clusters_that_meet_stay_two() {
             assert_eq!(shown(peer, "lan").as_deref(), Some(text));
             assert_eq!(peer.cluster().id, peers[0].cluster().id);
             let seen = ["bad_frames", "gossip_invalid"].map(|name| counter(peer, name));
-            assert_eq!(seen, [0; 2], "nothing came that far");
+            assert_eq!(seen, [0; 2], "no foreign traffic passed the handshake");
         }
     }
     assert_ne!(a1.cluster().roots, b1.cluster().roots);
-    // What one deletes the other keeps.
+    // A deletion in one cluster does not affect the other.
     let delete = IntentWrite {
         key: Key::new("Network", "lan"),
         body: None,
     };
     let mark = a2.write_intent(red(), "tester", vec![delete]).await.unwrap();
-    until("it is gone there", || crimson.iter().all(|peer| peer.holds(&mark))).await;
+    until("the deletion replicates", || {
+        crimson.iter().all(|peer| peer.holds(&mark))
+    })
+    .await;
     assert!(shown(&a1, "lan").is_none() && blue.iter().all(|peer| shown(peer, "lan").as_deref() == Some("b")));
 }

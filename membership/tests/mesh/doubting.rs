@@ -1,4 +1,4 @@
-//! A node that loses all others at once takes itself for the one that is cut off.
+//! Tests that a node which loses all peers at once suspects that it is partitioned itself.
 
 use std::time::Duration;
 
@@ -9,29 +9,35 @@ fn says(peer: &Membership, alarm: &str) -> bool {
     peer.alarms().iter().any(|said| said.name == alarm)
 }
 
-/// Whether how others look is certain.
+/// Whether the peer considers the other members' liveness reliable.
 fn certain(peer: &Membership) -> bool {
     let mut others = peer.members().into_iter().filter(|member| member.id != peer.id());
     others.all(|member| member.certain)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_others_gone_at_once_are_not_taken_for_dead_at_once() {
+async fn losing_all_peers_at_once_suspends_liveness_decisions() {
     let (_one, a) = Host::found("one").await;
     let (_two, b) = Host::join("two", &a).await;
     let (_three, c) = Host::join("three", &a).await;
     for (peer, others) in [(&a, [&b, &c]), (&b, [&a, &c]), (&c, [&a, &b])] {
         sees(peer, &others.map(|other| (other, Liveness::Live))).await;
     }
-    until("it is certain", || a.may_act_on_liveness() && certain(&a)).await;
+    until("liveness is reliable", || a.may_act_on_liveness() && certain(&a)).await;
     tokio::join!(b.shutdown(), c.shutdown());
-    until("it doubts itself", || !a.may_act_on_liveness() && !certain(&a)).await;
-    // On a busy machine its own ticks may be late as well, which is what it says then.
+    until("liveness becomes unreliable", || {
+        !a.may_act_on_liveness() && !certain(&a)
+    })
+    .await;
+    // On a busy machine its timers may also fire late, and that alarm takes precedence.
     assert!(says(&a, "mass-death") || says(&a, "ticks-late"), "{:?}", a.alarms());
     sees(&a, &[(&b, Liveness::Dead), (&c, Liveness::Dead)]).await;
-    until("it kept time for a while", || a.may_act_on_liveness() && certain(&a)).await;
+    until("liveness becomes reliable again", || {
+        a.may_act_on_liveness() && certain(&a)
+    })
+    .await;
     assert!(!says(&a, "mass-death"));
-    // What is dead for certain is a member still, with its name.
+    // A dead node is still a member and keeps its name.
     let token = a.create_token(1, Duration::from_secs(60)).await.unwrap();
     let host = Host::new();
     let early = join(&host.config, label("two"), &token).await;
@@ -46,7 +52,7 @@ async fn all_others_gone_at_once_are_not_taken_for_dead_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_of_three_gone_is_dead_without_doubt() {
+async fn losing_one_of_three_nodes_raises_no_mass_death_alarm() {
     let (_one, a) = Host::found("one").await;
     let (_two, b) = Host::join("two", &a).await;
     let (_three, c) = Host::join("three", &a).await;

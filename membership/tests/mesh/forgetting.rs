@@ -1,4 +1,4 @@
-//! A deleted object leaves nothing behind, and an old disk does not bring it back.
+//! Tests that tombstones are collected, and that a restored disk does not revive deleted objects.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::restoring::{again, copy, stop};
 use membership::record::Key;
 use membership::service::{IntentWrite, Membership};
 
-/// Confirmations are said every 10 to 20 s, in three turns.
+/// Collection takes three rounds of confirmations, each 10 to 20 s.
 const DEADLINE: Duration = Duration::from_secs(300);
 
 async fn until(what: &str, holds: impl Fn() -> bool) {
@@ -16,7 +16,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });
-    assert!(met.await.is_ok(), "not in time: {what}");
+    assert!(met.await.is_ok(), "timed out: {what}");
 }
 
 fn is_forgotten(peer: &Membership, name: &str) -> bool {
@@ -24,12 +24,12 @@ fn is_forgotten(peer: &Membership, name: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deleted_object_is_forgotten_and_an_old_disk_does_not_bring_it_back() {
+async fn restored_disk_does_not_revive_collected_object() {
     let (_one, a) = Host::found("one").await;
     let (mut two, b) = Host::join("two", &a).await;
     write(&a, "kept", "1").await;
     let mark = write(&a, "gone", "1").await;
-    until("the peer has it", || b.holds(&mark)).await;
+    until("the write replicates", || b.holds(&mark)).await;
     let own = b.members().into_iter().find(|member| member.id == b.id());
     two.config.listen = own.unwrap().record.addresses[0];
     stop(b).await;
@@ -42,7 +42,7 @@ async fn a_deleted_object_is_forgotten_and_an_old_disk_does_not_bring_it_back() 
         body: None,
     };
     a.write_intent(red(), "tester", vec![delete]).await.unwrap();
-    until("it is forgotten", || {
+    until("the tombstone is collected", || {
         is_forgotten(&a, "gone") && is_forgotten(&b, "gone")
     })
     .await;
@@ -51,12 +51,12 @@ async fn a_deleted_object_is_forgotten_and_an_old_disk_does_not_bring_it_back() 
     copy(backup.path(), &two.config.data);
 
     let b = again(&two).await;
-    until("it is given up", || {
+    until("b drops the stale version", || {
         is_forgotten(&b, "gone") && counter(&b, "versions_given_up") == 1
     })
     .await;
     let same = || a.read(|replica| replica.root(&red())) == b.read(|replica| replica.root(&red()));
-    until("they agree", same).await;
+    until("the peers converge", same).await;
     assert!(is_forgotten(&a, "gone") && is_forgotten(&b, "gone"));
     assert_eq!(shown(&b, "kept").as_deref(), Some("1"));
     stop(b).await;
@@ -64,18 +64,18 @@ async fn a_deleted_object_is_forgotten_and_an_old_disk_does_not_bring_it_back() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_gone_and_holds_a_deleted_object_back_is_named() {
+async fn dead_member_blocking_collection_is_reported() {
     let (_one, a) = Host::found("one").await;
     let (_two, b) = Host::join("two", &a).await;
     let mark = write(&a, "gone", "1").await;
-    until("the peer has it", || b.holds(&mark)).await;
+    until("the write replicates", || b.holds(&mark)).await;
     stop(b).await;
     let delete = IntentWrite {
         key: Key::new("Network", "gone"),
         body: None,
     };
     a.write_intent(red(), "tester", vec![delete]).await.unwrap();
-    until("it is named", || {
+    until("an alarm names the dead member", || {
         let mut alarms = a.alarms().into_iter();
         alarms.any(|alarm| {
             alarm.name == "tombstones-held-back"

@@ -11,10 +11,10 @@ use membership::service::{
     Config, FactWrite, IntentWrite, Liveness, Mark, Membership, Outcome, StartError, init, join,
 };
 
-/// Longest that anything here may take.
+/// Timeout for any single wait.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 
-/// A directory that is or will be a node's.
+/// A node's configuration and temporary data directory.
 pub(crate) struct Host {
     pub(crate) config: Config,
     _dir: tempfile::TempDir,
@@ -42,7 +42,7 @@ impl Host {
         self.config.data.join(name)
     }
 
-    /// A peer that answers calls with what it was asked.
+    /// Starts a peer whose RPC handler echoes requests.
     pub(crate) async fn start(&self) -> Membership {
         self.try_start().await.unwrap()
     }
@@ -62,12 +62,12 @@ impl Host {
             .unwrap()
     }
 
-    /// The first node of a cluster.
+    /// Starts the first node of a cluster.
     pub(crate) async fn found(name: &str) -> (Self, Membership) {
         Self::found_at(name, membership::wire::Versions::OWN.max()).await
     }
 
-    /// The first node of a cluster that starts at this wire version.
+    /// Starts the first node of a cluster with this initial cluster version.
     pub(crate) async fn found_at(name: &str, version: u16) -> (Self, Membership) {
         let host = Self::new();
         let wire = membership::wire::Versions::up_to(version).unwrap();
@@ -81,13 +81,13 @@ impl Host {
         (host, peer)
     }
 
-    /// A further node.
+    /// Joins and starts another node.
     pub(crate) async fn join(name: &str, anchor: &Membership) -> (Self, Membership) {
         let token = anchor.create_token(1, Duration::from_secs(60)).await.unwrap();
         Self::join_by(name, &token).await
     }
 
-    /// The same by a token that is there.
+    /// Like `join`, with an existing token.
     pub(crate) async fn join_by(name: &str, token: &str) -> (Self, Membership) {
         let host = Self::new();
         let outcome = join(&host.config, label(name), token).await.unwrap();
@@ -104,15 +104,15 @@ pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     });
-    assert!(met.await.is_ok(), "not in time: {what}");
+    assert!(met.await.is_ok(), "timed out: {what}");
 }
 
-/// Waits until the peer sees exactly these looks.
+/// Waits until the peer lists exactly these other members, with this liveness.
 pub(crate) async fn sees(peer: &Membership, wanted: &[(&Membership, Liveness)]) {
     let mut wanted: Vec<_> = wanted.iter().map(|(other, looks)| (other.id(), *looks)).collect();
     wanted.push((peer.id(), Liveness::Live));
     wanted.sort();
-    until("the members look as wanted", || {
+    until("the members have the expected liveness", || {
         peer.members()
             .iter()
             .map(|member| (member.id, member.liveness))
@@ -148,7 +148,7 @@ pub(crate) async fn say(peer: &Membership, name: &str, text: &str) -> Mark {
     peer.write_facts(red(), vec![write]).await.unwrap()
 }
 
-/// What a peer shows of an object.
+/// The visible body of an object on a peer.
 pub(crate) fn shown(peer: &Membership, name: &str) -> Option<String> {
     peer.read(|replica| {
         let intent = replica.intent(&red(), &Key::new("Network", name))?.shown();

@@ -1,5 +1,5 @@
-//! Whole peers against each other and against strangers.
-#![expect(clippy::unwrap_used, reason = "the helpers of tests are tests")]
+//! Integration tests of real peers, and of connections from non-members.
+#![expect(clippy::unwrap_used, reason = "test helpers may unwrap")]
 
 mod anchors;
 mod certificates;

@@ -1,4 +1,4 @@
-//! Members that are all somewhere else than their records say.
+//! Tests members whose published addresses are out of date.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,7 +8,7 @@ use membership::service::{Liveness, Membership};
 use crate::lab::{Host, counter, sees, until};
 use crate::restoring::stop;
 
-/// Where a peer says that another one is.
+/// A node's published address, as known to this peer.
 fn address(peer: &Membership, of: &Membership) -> SocketAddr {
     let members = peer.members();
     let member = members.iter().find(|member| member.id == of.id());
@@ -16,7 +16,7 @@ fn address(peer: &Membership, of: &Membership) -> SocketAddr {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_that_moved_all_at_once_find_each_other_by_hints() {
+async fn hints_reconnect_members_that_all_changed_address() {
     let (one, a) = Host::found("one").await;
     let (two, b) = Host::join("two", &a).await;
     let (_other, stranger) = Host::found("one").await;
@@ -24,24 +24,24 @@ async fn members_that_moved_all_at_once_find_each_other_by_hints() {
     stop(a).await;
     stop(b).await;
 
-    // Port 0 gives each another port.
+    // Port 0 gives each node a new port.
     let (a, b) = (one.start().await, two.start().await);
     let (new, stale) = (address(&b, &b), address(&a, &b));
     assert_ne!(new, stale);
     let hint = |places: Vec<SocketAddr>| a.hint(BTreeMap::from([(b.id(), places)]));
 
-    // Who says where somebody is can lie, but nobody can answer for him.
+    // A hint can be wrong, but the node at that address cannot authenticate as the member.
     hint(vec![address(&stranger, &stranger)]);
     until("the stranger is refused", || counter(&a, "refused_certificate") > 0).await;
     assert_eq!(address(&a, &b), stale, "a hint changes no record");
     hint(vec![new]);
     sees(&a, &[(&b, Liveness::Live)]).await;
     sees(&b, &[(&a, Liveness::Live)]).await;
-    until("it says itself where it is", || address(&a, &b) == new).await;
+    until("b publishes its new address", || address(&a, &b) == new).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_at_one_address_are_named_as_such() {
+async fn two_nodes_at_one_address_are_reported() {
     let (_one, a) = Host::found("one").await;
     let (_two, b) = Host::join("two", &a).await;
     let (_three, c) = Host::join("three", &a).await;
@@ -51,7 +51,7 @@ async fn two_at_one_address_are_named_as_such() {
     a.hint(BTreeMap::from([(gone, vec![place])]));
     for peer in [&a, &c] {
         let alarms = || peer.alarms().into_iter().map(|alarm| alarm.message);
-        until("it is said", || {
+        until("the alarm is raised", || {
             alarms().any(|said| said.contains("two nodes advertise the same address"))
         })
         .await;

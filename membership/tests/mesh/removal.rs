@@ -1,4 +1,4 @@
-//! Nodes that are removed, that leave, and what becomes of what they said and wrote.
+//! Tests removing and leaving nodes, and what happens to their facts, objects and claims.
 
 use crate::anchors::{anchors, three};
 use crate::lab::{DEADLINE, Host, body, label, red, say, sees, shown, until, write};
@@ -20,7 +20,7 @@ fn alarmed(peer: &Membership, name: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_node_is_cut_off_and_its_facts_and_claims_go() {
+async fn removal_disconnects_node_and_drops_its_facts_and_claims() {
     let (_hosts, [a, b, c]) = three().await;
     let first = a.create_token(1, DEADLINE).await.unwrap();
     let (four, d) = Host::join_by("four", &first).await;
@@ -29,13 +29,13 @@ async fn a_removed_node_is_cut_off_and_its_facts_and_claims_go() {
     let said = say(&d, "port", "on four").await;
     let claimed = d.claim(red(), "10.0.0.1").await;
     assert!(claimed.is_ok(), "{claimed:?}");
-    until("all have it", || {
+    until("the writes replicate", || {
         [&a, &b, &c].iter().all(|peer| peer.holds(&wrote) && peer.holds(&said))
     })
     .await;
     assert!(
         matches!(d.remove_node("one").await, Err(DecreeError::NotAnchor(_))),
-        "only anchors decide"
+        "only anchors can remove nodes"
     );
     assert!(matches!(a.remove_node("none").await, Err(DecreeError::Unknown(_))));
     let blocked = b.claim(red(), "10.0.0.1").await;
@@ -46,17 +46,17 @@ async fn a_removed_node_is_cut_off_and_its_facts_and_claims_go() {
 
     assert_eq!(a.remove_node("four").await.ok(), Some(d.id()));
     for peer in [&a, &b, &c] {
-        until("it is no member", || !ids(peer).contains(&d.id())).await;
-        until("its facts are gone", || says(peer, d.id()) == 0).await;
+        until("d leaves the member list", || !ids(peer).contains(&d.id())).await;
+        until("d's facts are dropped", || says(peer, d.id()) == 0).await;
         assert_eq!(
             shown(peer, "net").as_deref(),
             Some("of four"),
-            "what it wrote before stays"
+            "its earlier objects remain"
         );
     }
-    until("it learns why nobody answers", || alarmed(&d, "node-removed")).await;
+    until("d reports its removal", || alarmed(&d, "node-removed")).await;
     assert!(matches!(d.check_member(), Err(WriteError::Removed)));
-    until("nobody is connected to it", || {
+    until("d has no connections", || {
         d.members().iter().all(|member| member.rtt.is_none())
     })
     .await;
@@ -66,7 +66,7 @@ async fn a_removed_node_is_cut_off_and_its_facts_and_claims_go() {
     }
     free_again(&b).await;
 
-    // Its key does not come back, under whatever name and token.
+    // Its key is refused from now on, under any name and token.
     d.shutdown().await;
     let back = four.start().await;
     let wrote = IntentWrite {
@@ -75,11 +75,14 @@ async fn a_removed_node_is_cut_off_and_its_facts_and_claims_go() {
     };
     let wrote = back.write_intent(red(), "tester", vec![wrote]).await;
     let again = say(&back, "port", "from outside").await;
-    until("it knows by then", || alarmed(&back, "node-removed")).await;
+    until("the restarted node reports its removal", || {
+        alarmed(&back, "node-removed")
+    })
+    .await;
     let hears = |mark: &Mark| [&a, &b, &c].iter().any(|peer| peer.holds(mark));
-    assert!(!hears(&again), "nobody hears it");
+    assert!(!hears(&again), "its fact must not replicate");
     match wrote {
-        Ok(mark) => assert!(!hears(&mark), "nobody hears it"),
+        Ok(mark) => assert!(!hears(&mark), "its object must not replicate"),
         Err(error) => assert!(matches!(error, WriteError::Removed), "{error}"),
     }
     assert!(!ids(&a).contains(&back.id()));
@@ -97,12 +100,15 @@ async fn a_removed_node_is_cut_off_and_its_facts_and_claims_go() {
     }
 }
 
-/// It may take long: the anchors have to take their seats for another list first.
+/// The removal is slow here, because the anchors first have to complete a ledger handover.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_node_takes_until_it_is_removed_counts() {
+async fn writes_acknowledged_during_removal_stay_valid() {
     let (_hosts, [a, b, c]) = three().await;
     let (_four, d) = Host::join("four", &a).await;
-    until("all know it", || [&a, &b, &c].iter().all(|peer| ids(peer).len() == 4)).await;
+    until("all anchors list d", || {
+        [&a, &b, &c].iter().all(|peer| ids(peer).len() == 4)
+    })
+    .await;
     let writer = d.clone();
     let writes = tokio::spawn(async move {
         let mut taken = Vec::new();
@@ -119,11 +125,14 @@ async fn what_a_node_takes_until_it_is_removed_counts() {
         }
         taken
     });
-    until("it writes", || a.read(|replica| replica.intents(&red()).count()) > 20).await;
+    until("d's writes arrive", || {
+        a.read(|replica| replica.intents(&red()).count()) > 20
+    })
+    .await;
     a.add_anchor("four").await.unwrap();
     a.remove_node("four").await.unwrap();
     let taken = writes.await.unwrap();
-    until("nothing that it took is lost", || {
+    until("all acknowledged writes replicate", || {
         [&a, &b, &c]
             .iter()
             .all(|peer| taken.iter().all(|mark| peer.holds(mark)))
@@ -135,7 +144,7 @@ async fn what_a_node_takes_until_it_is_removed_counts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_removal_fails_takes_changes_again() {
+async fn failed_removal_resumes_writes() {
     let (one, a) = Host::found("one").await;
     let refused = a.leave().await;
     assert!(matches!(refused, Err(DecreeError::Illegal(_))), "{refused:?}");
@@ -144,18 +153,21 @@ async fn a_node_whose_removal_fails_takes_changes_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_disowned_node_wrote_is_void_and_what_it_replaced_counts_again() {
+async fn disowning_invalidates_writes_and_restores_replaced_versions() {
     let (_hosts, [a, b, c]) = three().await;
     let (_four, d) = Host::join("four", &a).await;
-    until("all know it", || [&a, &b, &c].iter().all(|peer| ids(peer).len() == 4)).await;
+    until("all anchors list d", || {
+        [&a, &b, &c].iter().all(|peer| ids(peer).len() == 4)
+    })
+    .await;
     let first = write(&a, "net", "good").await;
-    until("it is there", || d.holds(&first)).await;
+    until("the write reaches d", || d.holds(&first)).await;
     let bad = [write(&d, "net", "bad").await, write(&d, "other", "bad").await];
     let has_all = |peer: &Membership| bad.iter().all(|mark| peer.holds(mark));
-    until("all have it", || [&a, &b, &c].iter().all(|peer| has_all(peer))).await;
+    until("d's writes replicate", || [&a, &b, &c].iter().all(|peer| has_all(peer))).await;
     assert_eq!(a.disown_node("four").await.ok(), Some(d.id()));
     for peer in [&a, &b, &c] {
-        until("only what the others wrote counts", || {
+        until("d's writes are invalidated", || {
             shown(peer, "net").as_deref() == Some("good") && shown(peer, "other").is_none()
         })
         .await;
@@ -164,9 +176,9 @@ async fn what_a_disowned_node_wrote_is_void_and_what_it_replaced_counts_again() 
     assert!(void.iter().all(|it| it.record.value().dot.writer == d.id()));
 }
 
-/// The ledgers that the other anchors copy for the changed list must not bring back what it held.
+/// The ledger handover to the new anchor list must not restore the removed anchor's claims.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_removed_anchor_held_is_free() {
+async fn removed_anchors_claims_are_released() {
     let (_hosts, [a, b, c]) = three().await;
     let claimed = c.claim(red(), "10.0.0.1").await;
     assert!(claimed.is_ok(), "{claimed:?}");
@@ -179,7 +191,8 @@ async fn what_a_removed_anchor_held_is_free() {
     );
 }
 
-/// The anchors free what removed nodes held, each when it hears of it. Who asked for it in vain frees its own try first.
+/// Waits until the peer can claim the removed node's address, which each anchor frees when it applies the removal. A
+/// failed attempt must itself be freed before the next one.
 async fn free_again(peer: &Membership) {
     let freed = tokio::time::timeout(DEADLINE, async {
         while !matches!(peer.free(&red(), "10.0.0.1").await, Ok(true)) || peer.claim(red(), "10.0.0.1").await.is_err() {
@@ -190,10 +203,10 @@ async fn free_again(peer: &Membership) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_removed_node_wrote_in_a_minority_is_void_everywhere() {
+async fn writes_in_minority_partition_are_invalidated_everywhere() {
     let (mut hosts, [a, b, c]) = three().await;
     for (host, peer) in hosts.iter_mut().zip([&a, &b, &c]) {
-        // All three are down at once: they must be found where they were.
+        // All three will be down at once, so they must keep their addresses.
         let own = peer.members().into_iter().find(|member| member.id == peer.id());
         host.config.listen = own.unwrap().record.addresses[0];
     }
@@ -212,7 +225,7 @@ async fn what_a_removed_node_wrote_in_a_minority_is_void_everywhere() {
     )
     .await;
     let before = write(&d, "net", "1").await;
-    until("all have it", || {
+    until("the write replicates", || {
         [&a, &b, &c, &e].iter().all(|peer| peer.holds(&before))
     })
     .await;
@@ -222,7 +235,10 @@ async fn what_a_removed_node_wrote_in_a_minority_is_void_everywhere() {
     f.shutdown().await;
     let alone = write(&d, "net", "2").await;
     let fresh = write(&d, "other", "1").await;
-    until("one in its part has it", || e.holds(&alone) && e.holds(&fresh)).await;
+    until("the writes reach e in the same partition", || {
+        e.holds(&alone) && e.holds(&fresh)
+    })
+    .await;
     e.shutdown().await;
     d.shutdown().await;
 
@@ -232,38 +248,38 @@ async fn what_a_removed_node_wrote_in_a_minority_is_void_everywhere() {
         restart(&hosts[2]).await,
     );
     let connected = |peer: &Membership| peer.members().iter().filter(|member| member.rtt.is_some()).count();
-    until("the anchors are back", || {
+    until("the anchors reconnect", || {
         [&a, &b, &c].iter().all(|peer| connected(peer) == 2)
     })
     .await;
     a.remove_node("four").await.unwrap();
     let e = five.start().await;
-    until("who had it gives it up", || !ids(&e).contains(&d.id())).await;
-    until("it is there to be looked at", || e.read(|r| r.is_out(d.id()))).await;
+    until("e drops d from its members", || !ids(&e).contains(&d.id())).await;
+    until("e applies the removal to its replica", || e.read(|r| r.is_out(d.id()))).await;
     let void = kept_void(&e, 2).await;
     let names: Vec<&str> = void.iter().map(|it| it.record.value().key.name.as_ref()).collect();
     assert_eq!(names, ["net", "other"]);
     for it in &void {
         assert_eq!(it.record.value().dot.writer, d.id());
         assert_eq!(it.writer.as_ref().map(|name| name.as_str()), Some("four"));
-        assert!(it.record.value().body.is_some(), "what was written is kept");
+        assert!(it.record.value().body.is_some(), "the invalidated body is kept");
     }
-    until("all hold the same", || {
+    until("all nodes converge", || {
         let root = a.read(|r| r.root(&red()));
         [&b, &c, &e].iter().all(|peer| peer.read(|r| r.root(&red())) == root)
     })
     .await;
     assert_eq!((shown(&e, "net").as_deref(), shown(&e, "other")), (Some("1"), None));
-    // One that slept hears of it first and of the rest then.
+    // A node that was offline throughout learns of the removal first, and then receives the records.
     let f = six.start().await;
-    until("it catches up", || {
+    until("f catches up", || {
         f.read(|r| r.root(&red())) == a.read(|r| r.root(&red())) && f.read(|r| r.is_out(d.id()))
     })
     .await;
     drop(four);
 }
 
-/// A peer lets go of its port when its last task ends.
+/// Restarts a node, retrying until the previous instance's last task has released the port.
 async fn restart(host: &Host) -> Membership {
     let started = tokio::time::timeout(DEADLINE, async {
         loop {
@@ -289,41 +305,41 @@ async fn kept_void(peer: &Membership, wanted: usize) -> Vec<Void> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_that_remove_each_other_one_goes() {
+async fn mutual_removal_removes_exactly_one_anchor() {
     let (_hosts, [a, b, c]) = three().await;
     let (first, second) = tokio::join!(a.remove_node("two"), b.remove_node("one"));
     let (stays, goes) = match (&first, &second) {
         (Ok(_), Err(_)) => (&a, &b),
         (Err(_), Ok(_)) => (&b, &a),
-        both => panic!("exactly one is done: {both:?}"),
+        both => panic!("exactly one removal must succeed: {both:?}"),
     };
-    until("the third knows who is out", || !ids(&c).contains(&goes.id())).await;
+    until("c applies the removal", || !ids(&c).contains(&goes.id())).await;
     assert!(ids(&c).contains(&stays.id()));
     until("two anchors are left", || {
         anchors(&c).len() == 2 && anchors(stays).len() == 2
     })
     .await;
-    until("it knows that it is out", || alarmed(goes, "node-removed")).await;
+    until("the removed node reports its removal", || alarmed(goes, "node-removed")).await;
     let mark = write(stays, "net", "1").await;
-    until("the rest goes on", || c.holds(&mark)).await;
+    until("the remaining nodes keep replicating", || c.holds(&mark)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_leaves_whether_it_is_an_anchor_or_not() {
+async fn members_and_anchors_can_leave() {
     let (_hosts, [a, b, c]) = three().await;
     let (_four, d) = Host::join("four", &a).await;
     sees(&d, &[(&a, Liveness::Live), (&b, Liveness::Live), (&c, Liveness::Live)]).await;
     d.leave().await.unwrap();
     assert!(
         matches!(d.check_member(), Err(WriteError::Removed)),
-        "nobody would hear of it"
+        "a node that left must refuse writes"
     );
-    until("it is gone", || {
+    until("d leaves the member list", || {
         ![&a, &b, &c].iter().any(|peer| ids(peer).contains(&d.id()))
     })
     .await;
     b.leave().await.unwrap();
-    until("the anchor is gone", || {
+    until("the anchor leaves the member list", || {
         ![&a, &c].iter().any(|peer| ids(peer).contains(&b.id()))
     })
     .await;

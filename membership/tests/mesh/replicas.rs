@@ -1,4 +1,4 @@
-//! Waiting until a write is on the disks of others.
+//! Tests waiting until a write is on other nodes' disks.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use membership::store::Store;
 use membership::wire::Versions;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn others_say_when_a_write_is_on_their_disks() {
+async fn peers_confirm_that_write_is_synced() {
     let (_one, a) = Host::found_at("one", 1).await;
     let (two, b) = Host::join("two", &a).await;
     let mut old = Host::new();
@@ -22,27 +22,27 @@ async fn others_say_when_a_write_is_on_their_disks() {
         too_old: vec![c.id()],
     };
     assert_eq!(a.keepers(), keepers);
-    assert_eq!(c.keepers().able, [], "it does not know the question itself");
+    assert_eq!(c.keepers().able, [], "a version 1 node cannot request confirmations");
 
     let mark = write(&a, "net", "1").await;
     assert_eq!(a.replicated(std::slice::from_ref(&mark), 1, DEADLINE).await, 1);
-    // As a power failure would leave it: what was not synced is not in the file.
+    // Copy the file as a power failure would leave it, without unsynced data.
     let copy = two.file("copy");
     std::fs::copy(two.file("store.redb"), &copy).unwrap();
     let left = Store::open(&copy).unwrap().load(b.id()).unwrap().replica;
     let Mark::Intents { versions, .. } = &mark else {
-        panic!("objects were written")
+        panic!("expected a mark for objects")
     };
     assert!(left.has_version(&red(), &versions[0].0, versions[0].1));
     let many = vec![mark.clone(); 50_000];
     assert_eq!(
         a.replicated(&many, 1, DEADLINE).await,
         1,
-        "more than one request can name"
+        "the marks are split across requests"
     );
 
     let few = a.replicated(&[mark], 2, Duration::from_secs(3)).await;
-    assert_eq!(few, 1, "the old one is not asked, and the wait ends");
+    assert_eq!(few, 1, "the version 1 node is not asked, so the wait times out");
     b.shutdown().await;
     let alone = write(&a, "net", "2").await;
     assert_eq!(a.replicated(&[alone], 1, Duration::from_secs(1)).await, 0);

@@ -1,4 +1,4 @@
-//! A node whose disk is older than what it told others.
+//! Tests restarts from an old copy of a disk, and restoring a cluster from a backup.
 
 use std::path::Path;
 use std::time::Duration;
@@ -21,7 +21,7 @@ fn alarms(peer: &Membership) -> Vec<String> {
     peer.alarms().into_iter().map(|alarm| alarm.name).collect()
 }
 
-/// Starts at the address of a handle that was just dropped, which takes a moment to be free.
+/// Restarts a node, retrying until the previous instance has released the port.
 pub(crate) async fn again(host: &Host) -> Membership {
     let started = tokio::time::timeout(DEADLINE, async {
         loop {
@@ -39,11 +39,11 @@ pub(crate) async fn stop(peer: Membership) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_disk_does_not_contradict_what_its_peers_have() {
+async fn restored_node_recovers_facts_before_writing() {
     let (_one, a) = Host::found("one").await;
     let (mut two, b) = Host::join("two", &a).await;
     say(&b, "early", "1").await;
-    // Another address each time would be something else to say each time.
+    // Keep the address, or each start would publish a new node record.
     let own = b.members().into_iter().find(|member| member.id == b.id());
     two.config.listen = own.unwrap().record.addresses[0];
     stop(b).await;
@@ -52,16 +52,16 @@ async fn a_restored_disk_does_not_contradict_what_its_peers_have() {
 
     let b = again(&two).await;
     let late = say(&b, "late", "2").await;
-    until("the peer has it", || a.holds(&late)).await;
+    until("the fact replicates", || a.holds(&late)).await;
     stop(b).await;
     copy(backup.path(), &two.config.data);
 
-    // It writes at once, as a daemon that starts does.
+    // Write immediately, as a starting daemon does.
     let b = again(&two).await;
     assert!(!b.holds(&late), "the copy is older");
     let after = say(&b, "after", "3").await;
-    until("the peer has all of it", || a.holds(&late) && a.holds(&after)).await;
-    until("they agree", || {
+    until("a has both facts", || a.holds(&late) && a.holds(&after)).await;
+    until("the peers converge", || {
         a.read(|r| r.root(&red())) == b.read(|r| r.root(&red()))
     })
     .await;
@@ -74,7 +74,7 @@ async fn a_restored_disk_does_not_contradict_what_its_peers_have() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_disk_does_not_free_what_was_claimed_again() {
+async fn restored_disk_does_not_free_reclaimed_key() {
     let (_one, a) = Host::found("one").await;
     let (mut two, b) = Host::join("two", &a).await;
     let (scope, key, other) = (red(), "10.0.0.1", "10.0.0.2");
@@ -88,7 +88,7 @@ async fn a_restored_disk_does_not_free_what_was_claimed_again() {
     let backup = tempfile::tempdir().unwrap();
     copy(&two.config.data, backup.path());
 
-    // One is free, and claimed again; the other is free, and somebody else's.
+    // After the backup, b frees and reclaims one key, and frees the other for a to claim.
     let b = again(&two).await;
     assert!(b.free(&scope, key).await.unwrap());
     b.claim(scope.clone(), key).await.unwrap();
@@ -96,7 +96,7 @@ async fn a_restored_disk_does_not_free_what_was_claimed_again() {
     assert!(b.free(&scope, other).await.unwrap());
     a.claim(scope.clone(), other).await.unwrap();
     let late = say(&b, "late", "2").await;
-    until("the peer has it", || a.holds(&late)).await;
+    until("the fact replicates", || a.holds(&late)).await;
     stop(b).await;
     copy(backup.path(), &two.config.data);
 
@@ -106,18 +106,26 @@ async fn a_restored_disk_does_not_free_what_was_claimed_again() {
         let (key, holder) = (key.into(), holder.id());
         Err(ClaimError::Held { key, holder })
     };
-    assert_eq!(a.claim(scope.clone(), key).await, held(&b, key), "it is in use");
+    assert_eq!(
+        a.claim(scope.clone(), key).await,
+        held(&b, key),
+        "b still holds the key"
+    );
     let keys = [key, other].map(|key| (scope.clone(), key.to_owned()));
-    assert_eq!(b.keys_held().await.unwrap(), keys, "what nobody uses can be given up");
+    assert_eq!(
+        b.keys_held().await.unwrap(),
+        keys,
+        "both keys stay listed for later release"
+    );
     assert_eq!(
         b.claim(scope.clone(), other).await,
         held(&a, other),
-        "the old proof is forgotten"
+        "the stale proof is discarded"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_after_a_start_waits_for_nobody_who_is_not_there() {
+async fn first_write_after_start_is_not_blocked_by_absent_peers() {
     let (one, a) = Host::found("one").await;
     let short = Duration::from_secs(2);
     tokio::time::timeout(short, say(&a, "alone", "1"))
@@ -131,14 +139,14 @@ async fn a_write_after_a_start_waits_for_nobody_who_is_not_there() {
         .expect("a healthy restart does not wait long");
     a.shutdown().await;
     b.shutdown().await;
-    // Its only peer is gone for good: it waits as long as it must, and writes.
+    // Its only peer stays down, so the write proceeds after the timeout.
     let a = one.start().await;
     let mark = say(&a, "alone", "2").await;
     assert!(a.holds(&mark));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_acknowledged_while_it_stopped_is_there_and_nothing_else() {
+async fn shutdown_keeps_exactly_the_acknowledged_writes() {
     let (one, a) = Host::found("one").await;
     let writer = a.clone();
     let writes = tokio::spawn(async move {
@@ -156,7 +164,10 @@ async fn what_was_acknowledged_while_it_stopped_is_there_and_nothing_else() {
         }
         acknowledged
     });
-    until("it writes", || a.read(|r| r.facts(&red()).count()) > 20).await;
+    until("some writes have completed", || {
+        a.read(|r| r.facts(&red()).count()) > 20
+    })
+    .await;
     a.shutdown().await;
     let acknowledged = writes.await.unwrap();
     drop(a);
@@ -166,7 +177,7 @@ async fn what_was_acknowledged_while_it_stopped_is_there_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_is_made_from_a_backup_has_its_objects() {
+async fn cluster_created_from_backup_has_its_objects() {
     let host = Host::new();
     let stamp = |millis| Stamp { millis, logical: 7 };
     let restored = |name: &str, millis, text: Option<&str>| Restored {
@@ -198,12 +209,12 @@ async fn a_cluster_that_is_made_from_a_backup_has_its_objects() {
     assert_eq!(
         versions,
         [(stamp(12), alice(), false), (stamp(11), alice(), true)],
-        "they disagree as before"
+        "the conflict is preserved"
     );
     let (_two, b) = Host::join("two", &a).await;
     let mark = write(&b, "torn", "3").await;
-    until("what is written over it counts everywhere", || a.holds(&mark)).await;
-    until("both have all of it", || shown(&b, "net").is_some()).await;
+    until("the resolving write replicates", || a.holds(&mark)).await;
+    until("the restored objects reach b", || shown(&b, "net").is_some()).await;
     assert!([&a, &b].iter().all(|peer| shown(peer, "torn").as_deref() == Some("3")));
     assert_eq!(alarms(&a), Vec::<String>::new());
 }

@@ -1,4 +1,4 @@
-//! Replacing the cluster's CA: with everybody there, with members absent, with anchors lost, and given up.
+//! Tests CA rotation: with offline members, with failed anchors, forced and cancelled.
 
 use membership::id::NodeId;
 use membership::service::{DecreeError, Liveness, Membership, RotateError, SetupError, join};
@@ -11,17 +11,17 @@ fn roots(peer: &Membership) -> usize {
     peer.ca().roots.len()
 }
 
-/// Waits until exactly these have no certificate of the root that issues, as all these see it.
+/// Waits until all peers report exactly these members as lacking a certificate from the issuing root.
 async fn pending(peers: &[&Membership], wanted: &[NodeId]) {
     let mut wanted = wanted.to_vec();
     wanted.sort();
-    until("the others have a certificate of the other root", || {
+    until("only the expected members have not renewed", || {
         peers.iter().all(|peer| peer.ca().pending == wanted)
     })
     .await;
 }
 
-/// How many keys of authorities lie there.
+/// Number of CA keys in the host's data directory.
 fn keys(host: &Host) -> usize {
     let names = ["authority.key", "authority-2.key"];
     names.iter().filter(|name| host.file(name).exists()).count()
@@ -36,7 +36,7 @@ fn rotating(peer: &Membership) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_root_is_replaced_while_a_member_is_away_and_an_anchor_is_lost() {
+async fn rotation_completes_with_offline_member_and_lost_anchor() {
     let ([one, two, _three], [a, b, c]) = three().await;
     let (four, d) = Host::join("four", &a).await;
     let (five, e) = Host::join("five", &a).await;
@@ -91,38 +91,35 @@ async fn the_root_is_replaced_while_a_member_is_away_and_an_anchor_is_lost() {
         "{refused:?}"
     );
 
-    // Joining goes on; a token from before does not know who answers, and says what to do.
+    // Joins still work. A token from before the rotation cannot verify the anchor, and the error explains why.
     let late = join(&Host::new().config, label("late"), &early).await;
     assert!(
         matches!(&late, Err(error @ SetupError::Stranger(_)) if error.to_string().contains("CA was replaced")),
         "{late:?}"
     );
     let (_six, f) = Host::join("six", &b).await;
-    until("it is in", || connected(&f) == 3).await;
+    until("f connects", || connected(&f) == 3).await;
     assert!(!f.ca().pending.contains(&f.id()));
 
-    // Who was away trusts nobody whom it meets, and is helped at the door.
+    // The offline member does not trust its peers' new certificates, and catches up through a join listener.
     let mark = write(&a, "net", "meanwhile").await;
     let e = five.start().await;
-    until("it is back", || connected(&e) == 4 && e.holds(&mark)).await;
+    until("e reconnects and catches up", || connected(&e) == 4 && e.holds(&mark)).await;
     pending(&[&a, &b, &d, &e, &f], &[c.id()]).await;
 
-    // The lost anchor is taken out, and nothing is in the way any more.
+    // Removing the lost anchor unblocks the rotation.
     a.remove_node("three").await.unwrap();
     pending(&[&b], &[]).await;
     assert_eq!(b.finish_ca_rotation(false).await.unwrap(), []);
     let all = [&a, &b, &d, &e, &f];
     until("one root is left", || all.iter().all(|peer| roots(peer) == 1)).await;
     assert!(a.ca().roots[0].certificate != former && rotating(&a).is_none());
-    until("the key of the former one is gone", || {
-        keys(&one) == 1 && keys(&two) == 1
-    })
-    .await;
+    until("the old root's key is deleted", || keys(&one) == 1 && keys(&two) == 1).await;
     d.shutdown().await;
     let d = restart(&four).await;
-    until("certificates of the other root connect", || connected(&d) == 4).await;
+    until("d reconnects with its new certificate", || connected(&d) == 4).await;
     let (_seven, g) = Host::join("seven", &a).await;
-    until("who joins is one of them", || connected(&g) == 5).await;
+    until("a new node connects to all members", || connected(&g) == 5).await;
 }
 
 fn former_validity(root: &[u8]) -> std::time::Duration {
@@ -130,42 +127,48 @@ fn former_validity(root: &[u8]) -> std::time::Duration {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_slept_through_a_forced_rotation_comes_back_by_itself() {
+async fn member_that_missed_forced_rotation_reconnects() {
     let (_one, a) = Host::found("one").await;
     let (two, b) = Host::join("two", &a).await;
     let net = write(&b, "net", "of two").await;
-    until("it is known", || a.holds(&net) && connected(&b) == 1).await;
+    until("b is connected and its write replicates", || {
+        a.holds(&net) && connected(&b) == 1
+    })
+    .await;
     b.shutdown().await;
-    until("it is away", || connected(&a) == 0).await;
+    until("b is disconnected", || connected(&a) == 0).await;
     a.rotate_ca().await.unwrap();
     pending(&[&a], &[b.id()]).await;
     assert!(matches!(a.finish_ca_rotation(false).await, Err(RotateError::Pending(of)) if of == [b.id()]));
     assert_eq!(a.finish_ca_rotation(true).await.unwrap(), [b.id()]);
-    // Who joins then takes what was written under the root that is gone.
+    // A node that joins afterwards accepts records written under the dropped root.
     let (_three, c) = Host::join("three", &a).await;
-    until("it has what the absent one wrote", || c.holds(&net)).await;
+    until("c receives the offline member's write", || c.holds(&net)).await;
     assert_eq!((roots(&a), roots(&c)), (1, 1));
 
     let b = two.start().await;
-    until("it is back", || connected(&b) == 2 && roots(&b) == 1).await;
+    until("b reconnects under the new root", || {
+        connected(&b) == 2 && roots(&b) == 1
+    })
+    .await;
     pending(&[&a, &b, &c], &[]).await;
     let again = write(&b, "net", "again").await;
-    until("it is heard", || a.holds(&again) && c.holds(&again)).await;
+    until("b's write replicates", || a.holds(&again) && c.holds(&again)).await;
     assert_eq!(shown(&c, "net").as_deref(), Some("again"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_anchor_that_began_a_rotation_may_be_lost_in_the_middle() {
+async fn rotation_survives_loss_of_initiating_anchor() {
     let (hosts, [a, b, c]) = three().await;
     let (_four, d) = Host::join("four", &b).await;
-    until("it is in", || connected(&d) == 3).await;
+    until("d connects", || connected(&d) == 3).await;
     a.rotate_ca().await.unwrap();
     a.shutdown().await;
-    // It told the others, or it did not: then they go on with what it began.
+    // The others either know of the rotation already, or resume it with the same candidate root.
     let again = c.rotate_ca().await;
     assert!(matches!(again, Ok(()) | Err(RotateError::UnderWay)), "{again:?}");
-    // Whether it got its own certificate before, or not.
-    until("the others have a certificate of the other root", || {
+    // The stopped anchor may or may not have renewed its own certificate.
+    until("the running nodes renew under the new root", || {
         [&b, &c, &d].iter().all(|peer| {
             let pending = peer.ca().pending;
             roots(peer) == 2 && pending.iter().all(|node| *node == a.id())
@@ -173,7 +176,7 @@ async fn the_anchor_that_began_a_rotation_may_be_lost_in_the_middle() {
     })
     .await;
     let lost = hosts[0].start().await;
-    until("it goes on where it was", || connected(&lost) == 3).await;
+    until("the restarted anchor reconnects", || connected(&lost) == 3).await;
     pending(&[&b, &c, &d, &lost], &[]).await;
     assert_eq!(c.finish_ca_rotation(false).await.unwrap(), []);
     until("one root is left", || {
@@ -184,12 +187,12 @@ async fn the_anchor_that_began_a_rotation_may_be_lost_in_the_middle() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rotation_needs_a_majority_and_can_be_given_up() {
+async fn rotation_needs_quorum_and_can_be_cancelled() {
     let (hosts, [a, b, c]) = three().await;
     for peer in [&b, &c] {
         peer.shutdown().await;
     }
-    until("it is alone", || connected(&a) == 0).await;
+    until("a has no connections", || connected(&a) == 0).await;
     let alone = a.rotate_ca().await;
     assert!(
         matches!(
@@ -205,12 +208,12 @@ async fn a_rotation_needs_a_majority_and_can_be_given_up() {
     assert_eq!((roots(&a), a.ca().pending), (1, vec![]));
     let (b, c) = (restart(&hosts[1]).await, restart(&hosts[2]).await);
     let all = [&a, &b, &c];
-    until("they are back", || all.iter().all(|peer| connected(peer) == 2)).await;
+    until("the anchors reconnect", || all.iter().all(|peer| connected(peer) == 2)).await;
     let former = a.ca().roots.remove(0).certificate;
     a.rotate_ca().await.unwrap();
     pending(&all, &[]).await;
     b.cancel_ca_rotation().await.unwrap();
-    until("the former root is the only one", || {
+    until("only the old root is trusted", || {
         all.iter().all(|peer| {
             let ca = peer.ca();
             ca.roots.len() == 1 && ca.roots[0].certificate == former && ca.pending.is_empty()
@@ -220,5 +223,5 @@ async fn a_rotation_needs_a_majority_and_can_be_given_up() {
     until("one key is left", || hosts.iter().all(|host| keys(host) == 1)).await;
     c.shutdown().await;
     let c = restart(&hosts[2]).await;
-    until("it connects with it", || connected(&c) == 2).await;
+    until("c reconnects under the old root", || connected(&c) == 2).await;
 }

@@ -1,5 +1,5 @@
-//! Two and three peers: what is written on one is seen on the others, survives their disks, and what is exclusive has
-//! one owner.
+//! Tests the basics with two or three peers: replication, persistence, exclusive claims, RPCs and data directory
+//! checks.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use membership::service::{
 use membership::store::Store;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_peers_share_what_is_written_and_keep_it() {
+async fn two_peers_replicate_and_persist_writes() {
     let (_one, a) = Host::found("one").await;
     let early = write(&a, "early", "1").await;
     let (two, b) = Host::join("two", &a).await;
@@ -24,7 +24,7 @@ async fn two_peers_share_what_is_written_and_keep_it() {
     sees(&b, &[(&a, Liveness::Live)]).await;
     assert_eq!((a.cluster(), a.cluster().anchors.nodes), (b.cluster(), vec![a.id()]));
 
-    until("what was written before the join arrives", || b.holds(&early)).await;
+    until("the write from before the join arrives", || b.holds(&early)).await;
     let intent = write(&b, "net", "1").await;
     let fact = say(&b, "port", "here").await;
     until("an object and a fact arrive", || a.holds(&intent) && a.holds(&fact)).await;
@@ -37,20 +37,20 @@ async fn two_peers_share_what_is_written_and_keep_it() {
     b.shutdown().await;
     let missed = write(&a, "net", "2").await;
     let b = two.start().await;
-    assert!(b.holds(&intent) && b.holds(&fact), "it is on its disk");
-    until("what it missed arrives", || b.holds(&missed)).await;
+    assert!(b.holds(&intent) && b.holds(&fact), "both records are persisted");
+    until("the missed write arrives", || b.holds(&missed)).await;
     assert_eq!(shown(&b, "net").as_deref(), Some("2"));
     let after = say(&b, "port", "there").await;
-    until("it goes on where it was", || a.holds(&after)).await;
+    until("b's next fact replicates", || a.holds(&after)).await;
     assert_eq!(
         (a.alarms(), b.alarms()),
         (Vec::new(), Vec::new()),
-        "nothing was wrong at any time"
+        "no alarm was raised"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_peers_notice_who_dies_and_who_returns() {
+async fn peers_detect_failure_and_recovery() {
     let (_one, a) = Host::found("one").await;
     let (_two, b) = Host::join("two", &a).await;
     let (three, c) = Host::join("three", &a).await;
@@ -60,27 +60,27 @@ async fn three_peers_notice_who_dies_and_who_returns() {
     let connected = |peer: &membership::service::Membership| peer.members().iter().filter(|m| m.rtt.is_some()).count();
     assert_eq!([connected(&a), connected(&b), connected(&c)], [2, 2, 2]);
     let mark = write(&c, "net", "1").await;
-    until("all have it", || a.holds(&mark) && b.holds(&mark)).await;
+    until("the write replicates", || a.holds(&mark) && b.holds(&mark)).await;
 
     c.shutdown().await;
     for (peer, other) in [(&a, &b), (&b, &a)] {
         sees(peer, &[(other, Liveness::Live), (&c, Liveness::Dead)]).await;
     }
     let mark = write(&a, "net", "2").await;
-    until("the rest goes on", || b.holds(&mark)).await;
+    until("the remaining peers keep replicating", || b.holds(&mark)).await;
     let c = three.start().await;
     for (peer, others) in [(&a, [&b, &c]), (&b, [&a, &c]), (&c, [&a, &b])] {
         sees(peer, &others.map(|other| (other, Liveness::Live))).await;
     }
-    until("it catches up", || c.holds(&mark)).await;
+    until("c catches up", || c.holds(&mark)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_that_is_given_up_is_nobodys_until_every_anchor_freed_it() {
+async fn released_key_is_unclaimable_until_all_anchors_free_it() {
     let (one, a) = Host::found("one").await;
     let (two, b) = Host::join("two", &a).await;
     sees(&b, &[(&a, Liveness::Live)]).await;
-    until("the anchor knows it", || a.members().len() == 2).await;
+    until("the anchor lists b", || a.members().len() == 2).await;
     let (scope, key) = (red(), "10.0.0.1");
     let held = |holder: &membership::service::Membership| {
         let (key, holder) = (key.into(), holder.id());
@@ -91,18 +91,18 @@ async fn a_key_that_is_given_up_is_nobodys_until_every_anchor_freed_it() {
 
     b.give_up(&scope, key).await.unwrap();
     assert_eq!(b.keys_held().await.unwrap(), []);
-    assert_eq!(b.claim(scope.clone(), key).await, held(&b), "it is not taken up again");
-    assert_eq!(a.claim(scope.clone(), key).await, held(&b), "nobody else can have it");
+    assert_eq!(b.claim(scope.clone(), key).await, held(&b), "b cannot claim it again");
+    assert_eq!(a.claim(scope.clone(), key).await, held(&b), "a cannot claim it either");
 
-    // Neither the end of the daemon nor that of the anchor changes that.
+    // The release stays pending across restarts of the node and of the anchor.
     b.shutdown().await;
     let b = two.start().await;
     sees(&b, &[(&a, Liveness::Live)]).await;
     a.shutdown().await;
-    assert!(!b.free(&scope, key).await.unwrap(), "the anchor is not there");
+    assert!(!b.free(&scope, key).await.unwrap(), "the anchor is down");
     assert_eq!(b.keys_given_up().await.unwrap(), [(scope.clone(), key.to_owned())]);
     assert_eq!(b.claim(scope.clone(), key).await, held(&b));
-    // What it asks for and nobody answers may be held for it all the same.
+    // An unanswered claim may still have been granted, so it is listed as held.
     assert!(b.claim(scope.clone(), "10.0.0.2").await.is_err());
     assert_eq!(b.keys_held().await.unwrap(), [(scope.clone(), "10.0.0.2".to_owned())]);
     b.give_up(&scope, "10.0.0.2").await.unwrap();
@@ -113,7 +113,7 @@ async fn a_key_that_is_given_up_is_nobodys_until_every_anchor_freed_it() {
         assert!(b.free(&scope, key).await.unwrap());
         assert!(
             a.free(&scope, key).await.unwrap(),
-            "what it asked for itself goes back the same way"
+            "a frees its own failed claim the same way"
         );
         assert_eq!(a.claim(scope.clone(), key).await.unwrap().holder, a.id());
     }
@@ -122,17 +122,17 @@ async fn a_key_that_is_given_up_is_nobodys_until_every_anchor_freed_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_claim_has_one_owner() {
+async fn concurrent_claims_have_one_winner() {
     let (one, a) = Host::found("one").await;
     let (_two, b) = Host::join("two", &a).await;
     sees(&b, &[(&a, Liveness::Live)]).await;
-    until("the anchor knows it", || a.members().len() == 2).await;
+    until("the anchor lists b", || a.members().len() == 2).await;
 
     let (first, second) = tokio::join!(a.claim(red(), "10.0.0.1"), b.claim(red(), "10.0.0.1"));
     let (held, other) = match (&first, &second) {
         (Ok(claim), Err(error)) => ((a.id(), claim), error),
         (Err(error), Ok(claim)) => ((b.id(), claim), error),
-        both => panic!("exactly one has it: {both:?}"),
+        both => panic!("exactly one claim must succeed: {both:?}"),
     };
     assert_eq!(held.1.holder, held.0);
     assert_eq!(
@@ -147,7 +147,7 @@ async fn a_claim_has_one_owner() {
     assert_eq!(
         loser.keys_given_up().await.unwrap(),
         given_up,
-        "what it got of it goes back"
+        "the loser releases its partial claim"
     );
     assert_eq!(winner.keys_given_up().await.unwrap(), []);
     for no_key in [String::new(), "x".repeat(201)] {
@@ -157,11 +157,15 @@ async fn a_claim_has_one_owner() {
     assert_eq!(b.claim(red(), "10.0.0.2").await, Ok(own.clone()));
     assert!(
         b.claim(Scope::Domain(label("blue")), "10.0.0.1").await.is_ok(),
-        "scopes are apart"
+        "keys are per scope"
     );
 
     a.shutdown().await;
-    assert_eq!(b.claim(red(), "10.0.0.2").await, Ok(own), "what it has needs no anchor");
+    assert_eq!(
+        b.claim(red(), "10.0.0.2").await,
+        Ok(own),
+        "an existing claim needs no anchor"
+    );
     assert!(matches!(
         b.claim(red(), "10.0.0.3").await,
         Err(ClaimError::NoMajority { answered: 0, .. })
@@ -195,7 +199,7 @@ async fn calls_are_answered_refused_and_bounded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directories_are_guarded() {
+async fn start_init_and_join_check_the_data_directory() {
     let (one, a) = Host::found("one").await;
     let echo = std::sync::Arc::new(|_, request| -> futures::future::BoxFuture<'static, _> {
         Box::pin(std::future::ready(Ok(request)))
@@ -227,9 +231,9 @@ async fn directories_are_guarded() {
     assert!(matches!(clone, Err(StartError::Cloned(_))));
 }
 
-/// One thread: what all of them wish is there before any of it is done.
+/// Single-threaded, so that all writes are queued before the first is processed.
 #[tokio::test]
-async fn writes_that_wait_share_a_commit_and_each_builds_on_those_before() {
+async fn queued_writes_share_commits_and_apply_in_order() {
     let (one, a) = Host::found("one").await;
     let before = counter(&a, "own_commits");
     let names: Vec<String> = (0..64).map(|n| n.to_string()).collect();
@@ -249,7 +253,7 @@ async fn writes_that_wait_share_a_commit_and_each_builds_on_those_before() {
     let (wrote, said, again, once) = tokio::join!(wrote, said, again, once);
     assert!(wrote.iter().chain(&said).chain(&again).all(|mark| a.holds(mark)));
     let commits = counter(&a, "own_commits") - before;
-    assert!(commits < 32, "{commits} commits of 134 writes");
+    assert!(commits < 32, "{commits} commits for 134 writes");
     let refused = once
         .iter()
         .filter(|written| matches!(written, Err(WriteError::Changed(_))));
@@ -264,17 +268,17 @@ async fn writes_that_wait_share_a_commit_and_each_builds_on_those_before() {
     assert_eq!(
         (versions("same"), versions("once")),
         (Some(1), Some(1)),
-        "no conflict of its own making"
+        "a node's own writes must not conflict"
     );
 
     let root = a.read(|replica| replica.root(&red()));
     a.shutdown().await;
     let a = one.start().await;
-    assert_eq!(a.read(|replica| replica.root(&red())), root, "all of it is on disk");
+    assert_eq!(a.read(|replica| replica.root(&red())), root, "all writes are persisted");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_takes_no_objects_names_one_that_does() {
+async fn node_without_intent_refuses_objects_and_names_another() {
     let (_one, a) = Host::found("one").await;
     let mut two = Host::new();
     two.config.intent = false;
@@ -292,14 +296,14 @@ async fn a_node_that_takes_no_objects_names_one_that_does() {
         "{refused:?}"
     );
     let said = say(&b, "port", "facts go on").await;
-    until("the other has it", || a.holds(&said)).await;
+    until("the fact replicates", || a.holds(&said)).await;
     let takes = |member: membership::service::Member| (member.id, member.record.intent);
     let takers: std::collections::BTreeMap<_, _> = a.members().into_iter().map(takes).collect();
     assert_eq!((takers[&a.id()], takers[&b.id()]), (true, false));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_does_not_run_on_without_the_store_that_it_had() {
+async fn node_refuses_to_start_without_its_store() {
     let (one, a) = Host::found("one").await;
     a.claim(red(), "10.0.0.1").await.unwrap();
     a.shutdown().await;
@@ -311,7 +315,7 @@ async fn a_node_does_not_run_on_without_the_store_that_it_had() {
             matches!(&lost, Err(error @ StartError::NoStore(_)) if error.to_string().contains("fabric-node reset")),
             "{lost:?}"
         );
-        // Neither does an empty file do, also after a `reset` that was not confirmed.
+        // An empty file is refused too, even after an unconfirmed `reset` has opened it.
         std::fs::write(one.file("store.redb"), "").unwrap();
         drop(hold(&one.config.data).unwrap());
     }
@@ -319,11 +323,15 @@ async fn a_node_does_not_run_on_without_the_store_that_it_had() {
     let a = one.start().await;
     assert!(matches!(hold(&one.config.data), Err(StartError::InUse(data)) if data == one.config.data));
     let held = a.keys_held().await.unwrap();
-    assert_eq!(held, [(red(), "10.0.0.1".to_owned())], "the file was put back");
+    assert_eq!(
+        held,
+        [(red(), "10.0.0.1".to_owned())],
+        "the restored file still has the claim"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_runs_with_its_own_store_only() {
+async fn node_refuses_another_nodes_store() {
     let (one, a) = Host::found("one").await;
     let (two, b) = Host::join("two", &a).await;
     let other = b.id();
@@ -336,22 +344,22 @@ async fn a_node_runs_with_its_own_store_only() {
         matches!(&foreign, Err(StartError::ForeignStore(_, node)) if *node == other),
         "{foreign:?}"
     );
-    // Earlier releases did not note whose it is: the next start does.
+    // Stores of earlier releases have no owner. The next start records it.
     std::fs::write(one.file("store.redb"), own).unwrap();
     let disown = |host: &Host| Store::open(&host.file("store.redb")).unwrap().delete("owner", b"node");
     disown(&one).unwrap();
     one.start().await.shutdown().await;
     std::fs::copy(one.file("store.redb"), two.file("store.redb")).unwrap();
     assert!(matches!(two.try_start().await, Err(StartError::ForeignStore(..))));
-    // One without a word in it is none.
+    // A store with neither an owner nor records counts as missing.
     std::fs::remove_file(one.file("store.redb")).unwrap();
     disown(&one).unwrap();
     assert!(matches!(one.try_start().await, Err(StartError::NoStore(_))));
 }
 
-/// The runtime of a peer ends without a word to anybody, as when its process is killed.
+/// The peer's runtime ends without a shutdown, as if its process were killed.
 #[test]
-fn a_killed_peer_is_noticed_and_comes_back_at_once() {
+fn killed_peer_is_detected_and_rejoins() {
     let runtime = || {
         tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
@@ -362,7 +370,7 @@ fn a_killed_peer_is_noticed_and_comes_back_at_once() {
     let (ours, theirs) = (runtime(), runtime());
     let (_one, a) = ours.block_on(Host::found("one"));
     let mut two = Host::new();
-    // A port that stays: what is sent to the dead peer must reach the one that takes its place.
+    // Use a fixed port, so that packets for the dead peer reach its replacement.
     two.config.listen = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let token = ours.block_on(a.create_token(1, DEADLINE)).unwrap();
     ours.block_on(join(&two.config, label("two"), &token)).unwrap();
@@ -370,7 +378,7 @@ fn a_killed_peer_is_noticed_and_comes_back_at_once() {
     let mark = ours.block_on(async {
         sees(&a, &[(&b, Liveness::Live)]).await;
         let mark = write(&a, "net", "1").await;
-        until("it arrives", || b.holds(&mark)).await;
+        until("the write reaches b", || b.holds(&mark)).await;
         mark
     });
     theirs.shutdown_background();
@@ -379,22 +387,22 @@ fn a_killed_peer_is_noticed_and_comes_back_at_once() {
     ours.block_on(async {
         let mut started = two.try_start().await;
         let opened = tokio::time::timeout(DEADLINE, async {
-            // The dead runtime lets go of store and port when its threads end.
+            // The old runtime releases the store and the port when its threads exit.
             while started.is_err() {
                 started = two.try_start().await;
             }
         });
         opened.await.unwrap();
         let b = started.unwrap();
-        assert!(b.holds(&mark), "what was merged is on disk");
+        assert!(b.holds(&mark), "the merged write is persisted");
         sees(&a, &[(&b, Liveness::Live)]).await;
         let mark = write(&b, "net", "2").await;
-        until("it arrives", || a.holds(&mark)).await;
+        until("the write reaches a", || a.holds(&mark)).await;
     });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_is_refused_if_its_caller_saw_something_else() {
+async fn conditional_write_fails_if_object_changed() {
     let (_one, a) = Host::found("one").await;
     let key = Key::new("Network", "net");
     let saw = || Saw {
@@ -423,5 +431,5 @@ async fn a_write_is_refused_if_its_caller_saw_something_else() {
         .iter()
         .filter_map(|entry| Some(entry.version.value().body.clone()?.bytes))
         .collect();
-    assert_eq!(texts, ["3", "2", "1"], "and all of it is remembered");
+    assert_eq!(texts, ["3", "2", "1"], "the history has every version");
 }

@@ -1,4 +1,4 @@
-//! Who must not get in: hosts with bad tokens, and connections without or with a foreign certificate.
+//! Tests admission: join tokens, node names, and connections with a missing or foreign certificate.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use rcgen::{CertificateParams, Issuer, KeyPair, SanType};
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 
-#[expect(clippy::disallowed_methods, reason = "certificates and tokens live in real time")]
+#[expect(clippy::disallowed_methods, reason = "certificates and tokens use wall-clock time")]
 pub(crate) fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap()
 }
@@ -27,12 +27,12 @@ pub(crate) fn now() -> Duration {
 async fn refused(host: &Host, name: &str, token: &str) -> String {
     match join(&host.config, label(name), token).await {
         Err(error @ (SetupError::Refused(_) | SetupError::NotLetIn(_))) => error.to_string(),
-        other => panic!("it must be refused: {other:?}"),
+        other => panic!("the join must be refused: {other:?}"),
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tokens_are_for_as_many_and_as_long_as_they_say() {
+async fn token_use_count_and_expiry_are_enforced() {
     let (_one, a) = Host::found("one").await;
     let minute = Duration::from_secs(60);
     let token = a.create_token(1, minute).await.unwrap();
@@ -46,9 +46,9 @@ async fn tokens_are_for_as_many_and_as_long_as_they_say() {
         why.contains("used up") && why.contains("fabricctl token create"),
         "{why}"
     );
-    assert!(!three.file("node.json").exists(), "a refused host is no node");
+    assert!(!three.file("node.json").exists(), "a refused join creates no node");
 
-    // The reply got lost: no node was made, and the same key asks again.
+    // Simulate a lost reply: no node was created, and the same key asks again.
     std::fs::remove_file(two.file("node.json")).unwrap();
     let again = join(&two.config, label("two"), &token).await.unwrap();
     assert_eq!(again, made);
@@ -77,7 +77,7 @@ async fn tokens_are_for_as_many_and_as_long_as_they_say() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_living_nodes_name_is_taken() {
+async fn join_with_name_in_use_is_refused() {
     let (_one, a) = Host::found("one").await;
     let token = a.create_token(1, Duration::from_secs(60)).await.unwrap();
     let two = Host::new();
@@ -93,7 +93,7 @@ async fn a_living_nodes_name_is_taken() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_that_come_at_once_one_gets_the_name_and_one_the_last_use() {
+async fn concurrent_joins_cannot_share_name_or_last_token_use() {
     let (_one, a) = Host::found("one").await;
     let minute = Duration::from_secs(60);
     let token = a.create_token(2, minute).await.unwrap();
@@ -109,7 +109,7 @@ async fn of_two_that_come_at_once_one_gets_the_name_and_one_the_last_use() {
     };
     assert!(why.contains("--name"), "{why}");
 
-    // One use is left, and one host of the two has no certificate yet.
+    // One use is left. The host that lost competes for it with a third.
     let (late, other) = (label("three"), label("four"));
     let loser = hosts[..2].iter().find(|host| !host.file("node.json").exists()).unwrap();
     let (first, second) = tokio::join!(join(&loser.config, late, &token), join(&hosts[2].config, other, &token));
@@ -120,9 +120,9 @@ async fn of_two_that_come_at_once_one_gets_the_name_and_one_the_last_use() {
     assert!(why.contains("used up"), "{why}");
 }
 
-/// As when a fleet is set up by one command.
+/// Like provisioning a fleet with one command.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hundred_hosts_join_at_once_by_one_token() {
+async fn hundred_hosts_join_concurrently_with_one_token() {
     let (_hosts, [a, b, c]) = three().await;
     let token = a.create_token(100, 10 * DEADLINE).await.unwrap();
     let hosts: Vec<Host> = (0..100).map(|_| Host::new()).collect();
@@ -132,7 +132,7 @@ async fn a_hundred_hosts_join_at_once_by_one_token() {
     for joined in join_all(joins).await {
         match joined {
             Ok(Outcome::Made { node, .. }) => ids.insert(node),
-            other => panic!("one did not get in: {other:?}"),
+            other => panic!("a join failed: {other:?}"),
         };
     }
     assert_eq!(ids.len(), 100);
@@ -142,7 +142,7 @@ async fn a_hundred_hosts_join_at_once_by_one_token() {
     let taken = refused(&Host::new(), "host-7", &taken).await;
     assert!(taken.contains("--name"), "all anchors know the names: {taken}");
     let peer = hosts[99].start().await;
-    until("who starts is one of them", || {
+    until("a started joiner connects to all anchors", || {
         [&a, &b, &c].iter().all(|anchor| {
             let members = anchor.members();
             members
@@ -154,7 +154,7 @@ async fn a_hundred_hosts_join_at_once_by_one_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_is_set_up_once_and_tells_whose_it_is() {
+async fn concurrent_setups_of_one_directory_create_one_node() {
     let (_one, a) = Host::found("one").await;
     let token = a.create_token(2, Duration::from_secs(60)).await.unwrap();
     let two = Host::new();
@@ -168,7 +168,7 @@ async fn a_directory_is_set_up_once_and_tells_whose_it_is() {
             assert!(error.to_string().contains("at work"), "{error}");
             node
         }
-        both => panic!("one sets it up, the other one is told to wait: {both:?}"),
+        both => panic!("exactly one setup must succeed: {both:?}"),
     };
     assert_eq!(node_of(&two.config.data).unwrap(), made);
     let peer = two.start().await;
@@ -181,7 +181,7 @@ async fn a_directory_is_set_up_once_and_tells_whose_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_of_a_cluster_that_is_not_there_leads_nowhere() {
+async fn join_fails_if_seed_belongs_to_another_cluster() {
     let (_one, a) = Host::found("one").await;
     let (_two, b) = Host::found("two").await;
     let mut token: membership::token::Token = a
@@ -201,7 +201,7 @@ async fn a_token_of_a_cluster_that_is_not_there_leads_nowhere() {
     assert!(matches!(lost, Err(SetupError::Stranger(_))), "{lost:?}");
 }
 
-/// Connects to a peer's mesh and tells how the peer ended it.
+/// Connects to a peer's mesh endpoint and returns the error with which the connection ends.
 async fn knock(peer: &Membership, alpn: &[u8], identity: Option<(&NodeKey, Vec<u8>)>) -> ConnectionError {
     let cluster = peer.cluster();
     let mut roots = RootCertStore::empty();
@@ -238,7 +238,7 @@ async fn knock(peer: &Membership, alpn: &[u8], identity: Option<(&NodeKey, Vec<u
     tokio::time::timeout(DEADLINE, ended).await.unwrap()
 }
 
-/// What an authority gone wrong would issue.
+/// A certificate from the cluster's CA whose node ID does not match its key.
 fn misnamed(anchor: &Host, peer: &Membership, key: &NodeKey) -> Vec<u8> {
     let pem = std::fs::read_to_string(anchor.file("authority.key")).unwrap();
     let root = CertificateDer::from(std::fs::read(anchor.file("authority.der")).unwrap());
@@ -251,7 +251,7 @@ fn misnamed(anchor: &Host, peer: &Membership, key: &NodeKey) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_that_prove_nothing_are_closed_and_counted() {
+async fn unauthenticated_connections_are_closed_and_counted() {
     let (one, a) = Host::found("one").await;
     let key = NodeKey::generate();
 
@@ -260,41 +260,44 @@ async fn connections_that_prove_nothing_are_closed_and_counted() {
         matches!(&ended, ConnectionError::ApplicationClosed(close) if close.error_code == VarInt::from_u32(3)),
         "{ended}"
     );
-    until("it is counted", || counter(&a, "refused_no_certificate") == 1).await;
+    until("the refusal is counted", || counter(&a, "refused_no_certificate") == 1).await;
 
-    // Of another cluster, and of one that only calls itself this one.
+    // Certificates from another cluster's CA, and from a foreign CA that uses this cluster's ID.
     for id in [ClusterId::from_random([9; 16]), a.cluster().id] {
         let before = counter(&a, "refused_certificate");
         let foreign = Authority::create(id, NodeKey::generate(), now()).unwrap();
         let certificate = foreign.issue(None, &key.public(), pki::LEAF_LIFE, now()).unwrap();
         let ended = knock(&a, b"fabric/1", Some((&key, certificate.to_vec()))).await;
         assert!(matches!(ended, ConnectionError::ConnectionClosed(_)), "{ended}");
-        until("it is counted", || counter(&a, "refused_certificate") == before + 1).await;
+        until("the refusal is counted", || {
+            counter(&a, "refused_certificate") == before + 1
+        })
+        .await;
     }
 
     knock(&a, b"fabric/99", None).await;
-    until("it is counted", || counter(&a, "refused_protocol") == 1).await;
+    until("the refusal is counted", || counter(&a, "refused_protocol") == 1).await;
     assert!(
         a.alarms()
             .iter()
             .any(|alarm| alarm.name == "peer-refused" && alarm.message.contains("127.0.0.1"))
     );
 
-    // Who asks to join and says nothing is sent away long before others would notice.
+    // An idle join connection is closed after a short timeout.
     knock(&a, b"fabric-join/1", None).await;
-    until("it is counted", || counter(&a, "refused_join") == 1).await;
+    until("the refusal is counted", || counter(&a, "refused_join") == 1).await;
 
-    // Signed by the cluster's own authority, but with a name that is not the key's.
+    // Signed by the cluster's CA, but with a node ID that does not match the key.
     let ended = knock(&a, b"fabric/1", Some((&key, misnamed(&one, &a, &key)))).await;
     assert!(
         matches!(&ended, ConnectionError::ApplicationClosed(close) if close.error_code == VarInt::from_u32(4)),
         "{ended}"
     );
-    until("it is counted", || counter(&a, "refused_identity") == 1).await;
+    until("the refusal is counted", || counter(&a, "refused_identity") == 1).await;
     let shown = |alarm: &membership::service::Alarm| alarm.message.contains("refused_identity");
     assert!(a.alarms().iter().any(shown), "{:?}", a.alarms());
 
-    // A user of the API, whom the cluster's own authority let in: there, and not here.
+    // A user certificate from the cluster's CA is valid for the API, but not for the mesh.
     let before = counter(&a, "refused_certificate");
     let request = pki::request::make(&key, &label("alice")).unwrap();
     let user = a
@@ -305,16 +308,19 @@ async fn connections_that_prove_nothing_are_closed_and_counted() {
         matches!(&ended, ConnectionError::ApplicationClosed(close) if close.error_code == VarInt::from_u32(4)),
         "{ended}"
     );
-    until("it is counted", || counter(&a, "refused_certificate") == before + 1).await;
-    assert_eq!(a.members().len(), 1, "a user is no member");
+    until("the refusal is counted", || {
+        counter(&a, "refused_certificate") == before + 1
+    })
+    .await;
+    assert_eq!(a.members().len(), 1, "a user is not a member");
 
-    // None of that kept a member from joining.
+    // A legitimate node can still join.
     let (_two, b) = Host::join("two", &a).await;
     sees(&a, &[(&b, Liveness::Live)]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_an_anchor_makes_users() {
+async fn only_anchors_issue_user_certificates() {
     let (_one, a) = Host::found("one").await;
     let (_two, b) = Host::join("two", &a).await;
     let (key, name) = (NodeKey::generate(), label("alice"));
@@ -340,7 +346,7 @@ async fn only_an_anchor_makes_users() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_in_use_cannot_be_held_and_a_held_one_not_used() {
+async fn directory_lock_and_running_node_exclude_each_other() {
     let (one, a) = Host::found("one").await;
     assert!(matches!(hold(&one.config.data), Err(StartError::InUse(_))));
     a.shutdown().await;

@@ -1,4 +1,4 @@
-//! What writers gain from writing at the same time.
+//! Measures how group commit scales write throughput with concurrent writers.
 
 use std::time::Duration;
 
@@ -8,9 +8,9 @@ use tokio::time::Instant;
 
 use crate::lab::{Host, write};
 
-/// Turns of one and of many on one disk, for that changes from minute to minute.
+/// Alternates between one writer and many, because disk speed varies from minute to minute.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "measures: run it alone, and compare what it prints in one run"]
+#[ignore = "benchmark: run it alone, and compare results only within one run"]
 async fn acknowledged_writes_of_one_writer_and_of_many() {
     let (_one, a) = Host::found("one").await;
     for _ in 0..5 {

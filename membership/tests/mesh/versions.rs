@@ -1,4 +1,4 @@
-//! Nodes of two wire versions in one cluster, and leaving the older one behind.
+//! Tests clusters with mixed wire versions, and raising the cluster version.
 
 use std::time::Duration;
 
@@ -23,9 +23,9 @@ async fn restarted(host: &mut Host, peer: Membership, newest: u16) -> Membership
     host.start().await
 }
 
-/// Decides on an anchor until it is decided, as a person would: what one anchor sees of the others may be older than what
-/// the test waited for, an anchor that was just made one copies what those before it gave out first, and on a busy machine
-/// a member is suspected for a moment.
+/// Retries a configuration change until it succeeds, as an operator would. It can fail transiently: the anchor's view
+/// may lag behind the test's, a new anchor may be in its ledger handover, or a member may be suspected briefly on a
+/// busy machine.
 async fn decided<T>(mut decide: impl AsyncFnMut() -> Result<T, DecreeError>) -> T {
     let mut last = None;
     let tries = async {
@@ -43,11 +43,11 @@ async fn decided<T>(mut decide: impl AsyncFnMut() -> Result<T, DecreeError>) -> 
         }
     };
     let done = tokio::time::timeout(DEADLINE, tries).await;
-    done.unwrap_or_else(|_| panic!("not decided in time: {last:?}"))
+    done.unwrap_or_else(|_| panic!("the change timed out: {last:?}"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn versions_mix_until_all_speak_the_newer_one_and_then_the_older_is_refused() {
+async fn old_version_works_until_upgrade_then_is_refused() {
     let (_hosts, [a, b, c]) = three_at(1).await;
     let mut old = Host::new();
     old.config.wire = Versions::up_to(1).unwrap();
@@ -56,7 +56,7 @@ async fn versions_mix_until_all_speak_the_newer_one_and_then_the_older_is_refuse
     let d = old.start().await;
     let all = [(&a, Liveness::Live), (&b, Liveness::Live), (&c, Liveness::Live)];
     sees(&d, &all).await;
-    until("it is seen by all", || {
+    until("all anchors see the old node as live", || {
         let seen = |peer: &Membership| {
             let it = peer.members().into_iter().find(|member| member.id == d.id());
             it.is_some_and(|it| it.liveness == Liveness::Live && it.record.wire == (1, 1))
@@ -64,9 +64,9 @@ async fn versions_mix_until_all_speak_the_newer_one_and_then_the_older_is_refuse
         [&a, &b, &c].into_iter().all(seen)
     })
     .await;
-    // What one side writes the other one has, whichever is older.
+    // Writes replicate in both directions between versions.
     let (down, up) = (write(&a, "net", "from 2").await, say(&d, "port", "from 1").await);
-    until("both have both", || {
+    until("both writes replicate", || {
         d.holds(&down) && [&a, &b, &c].iter().all(|peer| peer.holds(&up))
     })
     .await;
@@ -79,16 +79,16 @@ async fn versions_mix_until_all_speak_the_newer_one_and_then_the_older_is_refuse
         .filter_map(|node| Some((node.id, node.obstacle.clone()?)))
         .collect();
     assert_eq!(obstacles, [(d.id(), "speaks 1".to_owned())]);
-    assert_eq!(d.upgrade().next, None, "it speaks nothing newer");
+    assert_eq!(d.upgrade().next, None, "the old node supports no newer version");
     let refused = a.finish_upgrade().await.unwrap_err();
     assert!(matches!(refused, DecreeError::Unspoken { version: 2, .. }), "{refused}");
     let words = refused.to_string();
     assert!(words.contains(&format!("old ({}) speaks 1", d.id())), "{words}");
     assert!(matches!(d.finish_upgrade().await, Err(DecreeError::NotAnchor(_))));
 
-    // Upgraded, but away at the moment.
+    // The node is upgraded, but then goes offline.
     let d = restarted(&mut old, d, 2).await;
-    until("it says what it speaks", || {
+    until("d advertises version 2", || {
         a.members()
             .iter()
             .any(|member| member.id == d.id() && member.record.wire == (1, 2))
@@ -96,7 +96,7 @@ async fn versions_mix_until_all_speak_the_newer_one_and_then_the_older_is_refuse
     .await;
     d.shutdown().await;
     drop(d);
-    until("it is missed", || {
+    until("the offline node blocks the upgrade", || {
         a.upgrade().nodes.iter().any(|node| node.obstacle.is_some())
     })
     .await;
@@ -104,23 +104,26 @@ async fn versions_mix_until_all_speak_the_newer_one_and_then_the_older_is_refuse
     assert!(away.contains("is not there"), "{away}");
 
     let d = old.start().await;
-    until("nothing stands against it", || {
+    until("no member blocks the upgrade", || {
         a.upgrade().nodes.iter().all(|node| node.obstacle.is_none())
     })
     .await;
     assert_eq!(decided(|| a.finish_upgrade()).await, 2);
-    until("all know", || [&a, &b, &c, &d].iter().all(|peer| agreed(peer) == 2)).await;
+    until("all use version 2", || {
+        [&a, &b, &c, &d].iter().all(|peer| agreed(peer) == 2)
+    })
+    .await;
     assert!(matches!(
         a.finish_upgrade().await,
         Err(DecreeError::Unspoken { version: 3, .. })
     ));
     let after = write(&d, "net", "agreed").await;
-    until("they hear each other", || {
+    until("d's write replicates", || {
         [&a, &b, &c].iter().all(|peer| peer.holds(&after))
     })
     .await;
 
-    // Who speaks nothing else does not come in.
+    // A node that supports only version 1 cannot join.
     let mut late = Host::new();
     late.config.wire = Versions::up_to(1).unwrap();
     let token = a.create_token(1, DEADLINE).await.unwrap();
@@ -130,12 +133,12 @@ async fn versions_mix_until_all_speak_the_newer_one_and_then_the_older_is_refuse
         "{joined:?}"
     );
 
-    // Back to what was left behind.
+    // Downgrade the node to version 1.
     let d = restarted(&mut old, d, 1).await;
-    assert_eq!(agreed(&d), 2, "it is kept");
+    assert_eq!(agreed(&d), 2, "the cluster version is persisted");
     let (own, other) = (d.id().to_string(), a.id().to_string());
     let upgrade = format!("upgrade node {own}");
-    until("both say who is too old, and what to do", || {
+    until("both sides report which node to upgrade", || {
         let there = alarm(&a, "peer-refused", &["refused_wire_version", &own, &upgrade]);
         let here = alarm(&d, "peer-refused", &["refused_wire_version", &other, &upgrade]);
         there && here && alarm(&d, "wire-version-too-old", &["version 2", "[wire]"])
@@ -143,38 +146,38 @@ async fn versions_mix_until_all_speak_the_newer_one_and_then_the_older_is_refuse
     .await;
     assert!(
         d.members().iter().all(|member| member.rtt.is_none()),
-        "nobody is connected to it"
+        "the downgraded node has no connections"
     );
     let missed = write(&a, "net", "unheard").await;
     assert!(!d.holds(&missed));
 
     let d = restarted(&mut old, d, 2).await;
-    until("upgraded it is heard again", || d.holds(&missed)).await;
+    until("the upgraded node catches up", || d.holds(&missed)).await;
     assert_eq!(shown(&d, "net").as_deref(), Some("unheard"));
     assert_eq!(agreed(&d), 2);
     assert!(d.read(|replica| replica.facts_from(&red(), d.id()).count()) == 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_gone_for_good_is_removed_and_holds_nothing_up() {
+async fn removing_dead_member_unblocks_upgrade() {
     let (_hosts, [a, b, c]) = three_at(1).await;
-    until("all are there", || {
+    until("no member blocks the upgrade", || {
         a.upgrade().nodes.iter().all(|node| node.obstacle.is_none())
     })
     .await;
     let gone = c.id();
     c.shutdown().await;
     drop(c);
-    until("it is missed", || {
+    until("the dead node blocks the upgrade", || {
         a.upgrade().nodes.iter().any(|node| node.obstacle.is_some())
     })
     .await;
     assert!(matches!(a.finish_upgrade().await, Err(DecreeError::Unspoken { .. })));
     assert_eq!(decided(|| a.remove_node("three")).await, gone);
-    until("it is no member", || a.upgrade().nodes.len() == 2).await;
+    until("c leaves the member list", || a.upgrade().nodes.len() == 2).await;
     assert_eq!(decided(|| a.finish_upgrade()).await, 2);
     for next in 3..=Versions::OWN.max() {
-        until("the other knows", || agreed(&b) == next - 1).await;
+        until("b applies the previous upgrade", || agreed(&b) == next - 1).await;
         assert_eq!(decided(|| a.finish_upgrade()).await, next);
     }
     assert!(matches!(a.finish_upgrade().await, Err(DecreeError::Newest(_))));

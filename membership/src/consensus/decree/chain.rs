@@ -1,5 +1,5 @@
-//! The decrees that a node holds, from a version that it trusts to the highest that it could check. What is older than
-//! the window is folded into the trusted version.
+//! The chain of configuration changes from a trusted base to the highest verified version. Changes older than the
+//! retention window are folded into the base.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,27 +10,27 @@ use super::{Sealed, Standing, encoded};
 use crate::record::Digest;
 use crate::wire::versions::FIRST;
 
-/// Steps that are kept: who missed more cannot check the next one.
+/// The number of changes retained. A node that missed more cannot catch up.
 pub(super) const WINDOW: usize = 256;
-/// Versions side by side that are followed; more than one means that a majority of anchors sealed two.
+/// Maximum branches followed at once. There are several only if a quorum accepted two changes for one version.
 const BRANCHES_MAX: usize = 4;
-/// Candidates for one version that are looked at.
+/// Maximum candidates examined per version.
 const CANDIDATES_MAX: usize = 64;
-/// Steps that did not check, remembered so that they are not checked again.
+/// Maximum invalid changes cached, to avoid verifying them again.
 const REFUSED_MAX: usize = 1_024;
 
-/// What looking at decrees came to.
+/// The result of merging configuration changes into a chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Taken {
-    /// Another version holds.
+    /// The current configuration changed.
     pub changed: bool,
-    /// The anchors sealed two decrees for one version: a disk of theirs was copied or restored.
+    /// A version for which two changes were decided, because an anchor's disk was copied or restored.
     pub forked: Option<u64>,
-    /// A version that is further on than anything that leads there: this one was seen, those between are missing.
+    /// The highest version seen, if changes leading to it are missing.
     pub missing: Option<u64>,
 }
 
-/// The cluster record as a chain.
+/// The cluster configuration, with the recent changes that produced it.
 #[derive(Debug, Clone)]
 pub struct Chain {
     base: Standing,
@@ -39,8 +39,8 @@ pub struct Chain {
     refused: BTreeSet<Digest>,
 }
 
-/// The form on disk and towards who joins, always the last thing there: software from before wire versions were decreed
-/// reads it up to the steps, and what that software wrote ends there.
+/// The form of a chain on disk and in join responses, where it is always the last field. Releases without a cluster
+/// version stop reading after `steps`, and write nothing after it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Kept {
     base: Standing,
@@ -68,7 +68,7 @@ impl<'de> de::Visitor<'de> for KeptVisitor {
         let missing = |place| move || de::Error::invalid_length(place, &Self);
         let base: Standing = parts.next_element()?.ok_or_else(missing(0))?;
         let steps = parts.next_element()?.ok_or_else(missing(1))?;
-        // Nothing there is the first version: all that has another one was written with it.
+        // A missing field means the first version: any release that can raise the version also writes the field.
         let wire = parts.next_element().ok().flatten().unwrap_or(FIRST);
         let base = base.with_wire(wire);
         Ok(Kept { base, steps, wire })
@@ -82,7 +82,7 @@ struct Branch {
 }
 
 impl Chain {
-    /// Starts from a version that is trusted.
+    /// Starts a chain from a trusted configuration.
     #[must_use]
     pub fn new(base: Standing) -> Self {
         Self {
@@ -93,7 +93,7 @@ impl Chain {
         }
     }
 
-    /// Reads back what `keep` gave. Steps that do not follow are left out.
+    /// Restores a chain from the output of `keep`. Changes that fail verification are skipped.
     #[must_use]
     pub fn restore(kept: Kept) -> Self {
         let mut chain = Self::new(kept.base);
@@ -101,7 +101,7 @@ impl Chain {
         chain
     }
 
-    /// What is to be kept.
+    /// Returns the form to persist.
     #[must_use]
     pub fn keep(&self) -> Kept {
         Kept {
@@ -111,27 +111,27 @@ impl Chain {
         }
     }
 
-    /// What holds.
+    /// The current configuration.
     #[must_use]
     pub fn now(&self) -> &Standing {
         &self.now
     }
 
-    /// The steps that are kept, ascending.
+    /// The retained changes, in ascending order.
     #[must_use]
     pub fn steps(&self) -> &[Sealed] {
         &self.steps
     }
 
-    /// The steps above a version.
+    /// The retained changes after `version`.
     #[must_use]
     pub fn since(&self, version: u64) -> Vec<Sealed> {
         let later = self.steps.iter().filter(|step| step.decree.version > version);
         later.cloned().collect()
     }
 
-    /// Looks at decrees, in whatever order, whoever hands them on. The highest version counts to which checked steps lead;
-    /// of two such the one with the higher digest, so that all settle on one.
+    /// Merges changes received in any order from untrusted sources. The longest verified branch wins, and on a tie the
+    /// one with the higher digest, so that all nodes converge.
     pub fn take<'a>(&mut self, found: impl IntoIterator<Item = &'a Sealed>) -> Taken {
         let mut fresh: BTreeMap<u64, Vec<&Sealed>> = BTreeMap::new();
         for sealed in found.into_iter().filter(|sealed| self.is_fresh(sealed)) {
@@ -155,7 +155,7 @@ impl Chain {
         }
     }
 
-    /// Whether a step is none of those that are kept, and was not refused before.
+    /// Whether a change is newer than the base, not in the chain, and not known to be invalid.
     fn is_fresh(&self, sealed: &Sealed) -> bool {
         let version = sealed.decree.version;
         if version <= self.base.version() {
@@ -207,12 +207,12 @@ impl Chain {
             }
             branches = next.into_values().rev().take(BRANCHES_MAX).collect();
         }
-        // There was one at the start, and only as many as there are next ones take its place.
+        // `branches` is never empty: it starts with one branch and is only replaced by a non-empty set.
         let best = branches.into_iter().max_by_key(|branch| branch.standing.digest());
         (best.unwrap_or_else(|| self.up_to(u64::MAX)), forked)
     }
 
-    /// The own chain up to a version.
+    /// This chain's branch, truncated after `version`.
     fn up_to(&self, version: u64) -> Branch {
         let steps = self.steps.iter().filter(|step| step.decree.version <= version).cloned();
         if version >= self.now.version() {

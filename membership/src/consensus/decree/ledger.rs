@@ -1,5 +1,5 @@
-//! An anchor's side: what it promised and accepted for the next version. It must be on disk before the answer leaves the
-//! node; an anchor that forgot it could seal two decrees for one version.
+//! The Paxos acceptor: an anchor's promises and accepts for the next version. This state must be on disk before a reply
+//! is sent; an anchor that lost it could accept two changes for one version.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,29 +7,29 @@ use super::{Ballot, Chain, Decree, Seal, Sealed};
 use crate::id::NodeId;
 use crate::record::signed::Signer;
 
-/// What a proposer asks of an anchor.
+/// A proposer's request to an anchor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Promise to accept nothing below this ballot for this version, and say what was accepted.
+    /// Phase 1: promise to accept no lower ballot for this version, and report any accepted change.
     Prepare {
         /// The version that is to be decided.
         version: u64,
         /// The proposer's ballot.
         ballot: Ballot,
     },
-    /// Accept this decree under this ballot.
+    /// Phase 2: accept this change under this ballot.
     Accept {
         /// The proposer's ballot.
         ballot: Ballot,
-        /// What is proposed.
+        /// The proposed change.
         decree: Decree,
     },
-    /// Take note of what was decided.
+    /// Informs the anchor of decided changes.
     Learn(Vec<Sealed>),
 }
 
 impl Request {
-    /// Which version it is about; `None` for what was decided.
+    /// The version being decided; `None` for `Learn`.
     #[must_use]
     pub fn version(&self) -> Option<u64> {
         match self {
@@ -40,32 +40,32 @@ impl Request {
     }
 }
 
-/// What an anchor says to it.
+/// An anchor's reply to a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// It promises, and accepted this before.
+    /// The anchor promises to accept no lower ballot.
     Promised {
-        /// The ballot that it promises for.
+        /// The promised ballot.
         ballot: Ballot,
-        /// What it accepted for this version, under the highest ballot.
+        /// The change that it accepted for this version under the highest ballot, if any.
         accepted: Option<(Ballot, Decree)>,
     },
-    /// It accepted.
+    /// The anchor accepted the change.
     Sealed {
-        /// Under this ballot.
+        /// The ballot of the accepted proposal.
         ballot: Ballot,
-        /// Its word.
+        /// The anchor's signed accept.
         seal: Seal,
     },
-    /// It promised to a higher ballot.
+    /// The anchor has promised this higher ballot.
     Outbid(Ballot),
-    /// It holds this version only: teach it, then ask again.
+    /// The anchor is only at this version. Send it the missing changes, then retry.
     Behind(u64),
-    /// The asker is behind: these follow.
+    /// The proposer is behind, and lacks these changes.
     Further(Vec<Sealed>),
-    /// It took note.
+    /// Acknowledges `Learn`.
     Learned,
-    /// It does not do that.
+    /// The request is invalid, for this reason.
     Refused(String),
 }
 
@@ -78,8 +78,8 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Answers a request of `asker`. If the ledger is another one afterwards, it must be on disk before the answer is sent.
-    /// `Learn` is the caller's.
+    /// Handles a request from `asker`. If the ledger changes, the caller must persist it before sending the reply. The
+    /// caller also applies `Learn` requests to the chain.
     pub fn answer(&mut self, chain: &Chain, signer: &dyn Signer, asker: NodeId, request: &Request) -> Answer {
         let now = chain.now();
         let Some(version) = request.version() else {
@@ -88,7 +88,7 @@ impl Ledger {
         if version <= now.version() {
             return Answer::Further(chain.since(version.saturating_sub(1)));
         }
-        // A ledger that is further than the chain is of an anchor whose disk kept the one and not the other.
+        // The ledger can be ahead of the chain if it reached the disk and the chain did not.
         let next = now.version().saturating_add(1);
         if version > next || self.version > next {
             return Answer::Behind(now.version());
@@ -136,7 +136,7 @@ impl Ledger {
         }
         match (self.promised, &self.accepted) {
             (Some(promised), _) if promised > ballot => Answer::Outbid(promised),
-            // One ballot has one decree: a proposer that says two things under one is not followed.
+            // Allow only one change per ballot, even if the proposer equivocates.
             (_, Some((same, other))) if *same == ballot && other != decree => Answer::Outbid(ballot),
             _ => {
                 self.promised = Some(ballot);

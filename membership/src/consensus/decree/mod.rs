@@ -1,24 +1,24 @@
 //! Cluster configuration changes, decided by Paxos among the anchors.
 //!
-//! A decree says one thing (one anchor more or less, one node out, one root more or less) about the version before it,
-//! which it names by its digest; it counts once a majority of the anchors of that version sealed it under one ballot.
-//! So all decrees form one chain, and whoever holds a link can check the next one, whoever hands it on. No I/O, no
-//! clock, no randomness here.
+//! A change ([`Decree`]) makes one modification, such as adding an anchor or removing a node, and references the
+//! previous version by digest. It is decided once a quorum of that version's anchors has signed accepts under one
+//! ballot. The changes thus form a chain, and a node that trusts one version can verify the next, whichever node relays
+//! it. This module uses no I/O, clock or randomness.
 //!
 //! ```text
-//!  Standing n ──Decree n+1, sealed by a majority of the anchors of n──► Standing n+1
+//!  configuration n ──change n+1, accepted by a quorum of the anchors of n──► configuration n+1
 //!
 //!  proposer (an anchor)                    each anchor of version n
-//!    Prepare(n+1, ballot)            ──►     promise: nothing below this ballot
-//!    Promised(accepted before?)      ◄──     on disk first
-//!    Accept(ballot, decree)          ──►     the accepted one of the highest ballot, else its own
-//!    Sealed(signature)               ◄──     on disk first
-//!    a majority: decided
+//!    Prepare(n+1, ballot)            ──►     promises to accept no lower ballot
+//!    Promised(accepted before?)      ◄──     persisted first
+//!    Accept(ballot, change)          ──►     the change accepted under the highest ballot, else the proposer's
+//!    Sealed(signature)               ◄──     persisted first
+//!    decided once a quorum has accepted
 //! ```
 //!
-//! Two that propose at once do not block each other: a higher ballot takes up what a majority may have sealed under a
-//! lower one (single-decree Paxos, L. Lamport, "Paxos Made Simple", 2001). Start with [`Standing`], then [`Chain`];
-//! [`Ledger`] is an anchor's side, [`Proposal`] the proposer's.
+//! Concurrent proposers do not block each other: a higher ballot adopts any change that a quorum may have accepted
+//! under a lower one (single-decree Paxos, L. Lamport, "Paxos Made Simple", 2001). Start with [`Standing`], then
+//! [`Chain`]. [`Ledger`] is the acceptor, and [`Proposal`] the proposer.
 
 mod chain;
 mod ledger;
@@ -38,36 +38,36 @@ pub use proposal::{Proposal, Step};
 pub(crate) use standing::DEFAULT_ANCHORS;
 pub use standing::{Illegal, List, Seat, Standing, root_digest};
 
-/// Most anchors of a cluster.
+/// Maximum anchors in a cluster.
 pub const ANCHORS_MAX: usize = 7;
-/// Most roots that are trusted at once.
+/// Maximum roots trusted at once.
 pub const ROOTS_MAX: usize = 2;
 /// Largest root certificate, in bytes.
 pub const ROOT_BYTES_MAX: usize = 2 * 1024;
 
-/// What seals sign; no other signature begins with it.
+/// Domain separation string of signed accepts.
 const CONTEXT: &str = "fabric decree";
 
-/// What a decree says.
+/// The modification that a configuration change makes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Act {
-    /// The node with this public key is an anchor as well.
+    /// Makes the node with this public key an anchor.
     AddAnchor([u8; 32]),
-    /// This node is no anchor any more.
+    /// Removes this node from the anchor list.
     DropAnchor(NodeId),
-    /// This node is out, for good.
+    /// Permanently removes a node from the cluster.
     Remove(Removal),
-    /// This root certificate (DER) is trusted as well.
+    /// Adds a trusted root certificate (DER).
     AddRoot(Bytes),
-    /// The root certificate with this digest is not trusted any more.
+    /// Stops trusting the root certificate with this digest.
     DropRoot(Digest),
-    /// This wire version is spoken from here on, one above the one before.
+    /// Raises the cluster's wire version by one, to this value.
     RaiseWire(u16),
 }
 
 impl Act {
-    /// Whether both bring the same about. Where the writes of a removed node end is found out anew for each try, unless none
-    /// is to count.
+    /// Whether both have the same effect. A removal's cutoff is recomputed for each attempt, so it only matters whether
+    /// the cutoff is zero, which invalidates all writes.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Remove(one), Self::Remove(two)) => one.node == two.node && (one.cut == 0) == (two.cut == 0),
@@ -76,34 +76,34 @@ impl Act {
     }
 }
 
-/// The end of a node.
+/// The removal of a node from the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removal {
-    /// Which node.
+    /// The removed node.
     pub node: NodeId,
-    /// Its public key: what it wrote before stays, and must be checked by those who come later.
+    /// Its public key, which nodes that join later need to verify its earlier writes.
     pub key: [u8; 32],
-    /// What it was called.
+    /// Its name.
     pub name: Label,
-    /// The highest counter of its writes that still counts, in all scopes.
+    /// The cutoff: the highest counter of its writes that stays valid, in all scopes.
     pub cut: u64,
 }
 
-/// One step of the cluster record.
+/// One change to the cluster configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decree {
-    /// Of which cluster.
+    /// The cluster that it applies to.
     pub cluster: ClusterId,
-    /// One more than the version before.
+    /// The previous version plus one.
     pub version: u64,
-    /// The digest of the version before.
+    /// The digest of the previous version.
     pub previous: Digest,
-    /// What changes.
+    /// The modification.
     pub act: Act,
 }
 
 impl Decree {
-    /// Names the version that the decree makes.
+    /// The digest that identifies the resulting version.
     #[must_use]
     pub fn digest(&self) -> Digest {
         Digest::of(&[b"fabric decree\0", &encoded(self)])
@@ -113,14 +113,14 @@ impl Decree {
 /// Orders the proposals for one version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
-    /// Rises with each try.
+    /// Increases with each attempt.
     pub round: u64,
-    /// Who proposes.
+    /// The proposer.
     pub by: NodeId,
 }
 
 impl Ballot {
-    /// The first ballot of a proposer above all that it heard of.
+    /// The ballot for proposer `by` in the round after `heard`, the highest ballot that it has seen.
     #[must_use]
     pub fn above(heard: Option<Self>, by: NodeId) -> Self {
         let round = heard.map_or(1, |heard| heard.round.saturating_add(1));
@@ -128,17 +128,17 @@ impl Ballot {
     }
 }
 
-/// An anchor's word that it accepted a decree under a ballot.
+/// A signed Paxos accept: an anchor's statement that it accepted a change under a ballot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seal {
-    /// Who says so.
+    /// The signing anchor.
     pub anchor: NodeId,
-    /// Ed25519 over (ballot, decree), 64 bytes.
+    /// Ed25519 signature over the ballot and the change, 64 bytes.
     pub signature: Vec<u8>,
 }
 
 impl Seal {
-    /// Seals a decree. The ledger must be on disk before this leaves the node.
+    /// Signs an accept. The ledger must be on disk before this is sent.
     #[must_use]
     pub fn sign(signer: &dyn Signer, ballot: Ballot, decree: &Decree) -> Self {
         Self {
@@ -148,14 +148,14 @@ impl Seal {
     }
 }
 
-/// A decree with the seals that make it count.
+/// A configuration change with the signed accepts that prove it was decided.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sealed {
-    /// What was decided.
+    /// The decided change.
     pub decree: Decree,
-    /// Under which ballot.
+    /// The ballot under which it was accepted.
     pub ballot: Ballot,
-    /// By whom.
+    /// The anchors' signed accepts.
     pub seals: Vec<Seal>,
 }
 
@@ -163,7 +163,7 @@ fn payload(ballot: Ballot, decree: &Decree) -> Vec<u8> {
     encoded(&(ballot, decree))
 }
 
-/// Nothing here can fail to encode: no maps with odd keys, no sequences of unknown length.
+/// Encoding cannot fail for this module's types: they have no unusual map keys or sequences of unknown length.
 fn encoded(value: &impl Serialize) -> Vec<u8> {
     postcard::to_stdvec(value).unwrap_or_default()
 }

@@ -1,27 +1,27 @@
-//! The proposer's side: one try, under one ballot, to have one version decided. What is decided may be another one's
-//! decree: the caller looks, and tries again for the version after it.
+//! The Paxos proposer: one attempt, under one ballot, to decide one version. Another proposer's change may be decided
+//! instead; the caller checks for that and retries with the next version.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Answer, Ballot, Decree, Request, Seal, Sealed, Standing};
 use crate::id::NodeId;
 
-/// What follows from an answer.
+/// The proposer's next action after a reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing yet.
+    /// Wait for more replies.
     Wait,
-    /// Ask all anchors this.
+    /// Send this request to all anchors.
     Ask(Request),
-    /// Send this anchor what is decided above this version, then ask it again.
+    /// Send this anchor the changes after this version, then repeat the request.
     Teach(NodeId, u64),
-    /// Others decided more than the proposer knows: take these up and start again.
+    /// The proposer is behind: merge these changes and start again.
     Learned(Vec<Sealed>),
-    /// Somebody else proposes under a higher ballot: wait a moment of random length, then try above it.
+    /// Another proposer has a higher ballot: back off for a random time, then retry above it.
     Outbid(Ballot),
-    /// A majority sealed this.
+    /// A quorum accepted this change.
     Decided(Sealed),
-    /// So many refused that no majority is left; the words of one.
+    /// Too many anchors refused for a quorum to be possible. Holds one of their reasons.
     Refused(String),
 }
 
@@ -31,7 +31,7 @@ enum Phase {
     Accepting(Decree, BTreeMap<NodeId, Seal>),
 }
 
-/// One try.
+/// One Paxos attempt under one ballot.
 #[derive(Debug)]
 pub struct Proposal {
     standing: Standing,
@@ -42,8 +42,8 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    /// Begins a try; the request is for all anchors of `standing`, of which the proposer is one. A ballot must not be used
-    /// twice by one proposer for one version.
+    /// Starts an attempt and returns the request to send to all anchors of `standing`, including the proposer. A
+    /// proposer must not reuse a ballot for the same version.
     #[must_use]
     pub fn new(standing: Standing, wanted: Decree, ballot: Ballot) -> (Self, Request) {
         let version = wanted.version;
@@ -57,7 +57,7 @@ impl Proposal {
         (proposal, Request::Prepare { version, ballot })
     }
 
-    /// How many answered in a way that helps.
+    /// The number of promises or accepts received in the current phase.
     #[must_use]
     pub fn agreed(&self) -> usize {
         match &self.phase {
@@ -66,7 +66,7 @@ impl Proposal {
         }
     }
 
-    /// What is to be asked of one whose answer was lost, or who was taught.
+    /// The current phase's request, to resend to an anchor whose reply was lost or that has just caught up.
     #[must_use]
     pub fn request(&self) -> Request {
         let ballot = self.ballot;
@@ -82,7 +82,7 @@ impl Proposal {
         }
     }
 
-    /// Takes an answer of an anchor. The same one twice counts once; one that belongs to another try counts nothing.
+    /// Handles an anchor's reply. Duplicates and replies to other attempts are ignored.
     pub fn hear(&mut self, from: NodeId, answer: Answer) -> Step {
         if self.standing.seat(from).is_none() {
             return Step::Wait;
@@ -112,13 +112,14 @@ impl Proposal {
         self.proposed(has_all).map_or(Step::Wait, Step::Ask)
     }
 
-    /// Nobody else will answer: what to ask all anchors then, if enough promised. What one of them accepted before may have been
-    /// decided by those that are silent, and is taken up.
+    /// Stops waiting for promises and returns the accept request, if a quorum has promised. A previously accepted
+    /// change is adopted if the unresponsive anchors could have completed a quorum for it.
     pub fn settle(&mut self) -> Option<Request> {
         self.proposed(true)
     }
 
-    /// Chooses what to propose, once it is certain that nothing else was decided, or if `now`.
+    /// Chooses the change to propose once a quorum has promised. If a different change may have been decided, it adopts
+    /// that change if `now` is set, and otherwise waits for more promises.
     fn proposed(&mut self, now: bool) -> Option<Request> {
         let Phase::Preparing(promised) = &self.phase else {
             return None;
@@ -127,7 +128,7 @@ impl Proposal {
             return None;
         }
         let before = promised.values().flatten().max_by_key(|(ballot, _)| *ballot);
-        // What no anchor of this version could have accepted is not taken up.
+        // Ignore a change that is invalid for this version: no honest anchor could have accepted it.
         let before = before.filter(|(_, decree)| self.standing.after(decree).is_ok());
         let decree = match before {
             Some((_, decree)) if *decree != self.wanted && self.may_be_decided(decree, promised) => {
@@ -142,8 +143,8 @@ impl Proposal {
         Some(self.request())
     }
 
-    /// Whether a majority may have accepted this. Who promised accepts nothing earlier any more; and what was decided once is what
-    /// all later ballots propose, so whoever accepted it has nothing else.
+    /// Whether a quorum may have accepted `decree`. Anchors that promised without reporting it cannot be in that
+    /// quorum: they reject earlier ballots, and once a change is decided, all later ballots propose the same one.
     fn may_be_decided(&self, decree: &Decree, promised: &BTreeMap<NodeId, Option<(Ballot, Decree)>>) -> bool {
         let others = promised.values().filter(|accepted| {
             let same = accepted.as_ref().filter(|(_, accepted)| accepted == decree);

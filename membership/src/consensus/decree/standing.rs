@@ -1,4 +1,4 @@
-//! What the cluster record says at one version, and which decree may follow it.
+//! The cluster configuration at one version, and the rules for changing it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,32 +12,32 @@ use crate::record::node::{Anchors, Cluster, Earlier};
 use crate::record::{Digest, signed};
 use crate::wire::versions::FIRST;
 
-/// Lists of anchors that are remembered, the current one included: claims that they witnessed count.
+/// Anchor lists retained, including the current one. Claims acknowledged under them remain valid.
 const LISTS_MAX: usize = 64;
-/// How many anchors a cluster gets by itself.
+/// The number of anchors that a cluster grows to automatically.
 pub(crate) const DEFAULT_ANCHORS: usize = 3;
 
-/// An anchor's place.
+/// An anchor's entry in the configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seat {
-    /// Who has it.
+    /// The anchor's node ID.
     pub node: NodeId,
     /// Its public key.
     pub key: [u8; 32],
-    /// The version that gave it.
+    /// The version that made it an anchor.
     pub since: u64,
 }
 
-/// Who the anchors were from a version on.
+/// The anchor list as of one version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct List {
-    /// The version that made the list.
+    /// The version that introduced the list.
     pub version: u64,
-    /// Ascending.
+    /// The anchors, in ascending order.
     pub nodes: Vec<NodeId>,
 }
 
-/// The cluster record at one version.
+/// The cluster configuration at one version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
     version: u64,
@@ -45,14 +45,14 @@ pub struct Standing {
     id: ClusterId,
     name: Label,
     roots: Vec<Bytes>,
-    /// 1 to 7, ascending.
+    /// The 1 to 7 anchors, sorted by node ID.
     seats: Vec<Seat>,
-    /// The current one last.
+    /// The retained anchor lists, the current one last.
     lists: Vec<List>,
     removed: BTreeMap<NodeId, Removal>,
-    /// The list of anchors grew to its usual length once, or was shortened by somebody: it does not grow by itself.
+    /// Disables automatic growth. Set once the anchor list reaches its default size or an anchor is dropped.
     grown: bool,
-    /// The wire version that all members speak. It is kept beside this: [`super::Kept`].
+    /// The wire version that all members support. It is serialized separately, in [`super::Kept`].
     #[serde(skip, default = "first_wire")]
     wire: u16,
 }
@@ -61,34 +61,34 @@ fn first_wire() -> u16 {
     FIRST
 }
 
-/// Why a decree does not follow a version.
+/// Why a change cannot be applied to a configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Illegal {
-    /// It is of another cluster, or of another version than the next, or names another one before it.
+    /// It belongs to another cluster, has the wrong version, or references a different predecessor.
     #[error("the cluster record changed meanwhile, or the change belongs to another cluster")]
     NotNext,
-    /// Too few anchors sealed it.
+    /// Too few anchors signed it.
     #[error("{0} valid signatures, {1} are needed")]
     Seals(usize, usize),
-    /// The list has it.
+    /// The node is already an anchor.
     #[error("node {0} is an anchor already")]
     AnchorAlready(NodeId),
-    /// The list has it not.
+    /// The node is not an anchor.
     #[error("node {0} is not an anchor")]
     NoAnchor(NodeId),
-    /// Nobody would be left to decide anything.
+    /// The change would leave no anchor.
     #[error("node {0} is the only anchor: make another one first, with `fabricctl anchor add`")]
     LastAnchor(NodeId),
-    /// The list is full.
+    /// The anchor list is full.
     #[error("there are {ANCHORS_MAX} anchors, which is the maximum: remove one first, with `fabricctl anchor remove`")]
     TooManyAnchors,
-    /// A node that is out stays out.
+    /// The node was removed, which is permanent.
     #[error("node {0} was removed; the host can join again as another node, with another token")]
     Removed(NodeId),
-    /// Its id is not the hash of its key, or the key is none.
+    /// The key is invalid, or the node ID is not its hash.
     #[error("the key is not that of the node")]
     Key,
-    /// None, too many, too large, twice the same, or not there.
+    /// There would be no root or too many, or the root is too large, a duplicate or unknown.
     #[error("a cluster trusts 1 to {ROOTS_MAX} roots of at most {ROOT_BYTES_MAX} bytes, each once")]
     Roots,
     /// Versions are raised one at a time, and never lowered.
@@ -97,8 +97,8 @@ pub enum Illegal {
 }
 
 impl Standing {
-    /// Version 1, as `init` made it. It needs no seal: each node has it from its own set-up. `keys` are the public keys of
-    /// the anchors that the record names; `None` if one is missing.
+    /// The initial configuration, as created by `init`. It needs no signatures, because each node gets it at setup.
+    /// Returns `None` if `keys` lacks the public key of an anchor.
     #[must_use]
     pub fn founding(cluster: &Cluster, keys: &BTreeMap<NodeId, [u8; 32]>) -> Option<Self> {
         let since = cluster.anchors.version;
@@ -128,13 +128,13 @@ impl Standing {
         })
     }
 
-    /// Which version this is.
+    /// The configuration's version.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Names this version and all before it.
+    /// Identifies this version and, through the hash chain, all earlier ones.
     #[must_use]
     pub fn digest(&self) -> Digest {
         self.digest
@@ -146,19 +146,19 @@ impl Standing {
         &self.seats
     }
 
-    /// The place of an anchor.
+    /// The entry of `node`, if it is an anchor.
     #[must_use]
     pub fn seat(&self, node: NodeId) -> Option<&Seat> {
         self.seats.iter().find(|seat| seat.node == node)
     }
 
-    /// How many seals a decree needs.
+    /// The quorum size: the number of signed accepts that a change needs.
     #[must_use]
     pub fn majority(&self) -> usize {
         self.seats.len() / 2 + 1
     }
 
-    /// Those who are out.
+    /// The removed nodes.
     #[must_use]
     pub fn removed(&self) -> &BTreeMap<NodeId, Removal> {
         &self.removed
@@ -176,24 +176,24 @@ impl Standing {
         self.wire
     }
 
-    /// The same with the wire version that was kept beside it.
+    /// Restores the wire version, which is serialized separately.
     pub(crate) fn with_wire(self, wire: u16) -> Self {
         Self { wire, ..self }
     }
 
-    /// Whether one more node becomes an anchor without being asked for.
+    /// Whether another node should automatically become an anchor.
     #[must_use]
     pub fn grows(&self) -> bool {
         !self.grown && self.seats.len() < DEFAULT_ANCHORS
     }
 
-    /// The lists of anchors that are remembered, the current one last.
+    /// The retained anchor lists, the current one last.
     #[must_use]
     pub fn lists(&self) -> &[List] {
         &self.lists
     }
 
-    /// The record as the rest of the node reads it.
+    /// Converts to the cluster record that the rest of the node uses.
     #[must_use]
     pub fn cluster(&self) -> Cluster {
         let mut lists = self.lists.iter().rev();
@@ -222,7 +222,7 @@ impl Standing {
         }
     }
 
-    /// The decree that would do this to this version.
+    /// Builds the change that applies `act` to this version.
     #[must_use]
     pub fn next(&self, act: Act) -> Decree {
         Decree {
@@ -233,7 +233,7 @@ impl Standing {
         }
     }
 
-    /// What holds after a decree, whoever sealed it.
+    /// Returns the configuration after `decree`, without checking signatures.
     pub fn after(&self, decree: &Decree) -> Result<Self, Illegal> {
         let next = self.version.checked_add(1) == Some(decree.version);
         if decree.cluster != self.id || !next || decree.previous != self.digest {
@@ -256,11 +256,11 @@ impl Standing {
         Ok(after)
     }
 
-    /// What holds after a decree that a majority of this version's anchors sealed.
+    /// Returns the configuration after a change, verifying that a quorum of this version's anchors signed it.
     pub fn accept(&self, sealed: &Sealed) -> Result<Self, Illegal> {
         let after = self.after(&sealed.decree)?;
         let message = payload(sealed.ballot, &sealed.decree);
-        // Each anchor has one seal; more than there are anchors need not be looked at.
+        // Each anchor signs once, so any further signatures can be ignored.
         let seals = sealed.seals.iter().take(ANCHORS_MAX);
         let valid: BTreeSet<_> = seals
             .filter(|seal| self.signed(seal, &message))
@@ -272,7 +272,7 @@ impl Standing {
         Ok(after)
     }
 
-    /// Whether the seal of one anchor is good.
+    /// Whether `seal` is a current anchor's valid signature over this ballot and change.
     #[must_use]
     pub fn is_sealed(&self, seal: &Seal, ballot: super::Ballot, decree: &Decree) -> bool {
         self.signed(seal, &payload(ballot, decree))
@@ -364,7 +364,7 @@ impl Standing {
     }
 }
 
-/// By which a root is named.
+/// The digest that identifies a root certificate.
 #[must_use]
 pub fn root_digest(root: &[u8]) -> Digest {
     Digest::of(&[root])

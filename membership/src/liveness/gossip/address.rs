@@ -1,5 +1,5 @@
-//! The address by which chitchat knows a node: a unique local IPv6 address (RFC 4193) computed from the node's id, so
-//! that a node that moves stays the same one. Nothing is ever sent to it.
+//! The synthetic address that identifies a node to chitchat: a unique local IPv6 address (RFC 4193) derived from the
+//! node ID, so that it does not change when the node moves. No packet is ever sent to it.
 //!
 //! ```text
 //!  fd66:6162:7269:6300 | 60 bits of the id, high bits zero
@@ -22,7 +22,7 @@ pub(crate) fn of(node: NodeId) -> SocketAddr {
     SocketAddr::new(IpAddr::V6(Ipv6Addr::from_bits(u128::from(PREFIX) << 64 | bits)), PORT)
 }
 
-/// The node of an address, if it is one of ours.
+/// The node with this address, or `None` if it is not a synthetic address.
 pub(crate) fn node(address: SocketAddr) -> Option<NodeId> {
     let IpAddr::V6(ip) = address.ip() else { return None };
     let bits = ip.to_bits();
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_and_addresses_belong_together() {
+    fn address_round_trips_to_node_id() {
         for seed in 0..=255 {
             let id = NodeId::of_key(&[seed; 32]);
             assert_eq!(node(of(id)), Some(id));
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn other_addresses_are_nobodys() {
+    fn other_addresses_map_to_no_node() {
         for text in [
             "192.0.2.1:1",
             "[fd66:6162:7269:6300::1]:2",

@@ -1,11 +1,11 @@
-//! How long the gossip task stays down after it ended: twice as long each time, until it ran well for a while.
+//! The restart delay of the gossip task. It doubles with each failure, and resets after a long successful run.
 
 use std::time::Duration;
 
 const MIN: Duration = Duration::from_secs(1);
 const MAX: Duration = Duration::from_secs(60);
 
-/// The pauses of one task.
+/// The next restart delay.
 #[derive(Debug)]
 pub(crate) struct Backoff(Duration);
 
@@ -16,7 +16,7 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// The pause after it ran for `ran`.
+    /// The delay before restarting a task that ran for `ran`.
     pub(crate) fn after(&mut self, ran: Duration) -> Duration {
         if ran > MAX {
             self.0 = MIN;
@@ -32,11 +32,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_a_minute_and_start_anew_after_a_good_while() {
+    fn delay_doubles_to_one_minute_and_resets_after_long_run() {
         let mut backoff = Backoff::default();
         let pauses: Vec<_> = (0..8).map(|_| backoff.after(Duration::ZERO).as_secs()).collect();
         assert_eq!(pauses, [1, 2, 4, 8, 16, 32, 60, 60]);
-        assert_eq!(backoff.after(MAX), MAX, "as long as it lasts no longer than its pauses");
+        assert_eq!(
+            backoff.after(MAX),
+            MAX,
+            "a run no longer than the maximum delay does not reset it"
+        );
         assert_eq!(backoff.after(MAX + MIN), MIN);
         assert_eq!(backoff.after(MIN), 2 * MIN);
     }

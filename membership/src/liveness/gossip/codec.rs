@@ -1,8 +1,8 @@
-//! Turns chitchat's envelopes into bytes and back. Their form is private to chitchat, so its own UDP socket does it, on
-//! the loopback interface, with a plain socket of ours at the other end.
+//! Encodes and decodes chitchat's envelopes. Their encoding is private to chitchat, so they are passed through
+//! chitchat's own UDP socket on loopback, with a plain socket at the other end.
 //!
-//! chitchat drops bytes that it cannot read without a word. A known envelope is therefore sent right behind the bytes
-//! to be read: what comes out first is either their envelope, or that sentinel.
+//! chitchat silently drops undecodable datagrams, so a known sentinel envelope is sent after each input. If the
+//! sentinel comes out first, the input was invalid.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -15,14 +15,14 @@ use tokio::time::{Duration, timeout};
 
 use crate::mesh::frame::GOSSIP_MAX;
 
-/// Loopback never takes that long; without it a full buffer would stop gossip.
+/// Far above loopback latency. Without a deadline, a datagram lost to a full buffer would stall gossip.
 const LOOPBACK_DEADLINE: Duration = Duration::from_millis(500);
 
-/// The pair of sockets.
+/// A pair of loopback sockets.
 pub(crate) struct Codec {
-    /// chitchat's.
+    /// chitchat's socket.
     theirs: Box<dyn Socket>,
-    /// Ours, connected to `theirs`.
+    /// A plain socket, connected to `theirs`.
     ours: UdpSocket,
     ours_address: SocketAddr,
     sentinel: Bytes,
@@ -69,9 +69,9 @@ impl Codec {
         Ok(codec)
     }
 
-    /// The bytes of an envelope; `None` if they got lost on the way, which is like a loss on the network.
+    /// Encodes an envelope. Returns `None` if loopback lost the datagram, which callers treat like network loss.
     pub(crate) async fn encode(&mut self, envelope: ChitchatEnvelope) -> anyhow::Result<Option<Bytes>> {
-        // What an earlier call gave up on must not be taken for this one's.
+        // Discard late datagrams from earlier calls that timed out.
         while self.ours.try_recv(&mut self.buffer).is_ok() {}
         self.theirs.send(self.ours_address, envelope).await?;
         match timeout(LOOPBACK_DEADLINE, self.ours.recv(&mut self.buffer)).await {
@@ -80,18 +80,18 @@ impl Codec {
         }
     }
 
-    /// Hands bytes over for reading. Not to be cancelled; [`Codec::decoded`] tells what they were.
+    /// Submits bytes for decoding; [`Codec::decoded`] returns the result. Not cancel-safe.
     pub(crate) async fn begin(&self, bytes: &[u8]) -> anyhow::Result<()> {
         self.ours.send(bytes).await?;
         self.ours.send(&self.sentinel).await?;
         Ok(())
     }
 
-    /// The next envelope that came out, `None` for the sentinel. Can be cancelled.
+    /// The next decoded envelope, or `None` for the sentinel. Cancel-safe.
     pub(crate) async fn decoded(&mut self) -> anyhow::Result<Option<ChitchatEnvelope>> {
         loop {
             let outcome = self.theirs.recv().await?;
-            // Any process of this host can send to a loopback port.
+            // Any local process can send to a loopback port.
             if outcome.from_addr == self.ours_address {
                 return Ok((outcome.envelope != sentinel()).then_some(outcome.envelope));
             }
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn envelopes_survive_and_junk_does_not_confuse() {
+    async fn envelopes_round_trip_and_garbage_is_skipped() {
         let (mut one, mut two) = (Codec::open().await.unwrap(), Codec::open().await.unwrap());
         let bytes = one.encode(bad_cluster_v1()).await.unwrap().unwrap();
         assert_eq!(read(&mut two, &bytes).await, Some(bad_cluster_v1()));
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_processes_are_not_heard() {
+    async fn datagrams_from_other_sockets_are_ignored() {
         let mut codec = Codec::open().await.unwrap();
         let stranger = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let bytes = codec.encode(bad_cluster_v1()).await.unwrap().unwrap();

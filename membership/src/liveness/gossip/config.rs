@@ -1,4 +1,4 @@
-//! The one set of parameters that chitchat runs with here; simulations take the same.
+//! The chitchat configuration, shared by the product and the simulations.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,12 +8,12 @@ use chitchat::{ChitchatConfig, ChitchatId, FailureDetectorConfig, ProtocolVersio
 use super::address;
 use crate::id::{ClusterId, NodeId};
 
-/// Time between two rounds of gossip, in cells of up to [`super::pace::FULL`] members.
+/// The time between gossip rounds. Clusters above [`super::pace::FULL`] members skip some exchanges.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(250);
-/// A dead node is forgotten after that.
+/// How long chitchat keeps a dead node's state.
 const DEAD_GRACE: Duration = Duration::from_secs(120);
 
-/// The configuration of a node's start number `generation`.
+/// The configuration for one start of a node, identified by `generation`.
 pub(crate) fn of(node: NodeId, cluster: ClusterId, generation: u64) -> ChitchatConfig {
     let own: SocketAddr = address::of(node);
     ChitchatConfig {

@@ -1,8 +1,7 @@
 //! Validates and filters gossip messages before chitchat reads them.
 //!
-//! chitchat believes every peer: it keeps each node that it reads of, unpacks without a limit, and ends its own task on
-//! keys that contradict each other. Here nodes have no keys, so that a message is a list of heartbeats and nothing
-//! else.
+//! chitchat trusts every peer: it stores every node that a message mentions, decompresses without a limit, and its task
+//! exits on contradictory keys. Fabric's nodes gossip no keys, so a valid message is only a list of heartbeats.
 //!
 //! ```text
 //!  message  b053 u16 | version 1 u8 | kind u8 | body             numbers are little-endian
@@ -11,7 +10,8 @@
 //!           2 ack      delta
 //!  digest   blocks of entries          delta     blocks; here always none
 //!  blocks   { 1 u8 | length u16 | zstd } or { 2 u8 | length u16 | plain } … 0 u8
-//!  entry    node string | generation u64 | 4 u8, ip or 6 u8, ip | port u16 | heartbeat u64 | collected u64 | newest u64
+//!  entry    node string | generation u64 | 4 u8, ip or 6 u8, ip | port u16 |
+//!           heartbeat u64 | last collected key version u64 | newest key version u64
 //!  string   length u16 | UTF-8
 //! ```
 
@@ -34,53 +34,54 @@ const END: u8 = 0;
 const PACKED: u8 = 1;
 const PLAIN: u8 = 2;
 
-/// Most bytes of one block, unpacked.
+/// Maximum decompressed size of one block.
 const BLOCK_MAX: usize = u16::MAX as usize;
-/// Most bytes of a digest, unpacked: 800 nodes with five starts each have less.
+/// Maximum decompressed size of a digest: enough for 800 nodes with five generations each.
 const UNPACKED_MAX: usize = 256 * 1024;
-/// Bytes of an entry as it is handed on: a node id of 12 characters, an IPv6 address.
+/// The size of a re-encoded entry, which has a 12-character node ID and an IPv6 address.
 const ENTRY: usize = 2 + 12 + 8 + 17 + 2 + 24;
-/// What is around the entries: header, blocks, cluster id.
+/// Space reserved for the message header, block headers and cluster ID.
 const AROUND: usize = 256;
-/// Most entries that fit what is handed on.
+/// Maximum entries in a re-encoded message.
 const ENTRIES_MAX: usize = (GOSSIP_MAX - AROUND) / ENTRY;
 
-/// Why a message is not read.
+/// Why a gossip message is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub(crate) enum Poison {
-    /// No message of this gossip.
+    /// It is not a valid gossip message.
     #[error("it cannot be read")]
     Malformed,
-    /// It unpacks to more than a whole cell has to say.
+    /// It decompresses to more than the largest cluster needs.
     #[error("it unpacks to more than {UNPACKED_MAX} bytes")]
     TooLarge,
-    /// It is of another cluster's gossip.
+    /// It has another cluster's ID.
     #[error("it belongs to another cluster")]
     OtherCluster,
-    /// It has keys and versions, which nodes here do not have.
+    /// It contains keys or key versions, which Fabric does not use.
     #[error("it contains unexpected gossip keys")]
     Keys,
 }
 
-/// What is said of one start of a node.
+/// A node's heartbeat within one generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Beat {
-    /// Number of the start.
+    /// Increases with each start of the node.
     pub(crate) generation: u64,
-    /// Counted up by the node itself.
+    /// A counter that only the node itself increments.
     pub(crate) heartbeat: u64,
 }
 
-/// What is left of a message, and what it said of whom.
+/// A filtered message.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Sieved {
-    /// To be handed to chitchat.
+    /// The re-encoded message for chitchat.
     pub(crate) message: Bytes,
-    /// Entries that are no node's, or that `keep` left out.
+    /// The number of entries that were invalid, rejected by `keep`, or did not fit.
     pub(crate) dropped: u64,
 }
 
-/// Reads a message, asks `keep` for each node in it what to hand on of its latest start, and writes the rest anew.
+/// Parses and re-encodes a message. `keep` gets the latest generation of each node in it, and returns the heartbeat to
+/// pass on, if any.
 pub(crate) fn sieve(
     message: &[u8],
     cluster: &str,
@@ -116,7 +117,7 @@ pub(crate) fn sieve(
     Ok(Sieved { message, dropped })
 }
 
-/// The latest start of each node in a digest, and how many entries are no node's.
+/// The latest generation of each node in a digest, and the number of entries with an invalid ID or address.
 fn entries(digest: &[u8]) -> Result<(BTreeMap<NodeId, Beat>, u64), Poison> {
     let (mut rest, mut latest, mut nobodys) = (Reader(digest), BTreeMap::new(), 0);
     while !rest.0.is_empty() {
@@ -139,7 +140,7 @@ fn write(kind: u8, cluster: &str, kept: &[(NodeId, Beat)]) -> Bytes {
     if kind != ACK {
         for entries in kept.chunks(BLOCK_MAX / ENTRY) {
             out.push(PLAIN);
-            // A chunk is no longer than a block.
+            // A chunk fits in one block, so its length fits in a u16.
             out.extend(u16::try_from(entries.len() * ENTRY).unwrap_or(u16::MAX).to_le_bytes());
             entries
                 .iter()
@@ -174,14 +175,14 @@ fn write_entry(out: &mut Vec<u8>, node: NodeId, beat: Beat) {
     out.extend([0; 16]);
 }
 
-/// Node and cluster ids are short.
+/// Writes a length-prefixed string. Node and cluster IDs are short enough never to be truncated.
 fn write_string(out: &mut Vec<u8>, text: &str) {
     let length = u16::try_from(text.len()).unwrap_or(u16::MAX);
     out.extend(length.to_le_bytes());
     out.extend(text.as_bytes().iter().take(length.into()));
 }
 
-/// What is left to read.
+/// A cursor over the unread bytes.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -221,7 +222,7 @@ impl<'a> Reader<'a> {
         Ok(SocketAddr::new(ip, self.u16()?))
     }
 
-    /// An entry, and its node if it is one.
+    /// Reads an entry. The node is `None` if its ID is invalid or does not match its address.
     fn entry(&mut self) -> Result<(Option<NodeId>, Beat), Poison> {
         let (name, generation, address) = (self.string()?, self.u64()?, self.address()?);
         let (heartbeat, collected, newest) = (self.u64()?, self.u64()?, self.u64()?);
@@ -232,7 +233,7 @@ impl<'a> Reader<'a> {
         Ok((node, Beat { generation, heartbeat }))
     }
 
-    /// Blocks up to their end, unpacked.
+    /// Reads and decompresses blocks up to the end marker.
     fn blocks(&mut self) -> Result<Vec<u8>, Poison> {
         let mut unpacked = Vec::new();
         loop {
@@ -269,19 +270,19 @@ pub(crate) mod tests {
         Beat { generation, heartbeat }
     }
 
-    /// A message that opens an exchange, as chitchat would write it but not packed.
+    /// An uncompressed SYN message with these (node, generation, heartbeat) entries.
     pub(crate) fn syn(entries: &[(NodeId, u64, u64)]) -> Bytes {
         let entries: Vec<_> = entries.iter().map(|(id, g, h)| (*id, beat(*g, *h))).collect();
         write(SYN, CLUSTER, &entries)
     }
 
-    /// A message that opens an exchange in this cluster and claims that these nodes are there.
+    /// A SYN message for `cluster` that lists `nodes`.
     pub(crate) fn syn_of(cluster: ClusterId, nodes: &[NodeId]) -> Bytes {
         let entries: Vec<_> = nodes.iter().map(|id| (*id, beat(1, 1))).collect();
         write(SYN, &cluster.to_string(), &entries)
     }
 
-    /// A message of each kind, of a cluster called `cluster`; one as chitchat packs it.
+    /// A message of each kind for the cluster ID `cluster`, plus one that is compressed as chitchat would do it.
     pub(crate) fn valid_messages() -> Vec<Vec<u8>> {
         let entries: Vec<_> = (1..4).map(|n| (node(n), beat(n.into(), 7))).collect();
         let mut plain = Vec::new();
@@ -306,7 +307,7 @@ pub(crate) mod tests {
         Ok(read)
     }
 
-    /// The header of a message of this kind and what follows it.
+    /// A message of this kind with a raw body.
     fn message(kind: u8, body: &[&[u8]]) -> Vec<u8> {
         [&[0x53, 0xb0, 1, kind][..], &body.concat()].concat()
     }
@@ -325,7 +326,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_it_writes_it_reads_and_only_the_latest_start_is_kept() {
+    fn output_round_trips_and_keeps_only_latest_generation() {
         let said = [(node(1), 7, 3), (node(2), 1, 1), (node(1), 6, 900)];
         let sieved = sieve(&syn(&said), CLUSTER, |_, beat| Some(beat)).unwrap();
         let mut kept = read(&sieved.message).unwrap();
@@ -335,7 +336,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_is_left_out_is_counted_and_what_is_changed_is_changed() {
+    fn callback_can_drop_and_modify_entries() {
         let message = syn(&[(node(1), 1, 10), (node(2), 1, 10)]);
         let sieved = sieve(&message, CLUSTER, |id, _| (id == node(1)).then_some(beat(1, 5))).unwrap();
         assert_eq!(sieved.dropped, 1);
@@ -343,7 +344,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn entries_of_nobody_are_left_out() {
+    fn entries_with_mismatched_address_are_dropped() {
         let mut stolen = entry(node(1), 0);
         let at = stolen.len() - 24 - 2 - 1;
         stolen[at] ^= 1;
@@ -356,7 +357,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn keys_other_clusters_and_junk_are_poison() {
+    fn keys_other_clusters_and_garbage_are_rejected() {
         let mut id = Vec::new();
         write_string(&mut id, "another");
         let whole = syn(&[(node(1), 1, 1)]);
@@ -390,7 +391,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_unpacks_to_more_than_a_cell_is_not_unpacked_further() {
+    fn decompression_bomb_is_rejected() {
         let bomb = zstd::bulk::compress(&[0; BLOCK_MAX], 19).unwrap();
         let blocks = block(PACKED, &bomb).repeat(GOSSIP_MAX / (bomb.len() + 3) - 1);
         assert!(blocks.len() > 40_000 && blocks.len() < GOSSIP_MAX);
@@ -398,7 +399,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_largest_digest_of_a_cell_fits_what_is_handed_on() {
+    fn output_fits_size_limit_and_largest_cluster() {
         let ids = |n: usize| {
             NodeId::of_key(&{
                 let mut key = [0; 32];

@@ -1,8 +1,8 @@
 //! Validates heartbeats.
 //!
-//! Members only; and while a connection to a node stands, nobody but that node says which of its starts is the current
-//! one, nor that it lives ahead of its own count. So a member that makes things up can at most make others look lost,
-//! or lost ones look alive, to gossip alone, which decides nothing alone. Sans-I/O: time comes as an argument.
+//! Only heartbeats from and about members are accepted. While a node is connected, only that node can announce a new
+//! generation, and relayed heartbeats cannot run far ahead of its own. A lying member can therefore at most mislead
+//! gossip about which nodes are alive, and gossip alone decides nothing. No I/O: the time is passed in.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -11,53 +11,53 @@ use super::filter::{Beat, Poison};
 use super::pace::Pace;
 use crate::id::NodeId;
 
-/// What heartbeats may be ahead of what the node itself said last, and how much more with each second since: they are
-/// counted with each round and each message.
+/// How far a relayed heartbeat may exceed the node's own last one, plus `AHEAD_PER_SECOND` for each second since. A
+/// node increments its heartbeat with every round and every message.
 const AHEAD: u64 = 1_000;
 const AHEAD_PER_SECOND: u64 = 200;
-/// How long an offence is shown.
+/// How long an offence stays visible to operators.
 const SHOWN: Duration = Duration::from_secs(600);
-/// Most offences that are kept.
+/// Maximum offences kept.
 const OFFENCES_MAX: usize = 32;
 
-/// What a peer did.
+/// A peer's gossip misbehaviour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub(crate) enum Offence {
-    /// A message that was refused.
+    /// It sent a message that was rejected.
     #[error("sent gossip that was refused: {0}")]
     Poison(Poison),
-    /// It says of another node what that one does not say of itself. It may pass on another's word.
+    /// Its heartbeat for this node contradicts the node's own. The peer may only have relayed the forgery.
     #[error("relays gossip about node {0} that contradicts that node's own")]
     Forged(NodeId),
 }
 
-/// What a node said of itself.
+/// The last heartbeat received directly from a node.
 #[derive(Debug, Clone, Copy)]
 struct Own {
     said: Beat,
     at: Instant,
-    /// Over the connection that stands.
+    /// Whether it arrived over the current connection.
     current: bool,
 }
 
-/// Who is heard, and what they said. At first nobody.
+/// Tracks which peers' gossip is accepted, and each node's own heartbeats. Initially no peer is accepted.
 #[derive(Debug, Default)]
 pub(crate) struct Hearing {
     members: BTreeSet<NodeId>,
     connected: BTreeSet<NodeId>,
     muted: BTreeMap<NodeId, Instant>,
     selves: BTreeMap<NodeId, Own>,
-    /// The boldest claim about a node that its own word does not cover, and who made it.
+    /// Per node, the highest relayed heartbeat that its own heartbeats do not support, and the peer that sent it.
     claims: BTreeMap<NodeId, (Beat, NodeId)>,
     offences: BTreeMap<(NodeId, Offence), Instant>,
-    /// Whose bytes chitchat read last.
+    /// The sender of the last message passed to chitchat.
     last: Option<NodeId>,
     pace: Pace,
     poked: BTreeSet<NodeId>,
 }
 
 impl Hearing {
-    /// Takes the members, this node left out.
+    /// Sets the members, excluding this node.
     pub(crate) fn members(&mut self, members: BTreeSet<NodeId>) {
         self.selves.retain(|node, _| members.contains(node));
         self.claims.retain(|node, _| members.contains(node));
@@ -65,12 +65,12 @@ impl Hearing {
         self.members = members;
     }
 
-    /// Members that are not among these.
+    /// The members that are not in `live`.
     pub(crate) fn missing(&self, live: &BTreeSet<NodeId>) -> Vec<NodeId> {
         self.members.difference(live).copied().collect()
     }
 
-    /// A connection to a node came up or was lost: what it said before may be of an earlier start.
+    /// Records that a connection to a node came up or was lost. Its earlier heartbeats may predate a restart.
     pub(crate) fn connection(&mut self, node: NodeId, stands: bool) {
         if stands {
             self.connected.insert(node);
@@ -82,45 +82,45 @@ impl Hearing {
         }
     }
 
-    /// Does not hear a node until then.
+    /// Ignores a node's gossip until `until`.
     pub(crate) fn mute(&mut self, node: NodeId, until: Instant) {
         self.muted.insert(node, until);
     }
 
-    /// Those who are not heard.
+    /// The currently muted nodes.
     pub(crate) fn muted(&mut self, now: Instant) -> BTreeSet<NodeId> {
         self.muted.retain(|_, until| *until > now);
         self.muted.keys().copied().collect()
     }
 
-    /// chitchat reads this node's bytes, or nobody's.
+    /// Records the sender of the message that chitchat is processing, or `None` if no peer is to blame for a failure.
     pub(crate) fn reads(&mut self, from: Option<NodeId>) {
         self.last = from;
     }
 
-    /// Whose bytes chitchat read last, forgotten by asking.
+    /// Returns and clears the sender of the last message passed to chitchat.
     pub(crate) fn take_last(&mut self) -> Option<NodeId> {
         self.last.take()
     }
 
-    /// Whether a node's messages are read at all.
+    /// Whether a node's messages are accepted: it is a member and not muted.
     pub(crate) fn hears(&mut self, node: NodeId, now: Instant) -> bool {
         self.members.contains(&node) && !self.muted(now).contains(&node)
     }
 
-    /// The next exchange with a node is to be opened in any case.
+    /// Exempts the next exchange with a node from pacing.
     pub(crate) fn poked(&mut self, node: NodeId) {
         if self.members.contains(&node) {
             self.poked.insert(node);
         }
     }
 
-    /// Whether to open an exchange with a node.
+    /// Whether pacing allows starting an exchange with a node.
     pub(crate) fn opens(&mut self, node: NodeId) -> bool {
         self.poked.remove(&node) || self.pace.opens(self.members.len() + 1)
     }
 
-    /// What to believe of what `from` says of `node`.
+    /// Validates a heartbeat that `from` reports for `node`. Returns the value to accept, possibly capped.
     pub(crate) fn believes(&mut self, from: NodeId, node: NodeId, said: Beat, now: Instant) -> Option<Beat> {
         if !self.members.contains(&node) {
             return None;
@@ -163,11 +163,12 @@ impl Hearing {
         }
     }
 
-    /// A node's own word. What others claimed before and it does not bear out was made up: its count only rises.
+    /// Accepts a node's own heartbeat. Heartbeats only rise, so an earlier relayed one that is still far ahead was
+    /// forged.
     fn itself(&mut self, node: NodeId, said: Beat, now: Instant) -> Option<Beat> {
         let before = self.selves.get(&node);
         if before.is_some_and(|before| before.current && said < before.said) {
-            // Overtaken on the way.
+            // The message was reordered in transit.
             return None;
         }
         let current = self.connected.contains(&node);
@@ -181,13 +182,13 @@ impl Hearing {
         Some(said)
     }
 
-    /// Which start of a node is the current one, where it said so itself over the connection that stands.
+    /// A node's generation, if it reported that itself over the current connection.
     pub(crate) fn generation(&self, node: NodeId) -> Option<u64> {
         let own = self.selves.get(&node).filter(|own| own.current)?;
         Some(own.said.generation)
     }
 
-    /// Notes what a peer did. Says whether it was not shown already.
+    /// Records an offence. Returns true and logs it if it is new.
     pub(crate) fn report(&mut self, node: NodeId, offence: Offence, now: Instant) -> bool {
         self.offences.retain(|_, at| now.saturating_duration_since(*at) < SHOWN);
         let key = (node, offence);
@@ -201,7 +202,7 @@ impl Hearing {
         first
     }
 
-    /// What peers did in the last minutes.
+    /// The offences of the last ten minutes.
     pub(crate) fn offences(&self, now: Instant) -> Vec<(NodeId, Offence)> {
         let fresh = |at: Instant| now.saturating_duration_since(at) < SHOWN;
         let shown = self.offences.iter().filter(|(_, at)| fresh(**at));
@@ -223,7 +224,7 @@ mod tests {
         Instant::now()
     }
 
-    /// Of node 0, with members 1 to 3, of which 1 is connected and said so much of itself.
+    /// Node 0's validator, with members 1 to 3. Member 1 is connected and has sent its own heartbeat `said`.
     fn hearing(said: Beat, now: Instant) -> Hearing {
         let mut hearing = Hearing::default();
         hearing.members((1..=3).map(node).collect());
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn of_strangers_and_of_itself_nothing_is_believed() {
+    fn heartbeats_of_non_members_and_self_are_dropped() {
         let now = start();
         let mut hearing = hearing(beat(1, 1), now);
         assert_eq!(hearing.believes(node(1), node(9), beat(1, 1), now), None);
@@ -241,24 +242,24 @@ mod tests {
         assert_eq!(
             hearing.believes(node(1), node(2), beat(5, 5), now),
             Some(beat(5, 5)),
-            "not heard itself yet"
+            "a relayed heartbeat is accepted until the node sends its own"
         );
     }
 
     #[test]
-    fn a_start_that_a_connected_node_does_not_know_is_a_lie_and_named() {
+    fn forged_generation_is_dropped_and_reported() {
         let now = start();
         let mut hearing = hearing(beat(7, 1), now);
         assert_eq!(hearing.believes(node(2), node(1), beat(8, 1), now), None);
         assert_eq!(hearing.generation(node(1)), Some(7));
-        assert_eq!(hearing.offences(now), [], "it may have been restarted a moment ago");
+        assert_eq!(hearing.offences(now), [], "the node may just have restarted");
         hearing.believes(node(1), node(1), beat(7, 2), now);
         assert_eq!(hearing.offences(now), [(node(2), Offence::Forged(node(1)))]);
         assert_eq!(hearing.offences(now + SHOWN), []);
     }
 
     #[test]
-    fn a_restart_is_believed_of_others_once_the_connection_is_lost() {
+    fn relayed_restart_is_accepted_after_disconnect() {
         let now = start();
         let mut hearing = hearing(beat(7, 1), now);
         hearing.connection(node(1), false);
@@ -271,13 +272,13 @@ mod tests {
         assert_eq!(
             hearing.believes(node(2), node(1), beat(7, 900), now),
             None,
-            "the earlier start is over"
+            "the earlier generation is obsolete"
         );
         assert_eq!(hearing.offences(now), []);
     }
 
     #[test]
-    fn a_restart_that_others_tell_first_is_no_lie() {
+    fn restart_relayed_first_is_no_offence() {
         let now = start();
         let mut hearing = hearing(beat(7, 1), now);
         assert_eq!(hearing.believes(node(2), node(1), beat(8, 1), now), None);
@@ -286,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_far_ahead_are_cut_so_that_the_node_catches_up() {
+    fn heartbeats_far_ahead_are_capped() {
         let now = start();
         let mut hearing = hearing(beat(1, 100), now);
         let fresh = beat(1, 100 + AHEAD);
@@ -299,12 +300,12 @@ mod tests {
         assert_eq!(
             hearing.offences(later),
             [(node(2), Offence::Forged(node(1)))],
-            "the first who claimed most"
+            "the first sender of the highest value is reported"
         );
     }
 
     #[test]
-    fn words_of_a_node_that_overtook_each_other_are_no_offence() {
+    fn reordered_own_heartbeats_are_no_offence() {
         let now = start();
         let mut hearing = hearing(beat(1, 100), now);
         assert_eq!(hearing.believes(node(1), node(1), beat(1, 99), now), None);
@@ -313,14 +314,14 @@ mod tests {
             Some(beat(1, 101))
         );
         assert_eq!(hearing.offences(now), []);
-        // Its disk was full when it started: over another connection it may count from anywhere.
+        // A node that started with a full disk may have a lower generation, which a new connection allows.
         hearing.connection(node(1), true);
         assert_eq!(hearing.believes(node(1), node(1), beat(0, 1), now), Some(beat(0, 1)));
         assert_eq!(hearing.generation(node(1)), Some(0));
     }
 
     #[test]
-    fn who_ended_the_task_is_muted_for_a_while_and_others_are_heard() {
+    fn muting_affects_one_peer_and_expires() {
         let now = start();
         let mut hearing = hearing(beat(1, 1), now);
         let until = now + super::super::MUTED;
@@ -334,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_poked_is_spoken_to_in_a_full_cell_too() {
+    fn poked_member_bypasses_pacing() {
         let mut hearing = Hearing::default();
         let many: BTreeSet<_> = (0..=255).map(node).collect();
         hearing.members(many);
@@ -343,7 +344,7 @@ mod tests {
         assert_eq!(hearing.poked.len(), 1);
         assert!(hearing.opens(node(2)) && hearing.poked.is_empty());
         hearing.poked(NodeId::of_key(&[1u8, 2].repeat(16).try_into().unwrap()));
-        assert!(hearing.poked.is_empty(), "no member");
+        assert!(hearing.poked.is_empty(), "a non-member cannot be poked");
     }
 
     #[test]

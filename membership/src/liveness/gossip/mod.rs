@@ -1,11 +1,10 @@
 //! Failure detection with chitchat over the mesh.
 //!
-//! It carries liveness only; nothing that it says changes what is agreed on. What a member makes up is sieved out as
-//! far as the nodes themselves contradict it (`hearing`, `sieve`); the rest can make others look lost or alive to
-//! gossip, and to nobody else.
+//! Gossip carries only liveness, and never changes replicated state. `heartbeats` and `filter` drop forged entries that
+//! contradict a node's own heartbeats. Any others can mislead only gossip's view of which nodes are alive.
 //!
-//! chitchat ends its own task when a peer contradicts it. That is expected here: the task is started again under a
-//! higher generation after a pause, and the peer whose bytes came last is not heard for a while.
+//! chitchat's task exits on contradictory input from a peer. It is then restarted with a higher generation after a
+//! delay, and the sender of the last message is muted for a while.
 
 mod address;
 mod backoff;
@@ -36,22 +35,22 @@ use crate::mesh::queue::Queue;
 use crate::store::data_dir::Home;
 use crate::wallclock;
 
-/// How often a member that is not live is gossiped with all the same, so that long splits heal.
+/// How often to gossip with members that are not live, so that long partitions heal.
 const POKE_EVERY: Duration = Duration::from_secs(5);
-/// How long the peer whose bytes ended the task is not heard.
+/// How long the peer whose message crashed the task stays muted.
 const MUTED: Duration = Duration::from_secs(600);
-/// Pokes that may wait.
+/// Capacity of the queue of pokes: requests to gossip with a node immediately.
 const POKES: usize = 64;
 
-/// Where gossip runs.
+/// The identity and transport of the gossip task.
 pub(crate) struct Settings {
     pub(crate) own: NodeId,
     pub(crate) cluster: ClusterId,
-    /// Keeps the generation.
+    /// The data directory, which persists the generation.
     pub(crate) home: Home,
-    /// Messages of peers.
+    /// Messages received from peers.
     pub(crate) inbox: Arc<Queue<(NodeId, Bytes)>>,
-    /// Takes messages to peers.
+    /// Sends a message to a peer.
     pub(crate) send: Arc<socket::Send>,
     pub(crate) counters: Arc<Counters>,
 }
@@ -74,7 +73,7 @@ pub(crate) struct Gossip {
 }
 
 impl Gossip {
-    /// Starts to gossip; it ends with `stop`.
+    /// Starts the gossip task, which runs until `stop` is cancelled.
     pub(crate) fn start(settings: Settings, stop: CancellationToken) -> Self {
         let Settings {
             own,
@@ -114,40 +113,40 @@ impl Gossip {
         gossip
     }
 
-    /// Takes the members: only they are heard.
+    /// Sets the members. Gossip from other nodes is ignored.
     pub(crate) fn members(&self, mut members: BTreeSet<NodeId>) {
         members.remove(&self.wire.own);
         self.wire.hearing().members(members);
     }
 
-    /// A connection to a node came up: gossips with it soon.
+    /// Records a new connection to a node, and schedules an exchange with it.
     pub(crate) fn connected(&self, node: NodeId) {
         self.wire.hearing().connection(node, true);
-        // When that many wait, the regular poke comes soon enough.
+        // If the queue is full, the periodic poke reaches the node soon enough.
         let _full = self.pokes.try_send(node);
     }
 
-    /// The connection to a node was lost.
+    /// Records that the connection to a node was lost.
     pub(crate) fn disconnected(&self, node: NodeId) {
         self.wire.hearing().connection(node, false);
     }
 
-    /// The nodes that are alive, this one left out.
+    /// The nodes that gossip considers alive, excluding this one.
     pub(crate) fn live(&self) -> watch::Receiver<BTreeSet<NodeId>> {
         self.live.clone()
     }
 
-    /// Why the task ended, while it is not running.
+    /// Why the task ended; `None` while it is running.
     pub(crate) fn ended(&self) -> Option<String> {
         self.ended.borrow().clone()
     }
 
-    /// What peers did in the last minutes that they must not.
+    /// The peers' recent gossip offences.
     pub(crate) fn offences(&self) -> Vec<(NodeId, Offence)> {
         self.wire.hearing().offences(wallclock::monotonic())
     }
 
-    /// Peers that are not heard.
+    /// The peers whose gossip is being ignored.
     pub(crate) fn muted(&self) -> BTreeSet<NodeId> {
         self.wire.hearing().muted(wallclock::monotonic())
     }
@@ -204,7 +203,7 @@ impl Task {
         let nanos = u64::try_from(wallclock::since_epoch().as_nanos()).unwrap_or(u64::MAX);
         let home = self.home.clone();
         let kept = tokio::task::spawn_blocking(move || home.next_generation(nanos)).await?;
-        // A full disk must not make a node look dead, and the clock alone is higher than last time as a rule.
+        // A full disk must not make the node look dead, and the clock is normally above the last generation.
         let generation = kept.unwrap_or_else(|error| {
             tracing::warn!("cannot save the restart counter: {error}");
             nanos
@@ -213,7 +212,7 @@ impl Task {
         spawn_chitchat(config, Vec::new(), &self.wire).await
     }
 
-    /// Follows a running task until it ends, or gossip stops. Says why.
+    /// Publishes the running task's live set until the task ends or gossip is stopped. Returns the reason.
     async fn watch(&mut self, handle: &ChitchatHandle) -> String {
         let chitchat = handle.chitchat();
         let mut changes = chitchat.lock().await.live_nodes_watcher();
@@ -260,12 +259,12 @@ impl Task {
 
     fn poke(&self, handle: &ChitchatHandle, node: NodeId) {
         self.wire.hearing().poked(node);
-        // It fails only if the task ended, which is noticed elsewhere.
+        // This fails only if the task has ended, which `watch` detects.
         let _ended = handle.gossip(address::of(node));
     }
 }
 
-/// Whether what is handed on of any bytes is what would be handed on of that again, and fits.
+/// Asserts that filtering is idempotent, and that its output fits in a gossip message.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn check_sieve(bytes: &[u8]) {
     let sift = |bytes: &[u8]| filter::sieve(bytes, "cluster", |_, said| Some(said));

@@ -1,18 +1,18 @@
-//! How often gossip speaks. chitchat opens three exchanges every 250 ms, each with a digest of the whole cell; in cells of
-//! more than 300 members only so many of them are sent that the bytes stay those of 300. Answers always are.
+//! Limits gossip bandwidth. chitchat starts three exchanges every 250 ms, each with a digest of the whole cluster.
+//! Above 300 members, some exchanges are skipped to keep the traffic at the level of 300. Replies are always sent.
 
-/// Members up to which every exchange is opened.
+/// The largest cluster size at which no exchange is skipped.
 pub(crate) const FULL: usize = 300;
 
-/// Says which exchanges are opened.
+/// Decides which exchanges to start.
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
-    /// In parts of one exchange.
+    /// Accumulated credit. One exchange costs as much as there are members.
     credit: usize,
 }
 
 impl Pace {
-    /// Whether to open the next exchange, in a cell of so many members.
+    /// Whether to start the next exchange in a cluster of `members` nodes.
     pub(crate) fn opens(&mut self, members: usize) -> bool {
         self.credit = self.credit.min(members) + FULL.min(members);
         let opens = self.credit >= members;
@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_are_opened_up_to_three_hundred_members_and_their_share_beyond() {
+    fn exchanges_are_scaled_down_above_300_members() {
         for (members, opened) in [
             (0, 800),
             (1, 800),
@@ -45,10 +45,10 @@ mod tests {
     }
 
     #[test]
-    fn a_cell_that_shrinks_is_not_owed_a_burst_nor_one_that_grows_a_silence() {
+    fn size_change_causes_no_burst_or_stall() {
         let mut pace = Pace::default();
         assert!((0..1_000).filter(|_| pace.opens(800)).count() > 300);
         assert!((0..10).all(|_| pace.opens(2)));
-        assert!((0..4).any(|_| pace.opens(800)), "at least every third");
+        assert!((0..4).any(|_| pace.opens(800)), "at least every third exchange starts");
     }
 }

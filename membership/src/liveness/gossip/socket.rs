@@ -1,5 +1,5 @@
-//! The socket that chitchat gossips over: members' bytes in, sieved, bytes for members out, each attributed to the node
-//! whose connection carries it. It drops what comes from anybody else, and never waits for a peer.
+//! Adapts the mesh to chitchat's socket interface. Incoming messages are filtered and attributed to the connection's
+//! authenticated peer; those from non-members are dropped. Sending never waits for a peer.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,13 +20,13 @@ use crate::id::{ClusterId, NodeId};
 use crate::mesh::queue::Queue;
 use crate::wallclock;
 
-/// Loopback is never that slow; datagrams get lost there only when memory is short.
+/// Far above loopback latency. Loopback loses datagrams only under memory pressure.
 const LOOPBACK_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Takes gossip to a member; must return at once.
+/// Sends gossip to a member. Must not block.
 pub(crate) type Send = dyn Fn(NodeId, Bytes) + std::marker::Send + Sync;
 
-/// What sockets share with the rest of gossip.
+/// The chitchat transport: the state that its sockets share with the rest of gossip.
 #[derive(Clone)]
 pub(crate) struct Wire {
     pub(crate) own: NodeId,
@@ -61,15 +61,15 @@ impl Transport for Wire {
     }
 }
 
-/// How far the reading of a message is, kept here because `recv` may be cancelled at any await.
+/// The progress of decoding one message. It is stored in the socket because `recv` may be cancelled at any await.
 #[derive(Debug)]
 enum Reading {
     Nothing,
-    /// These bytes are to be handed over.
+    /// These bytes have yet to be submitted to the codec.
     Next(NodeId, Bytes),
-    /// They were handed over, and the codec has not told what they are. It must until then.
+    /// The bytes were submitted, and the codec's result is due by this deadline.
     Begun(NodeId, usize, tokio::time::Instant),
-    /// They were an envelope, whose sentinel is still to come.
+    /// The envelope was returned, and its sentinel has yet to arrive.
     Told(tokio::time::Instant),
 }
 
@@ -81,7 +81,7 @@ struct MeshSocket {
 }
 
 impl MeshSocket {
-    /// What of a message is worth reading.
+    /// Filters a message, and returns the bytes for chitchat unless it is rejected.
     fn accepts(&self, from: NodeId, message: &[u8]) -> Option<Bytes> {
         let (mut hearing, now) = (self.wire.hearing(), wallclock::monotonic());
         if !hearing.hears(from, now) {
@@ -89,7 +89,7 @@ impl MeshSocket {
             return None;
         }
         let cluster = self.wire.cluster.to_string();
-        // What others heard of this node itself is in all they say, and nobody's word.
+        // Every digest has an entry for this node. It is always dropped, so do not count it.
         let mut of_itself = 0;
         let believes = |node, said| {
             of_itself += u64::from(node == self.wire.own);
@@ -109,7 +109,7 @@ impl MeshSocket {
         }
     }
 
-    /// An error here ends the gossip task, through no fault of a peer.
+    /// Waits for the codec's next result. An error ends the gossip task, but no peer is blamed.
     async fn decoded(&mut self, deadline: tokio::time::Instant) -> anyhow::Result<Option<ChitchatEnvelope>> {
         let decoded = match timeout_at(deadline, self.codec.decoded()).await {
             Ok(decoded) => decoded,
@@ -155,7 +155,7 @@ impl Socket for MeshSocket {
                 }
                 Reading::Next(from, message) => {
                     let (from, message) = (*from, message.clone());
-                    // A loopback send that waits is taken up again from the start; the sentinel keeps order.
+                    // If cancelled, this is retried from the start; the sentinel keeps the results in step.
                     self.codec.begin(&message).await?;
                     self.reading = Reading::Begun(from, message.len(), tokio::time::Instant::now() + LOOPBACK_DEADLINE);
                 }
@@ -176,7 +176,7 @@ impl Socket for MeshSocket {
                 }
                 Reading::Told(deadline) => {
                     let deadline = *deadline;
-                    // An envelope in place of the sentinel is of a send that was taken up again: the same once more.
+                    // An envelope instead of the sentinel is a duplicate from a retried submission.
                     if self.decoded(deadline).await?.is_none() {
                         self.reading = Reading::Nothing;
                     }

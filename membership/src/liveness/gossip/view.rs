@@ -1,5 +1,5 @@
-//! Whom gossip takes for alive. A node that was restarted is there several times, once per generation: only the
-//! highest counts. Entries that are no node's own are nobody.
+//! Derives the live nodes from chitchat's state. A restarted node has one entry per generation, and only the highest
+//! counts. Entries with an invalid ID or address are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use chitchat::ChitchatId;
 use super::address;
 use crate::id::NodeId;
 
-/// The live ones among the entries that gossip knows. `current` is the generation of a node where that is certain.
+/// The nodes whose current generation is live, excluding `own`. `current` returns a node's generation if it is certain.
 pub(crate) fn live<'a>(
     known: impl Iterator<Item = &'a ChitchatId>,
     live: impl Iterator<Item = &'a ChitchatId>,
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_says_of_itself_counts_more_than_the_highest() {
+    fn directly_reported_generation_overrides_highest() {
         let known = [id(1, 5), id(1, 9), id(2, 1)];
         let said = |of: NodeId| (of == node(1)).then_some(5);
         let seen = |alive: &[ChitchatId]| live(known.iter(), alive.iter(), node(0), said);
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_under_another_address_are_nobody() {
+    fn entries_with_invalid_id_or_address_are_ignored() {
         let false_one = ChitchatId::new(node(1).as_str(), 1, address::of(node(2)));
         let nameless = ChitchatId::new("nameless", 1, address::of(node(3)));
         let all = [false_one, nameless];

@@ -1,22 +1,22 @@
-//! The connection limit of each member.
+//! Limits the concurrent connections of each member.
 //!
-//! It needs one; for a moment there is the one that it replaces. Each costs memory, and a member can make as many as it
-//! can sign handshakes.
+//! A member needs one connection, and briefly two while it replaces one. Each costs memory, and without a limit a
+//! member could open them as fast as it can sign handshakes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::id::NodeId;
 
-/// Connections of one member at once.
+/// Maximum concurrent connections per member.
 const SAME_MAX: usize = 4;
 
-/// The connections that were let in.
+/// Counts the admitted connections of each member.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Places(Arc<Mutex<BTreeMap<NodeId, usize>>>);
 
 impl Places {
-    /// A place for one more connection of this member, kept until it is dropped.
+    /// Acquires a permit for one more connection from `peer`, or returns `None` at the limit.
     pub(crate) fn enter(&self, peer: NodeId) -> Option<Place> {
         let mut taken = self.lock();
         let of_peer = taken.entry(peer).or_default();
@@ -36,7 +36,7 @@ impl Places {
     }
 }
 
-/// Frees itself.
+/// A permit for one connection, released on drop.
 #[derive(Debug)]
 pub(crate) struct Place {
     places: Places,
@@ -60,12 +60,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_member_has_its_own_and_gets_them_back() {
+    fn limit_is_per_member_and_permits_are_released() {
         let (one, two) = (NodeId::of_key(&[1; 32]), NodeId::of_key(&[2; 32]));
         let places = Places::default();
         let mut held: Vec<_> = (0..10).filter_map(|_| places.enter(one)).collect();
         assert_eq!(held.len(), SAME_MAX);
-        assert!(places.enter(two).is_some(), "others are not touched");
+        assert!(places.enter(two).is_some(), "other members are unaffected");
         held.pop();
         held.extend(places.enter(one));
         assert_eq!((held.len(), places.enter(one).is_none()), (SAME_MAX, true));

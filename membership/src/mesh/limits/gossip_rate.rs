@@ -1,25 +1,24 @@
-//! The gossip rate limit of each peer.
+//! Rate-limits each peer's gossip with a token bucket.
 //!
-//! What waits to be read is shared by all, and the newest pushes out the oldest: a peer that brought any amount would
-//! silence the others. Sans-I/O: time comes as an argument.
+//! All peers share one receive queue that drops its oldest messages, so an unlimited peer could displace everyone
+//! else's gossip. No I/O: the time is passed in.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::id::NodeId;
 
-/// What a peer may bring at once, and again in each second: five times what two nodes alone say to each other, and what
-/// they said while one of them stood still for ten seconds.
+/// The burst, in messages, covers the backlog of a ten-second stall. The rate is five times that of a two-node cluster.
 const BURST: u32 = 256;
 const PER_SECOND: u32 = 64;
-/// Peers that are remembered; a cell has fewer.
+/// The number of buckets at which full ones are pruned. A cluster has fewer peers.
 const PEERS_MAX: usize = 2_000;
 
-/// What one peer may still bring.
+/// One peer's token bucket.
 #[derive(Debug, Clone, Copy)]
 struct Meter {
     left: u32,
-    /// When that was.
+    /// The time up to which tokens have been added.
     at: Instant,
 }
 
@@ -37,12 +36,12 @@ impl Meter {
     }
 }
 
-/// What the peers of one node may still bring.
+/// The token buckets of all peers.
 #[derive(Debug, Default)]
 pub(crate) struct Meters(BTreeMap<NodeId, Meter>);
 
 impl Meters {
-    /// Whether to take one more message of a peer.
+    /// Takes a token for one message from `peer`. Returns false if the peer is over its limit.
     pub(crate) fn takes(&mut self, peer: NodeId, now: Instant) -> bool {
         if self.0.len() >= PEERS_MAX {
             self.forget_full(now);
@@ -54,7 +53,7 @@ impl Meters {
         takes
     }
 
-    /// Who may bring all again need not be remembered.
+    /// Removes full buckets, which are equivalent to new ones.
     fn forget_full(&mut self, now: Instant) {
         self.0.retain(|_, meter| {
             meter.refill(now);
@@ -79,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_ends_at_the_burst_and_others_are_not_touched() {
+    fn flood_is_cut_off_at_burst_without_affecting_other_peers() {
         let (mut meters, now) = (Meters::default(), start());
         let taken = (0..10_000).filter(|_| meters.takes(node(1), now)).count();
         assert_eq!(taken, BURST as usize);
@@ -87,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_at_the_usual_pace_is_always_taken() {
+    fn sustained_rate_is_always_accepted() {
         let (mut meters, mut now) = (Meters::default(), start());
         let taken = (0..10_000).filter(|_| meters.takes(node(1), now)).count();
         assert_eq!(taken, BURST as usize);
@@ -98,11 +97,11 @@ mod tests {
         }
         let late = now + Duration::from_secs(3_600);
         let taken = (0..10_000).filter(|_| meters.takes(node(1), late)).count();
-        assert_eq!(taken, BURST as usize, "silence is not saved up");
+        assert_eq!(taken, BURST as usize, "tokens are capped at the burst size");
     }
 
     #[test]
-    fn who_is_silent_is_forgotten() {
+    fn idle_peers_are_pruned() {
         let (mut meters, now) = (Meters::default(), start());
         for n in 0..10_000 {
             meters.takes(node(n), now + Duration::from_millis(n.into()));

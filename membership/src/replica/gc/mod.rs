@@ -1,31 +1,31 @@
 //! Decides when a tombstone can be garbage-collected.
 //!
-//! Pure; the protocol's side is `sync/gc.rs`.
+//! This module is pure; `sync/gc.rs` drives the protocol.
 //!
-//! **What is said.** Each member may say one fact [`Seen`] per scope. It names the *member list* it means by a digest,
-//! and per writer w a [`Column`]: how far the tombstones it holds need w to be covered (`want`), how far it vouches for w
-//! (`seen`), and how far it holds w to be covered by all (`floor`). Beside them it *states* its own versions: "up to
-//! counter c, these are the ones of mine that nothing has superseded", as the sum of their digests. Who held that same sum
-//! of w's versions, once, may vouch for w up to c. This needs no trust in relays, and no belief in contexts: the writer
-//! itself says what there was of it, and a writer that states it wrongly harms its own versions only.
+//! **Published state.** Each member may publish one [`Seen`] fact per scope. It holds the digest of the *member list*
+//! that it refers to, and a [`Column`] per writer: the counter that the member's tombstones need confirmed (`want`),
+//! the member's own *confirmation* (`seen`), and the counter that all members have confirmed (`floor`). It also holds a
+//! *statement*: the digest sum of the member's own unsuperseded versions up to a counter c. A node whose stored
+//! versions of that writer have matched the sum may confirm the writer up to c. This trusts neither relays nor
+//! contexts, and a false statement harms only its writer's versions.
 //!
-//! **What follows.** The floor of w is the lowest `seen` of w of all members, if all name the same list. A tombstone goes
-//! when the floor covers its dot and its whole context. Then every member held it, or something that superseded it, so no
-//! member holds what it deleted. What was deleted and arrives later (a push that was under way, an old disk) has a dot
-//! below the floor and is not held: it is refused. What is alive below the floor is held by every member, since each
-//! vouched for its writer's own sum. Floors only rise, and are on disk, as part of the node's own fact, before they count.
+//! **Collection.** A writer's floor is the lowest `seen` of all members, provided that all refer to the same list. A
+//! tombstone is collected when the floors cover its dot and its whole context. By then every member has stored it or a
+//! successor, so none still has the deleted version. If a deleted version arrives later, from a delayed push or an old
+//! disk, it is below the floor and not stored, so it is refused. Every member has the live versions below the floor,
+//! since each matched the writer's sum. Floors only rise, and are persisted in the node's own fact before use.
 //!
-//! **Why roots stay equal.** Whether a tombstone is held is a function of the floor alone, its siblings do not matter; and
-//! the floor follows from facts that all hold. A tombstone beside a version that is alive is an open conflict, so nobody
-//! vouches for it, and it is not collected before somebody resolved it. Who lacks a confirmation under a later list
-//! follows the floor that most others signed, as far as it vouches for it itself.
+//! **Root hashes converge.** Collecting a tombstone depends only on the floor, not on its siblings, and the floor is
+//! computed from replicated facts. A tombstone with a live sibling is an open conflict: it is not confirmed, and so not
+//! collected, until the conflict is resolved. A node that missed a confirmation before a membership change adopts the
+//! floor that most other members signed, up to its own confirmation.
 //!
-//! **Old disks.** A node whose disk is older than what it said finds that out by its facts, which it says again in a higher
-//! epoch. A [`Seen`] carries the epoch it was said in; one of an earlier epoch is void. Until the node says another one it
-//! hands out no objects. It pulls from one peer as if it held none, drops what that peer vouches for and does not hold, and
-//! then says another one that vouches for nothing yet.
+//! **Restored disks.** A node detects an old disk by a fork of its facts, and republishes them in a higher epoch. That
+//! invalidates its [`Seen`], which records the epoch that it was published in. The node then stops serving objects,
+//! pulls everything from one peer, and drops the versions that this peer confirms but does not store. Finally it
+//! publishes a new [`Seen`] with no confirmations.
 //!
-//! Time removes nothing: an absent member holds the tombstones back until it returns or is removed.
+//! Tombstones never expire by age: an offline member blocks collection until it returns or is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,53 +41,53 @@ use crate::record::{Body, Digest, Key, VersionVector};
 pub const SEEN_KIND: &str = "Seen";
 /// Its only key name per origin and scope.
 pub const SEEN_NAME: &str = "seen";
-/// Most writers of one scope that a confirmation tells of, about 40 bytes each; tombstones of others stay.
+/// Maximum writers in one [`Seen`], at about 40 bytes each. Tombstones that involve further writers are kept.
 pub const WRITERS_MAX: usize = 256;
-/// Most removed writers that one confirmation states.
+/// Maximum statements about removed writers in one [`Seen`].
 const ORPHANS_MAX: usize = 64;
-/// Most statements of one confirmation: of removed writers, and two of the sayer itself.
+/// Maximum statements in one [`Seen`]: those about removed writers, plus two about the publisher.
 const STATED_MAX: usize = ORPHANS_MAX + 2;
-/// Format of the body.
+/// Format version of the body.
 const BODY_VERSION: u16 = 1;
 
-/// What one node has seen of the objects of a scope.
+/// A node's published garbage collection state for one scope.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Seen {
-    /// The epoch of the fact that carries it; void in another one.
+    /// The epoch that it was published in. It is invalid in a fact of any other epoch.
     pub epoch: u64,
-    /// Digest of the member list that is meant.
+    /// Digest of the member list that it refers to.
     pub list: Digest,
-    /// What the sayer states of its own versions, and the first member of those of writers that are no members. First of all
-    /// its own; while a conflict of its is open, again up to that.
+    /// The publisher's statements. The first covers all its own versions; during a conflict, a second ends below that
+    /// conflict. The member with the lowest ID adds statements for removed writers.
     pub stated: Vec<Stated>,
-    /// Per writer.
+    /// The publisher's counters for each writer.
     pub columns: BTreeMap<NodeId, Column>,
 }
 
-/// What a node says of one writer. Counters; zero says nothing.
+/// A node's garbage collection counters for one writer. Zero means none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Column {
-    /// Up to here a tombstone that is held needs it.
+    /// The counter that must be confirmed before the node's tombstones can be collected.
     pub want: u64,
-    /// Up to here the sayer once held exactly what the writer stated.
+    /// The node's confirmation: its stored versions have matched the writer's statement up to this counter.
     pub seen: u64,
-    /// Up to here all members did.
+    /// The counter that all members have confirmed.
     pub floor: u64,
 }
 
-/// The versions of one writer that nothing has superseded, collected tombstones left out.
+/// A statement: the digest sum of one writer's unsuperseded versions, excluding collected tombstones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stated {
-    /// Whose.
+    /// The writer of the versions.
     pub writer: NodeId,
-    /// Up to this counter.
+    /// The highest counter included.
     pub upto: u64,
     /// Sum of their digests.
     pub sum: Digest,
 }
 
 impl Seen {
-    /// As the body of the fact.
+    /// Encodes it as the body of a fact.
     #[must_use]
     pub fn body(&self) -> Option<Body> {
         let bytes = postcard::to_stdvec(self).ok()?.into();
@@ -97,13 +97,13 @@ impl Seen {
         })
     }
 
-    /// What all members have seen, by what the sayer knows.
+    /// The counters that all members have confirmed, as known to the publisher.
     #[must_use]
     pub fn floor(&self) -> VersionVector {
         self.vector(|column| column.floor)
     }
 
-    /// What the sayer vouches for.
+    /// The counters that the publisher has confirmed.
     #[must_use]
     pub fn seen(&self) -> VersionVector {
         self.vector(|column| column.seen)
@@ -123,13 +123,13 @@ impl Seen {
     }
 }
 
-/// The key of the fact.
+/// The key of the [`Seen`] fact.
 #[must_use]
 pub fn key() -> Key {
     Key::new(SEEN_KIND, SEEN_NAME)
 }
 
-/// The members whose confirmations count: those that have a node record.
+/// The members whose confirmations are required: all nodes with a node record.
 #[must_use]
 pub fn members(replica: &Replica) -> BTreeSet<NodeId> {
     let key = Key::new(NODE_KIND, NODE_NAME);
@@ -137,34 +137,34 @@ pub fn members(replica: &Replica) -> BTreeSet<NodeId> {
     records.map(|fact| fact.origin).collect()
 }
 
-/// Names a member list.
+/// The digest that identifies a member list.
 #[must_use]
 pub fn list_digest(members: &BTreeSet<NodeId>) -> Digest {
     let parts: Vec<&[u8]> = members.iter().map(|member| member.as_str().as_bytes()).collect();
     Digest::of(&parts)
 }
 
-/// What a node said last in a scope, void or not.
+/// A node's latest [`Seen`] in a scope, even if invalidated, with the epoch of its fact.
 fn said(replica: &Replica, scope: &Scope, node: NodeId) -> Option<(u64, Seen)> {
     let fact = replica.fact(scope, node, &key())?;
     let body = fact.body.as_ref().filter(|body| body.version == BODY_VERSION)?;
     Some((fact.epoch, postcard::from_bytes(&body.bytes).ok()?))
 }
 
-/// What a node says in a scope.
+/// A node's [`Seen`] in a scope, if it is valid.
 #[must_use]
 pub fn seen(replica: &Replica, scope: &Scope, node: NodeId) -> Option<Seen> {
     said(replica, scope, node).and_then(|(epoch, seen)| (seen.epoch == epoch).then_some(seen))
 }
 
-/// Whether what a node said of a scope is void, since its disk turned out to be older.
+/// Whether a node's [`Seen`] was invalidated by an epoch change, as after a disk restore.
 #[must_use]
 pub fn is_void(replica: &Replica, scope: &Scope, node: NodeId) -> bool {
     said(replica, scope, node).is_some_and(|(epoch, seen)| seen.epoch != epoch)
 }
 
-/// Members by whom a node whose own word is void can put its objects right: those that vouch for all that anybody may have
-/// collected, for only that can be dead.
+/// The peers from which a node with an invalidated [`Seen`] can resynchronise. Their confirmations cover every member's
+/// floor, and so everything that may have been collected.
 #[must_use]
 pub fn authorities(replica: &Replica, scope: &Scope, me: NodeId, members: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let mut floor = VersionVector::default();
@@ -176,39 +176,39 @@ pub fn authorities(replica: &Replica, scope: &Scope, me: NodeId, members: &BTree
     others.filter(knows).copied().collect()
 }
 
-/// What a node stated last of its own versions, void or not: it promised to write nothing more up to there.
+/// A node's latest statement about its own versions, even if invalidated. It must not write at or below that counter.
 #[must_use]
 pub fn stated(replica: &Replica, scope: &Scope, writer: NodeId) -> Option<Stated> {
     let (_, seen) = said(replica, scope, writer)?;
     seen.stated.into_iter().find(|stated| stated.writer == writer)
 }
 
-/// What a node should say of a scope.
+/// The result of one garbage collection round for a scope.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Next {
-    /// If that is something else than it has said.
+    /// The [`Seen`] to publish, if it differs from the published one.
     pub say: Option<Seen>,
-    /// Somebody holds tombstones: look again.
+    /// Some member still has tombstones, so another round is needed.
     pub open: bool,
 }
 
-/// Who looks at a scope, and with whom.
+/// The inputs from which a node computes its [`Seen`] for one scope.
 #[derive(Debug)]
 pub struct Observer<'a> {
-    /// What it holds.
+    /// The node's replica.
     pub replica: &'a Replica,
     /// The scope.
     pub scope: &'a Scope,
-    /// The node.
+    /// This node.
     pub me: NodeId,
     /// All members, this one included.
     pub members: &'a BTreeSet<NodeId>,
-    /// All of them are connected, and nobody else is known. If not, nothing can come of asking for confirmations.
+    /// All members are connected, and no other node is known. Otherwise it is pointless to request confirmations.
     pub gathered: bool,
 }
 
 impl Observer<'_> {
-    /// What this node should say.
+    /// Computes the [`Seen`] that this node should publish.
     #[must_use]
     pub fn next(&self) -> Next {
         if is_void(self.replica, self.scope, self.me) {
@@ -245,7 +245,7 @@ impl Observer<'_> {
         }
     }
 
-    /// Members that hold back what this node would like to collect.
+    /// The members whose missing confirmations block collection of this node's tombstones.
     #[must_use]
     pub fn missing(&self) -> BTreeSet<NodeId> {
         let survey = self.replica.survey(self.scope);
@@ -268,7 +268,7 @@ impl Observer<'_> {
             .collect()
     }
 
-    /// Which writers matter, to this node and to others.
+    /// Sets the `want` counters, and adds a column for each writer that any member needs confirmed.
     fn want(&self, draft: &mut Seen, others: &BTreeMap<NodeId, Seen>, survey: &Survey) {
         for column in draft.columns.values_mut() {
             column.want = 0;
@@ -290,7 +290,7 @@ impl Observer<'_> {
         }
     }
 
-    /// Vouches for the writers of which this node holds what they state.
+    /// Confirms the writers whose statements match the stored versions.
     fn vouch(&self, draft: &mut Seen, others: &BTreeMap<NodeId, Seen>, survey: &Survey) {
         let speaker = self.members.first().copied();
         let mut stated: BTreeMap<(NodeId, u64), (Stated, VersionVector)> = BTreeMap::new();
@@ -304,7 +304,7 @@ impl Observer<'_> {
         let held = self
             .replica
             .sums_of(self.scope, stated.iter().map(|(&at, (_, floor))| (at, floor)));
-        // Ascending, so that the last one that fits counts.
+        // In ascending order, so that the highest matching statement wins.
         for (&(writer, upto), (entry, _)) in &stated {
             let same = held.get(&(writer, upto)).copied().unwrap_or_default() == entry.sum;
             if same && !survey.is_open(writer, upto) {
@@ -319,8 +319,8 @@ impl Observer<'_> {
         }
     }
 
-    /// Raises the floors to what all members vouch for, and to what most others hold to be so, as far as this node
-    /// vouches for it.
+    /// Raises each floor to the lowest confirmation of all members, or to the floor published by a majority of the
+    /// others, capped at this node's own confirmation.
     fn raise(&self, draft: &mut Seen, others: &BTreeMap<NodeId, Seen>) {
         let alone = self.members.len() == 1 && !self.gathered;
         let all = !alone && others.len() + 1 == self.members.len();
@@ -333,7 +333,7 @@ impl Observer<'_> {
             }
             let mut claims: Vec<u64> = said().map(|column| column.floor).collect();
             claims.sort_unstable_by(|a, b| b.cmp(a));
-            // The highest that more than half of all other members claim.
+            // The highest floor that more than half of the other members have reached.
             let most = claims
                 .get(self.members.len().saturating_sub(1) / 2)
                 .copied()
@@ -342,7 +342,7 @@ impl Observer<'_> {
         }
     }
 
-    /// Whether somebody waits for what this node states.
+    /// Whether another member is waiting for a statement from this node.
     fn is_asked(&self, draft: &Seen, others: &BTreeMap<NodeId, Seen>) -> bool {
         let waits = |(writer, column): (&NodeId, &Column)| self.speaks_for(*writer) && column.want > column.seen;
         let theirs = others.values().filter(|seen| seen.list == draft.list);
@@ -358,7 +358,7 @@ impl Observer<'_> {
             .collect();
         let orphans = writers.into_iter().filter(|writer| *writer != self.me);
         let own = (self.me, self.last_of(self.me));
-        // What is contended is stated of this node only, as a promise: nobody can vouch for it, but for what is below.
+        // Only this node's full statement may span an open conflict. It reserves the counters, but cannot be confirmed.
         let settled = std::iter::once(self.me)
             .chain(orphans.take(ORPHANS_MAX))
             .map(|writer| (writer, survey.settled(writer, self.last_of(writer))));

@@ -1,4 +1,4 @@
-//! Who may conclude what from what was said.
+//! Tests when confirmations allow tombstones to be collected.
 
 use super::*;
 use crate::record::Dot;
@@ -7,7 +7,7 @@ use crate::record::signed::Signer;
 use crate::replica::{Change, writer};
 use crate::sim::fixture::{Host, domain, write};
 
-/// Members that hear of each other when told to.
+/// Members that exchange records only when the test asks them to.
 struct Cluster {
     hosts: Vec<Host>,
     replicas: Vec<Replica>,
@@ -71,7 +71,7 @@ impl Cluster {
         }
     }
 
-    /// One node says what it should, if anything.
+    /// Runs one garbage collection round on a node, publishing its `Seen` if that changed.
     fn confirm(&mut self, node: usize) {
         let members = members(&self.replicas[node]);
         let observer = Observer {
@@ -115,7 +115,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_tombstone_goes_once_all_have_confirmed_it() {
+fn tombstone_is_collected_once_all_members_confirm() {
     let mut cluster = Cluster::new(3);
     cluster.want(0, "a", Some("1"));
     cluster.want(0, "kept", Some("1"));
@@ -124,7 +124,7 @@ fn a_tombstone_goes_once_all_have_confirmed_it() {
     cluster.all_hear();
     for _ in 0..5 {
         cluster.round(&[0, 1]);
-        assert_eq!(cluster.left(), [1, 1, 1], "the third has said nothing");
+        assert_eq!(cluster.left(), [1, 1, 1], "the third member has not confirmed");
     }
     let members = members(&cluster.replicas[0]);
     let observer = Observer {
@@ -145,15 +145,15 @@ fn a_tombstone_goes_once_all_have_confirmed_it() {
     cluster.round(&[0, 1, 2]);
     cluster.round(&[0, 1, 2]);
     let after: Vec<_> = cluster.replicas.iter().map(Replica::root_of_roots).collect();
-    assert_eq!(before, after, "then nobody says any more");
+    assert_eq!(before, after, "nothing is published after collection");
 }
 
 #[test]
-fn who_lacks_a_version_does_not_vouch_for_its_writer() {
+fn node_missing_a_version_does_not_confirm_its_writer() {
     let mut cluster = Cluster::new(2);
     cluster.want(0, "a", Some("1"));
     cluster.all_hear();
-    // The second one hears of the tombstone, and not of what was written before it.
+    // The second node receives the tombstone, but not the write before it.
     cluster.want(0, "b", Some("1"));
     let hidden = cluster.want(0, "a", None);
     let red = domain("red");
@@ -180,7 +180,7 @@ fn who_lacks_a_version_does_not_vouch_for_its_writer() {
 }
 
 #[test]
-fn an_open_conflict_is_kept() {
+fn tombstone_in_conflict_is_kept_until_resolved() {
     let mut cluster = Cluster::new(2);
     cluster.want(0, "a", Some("1"));
     cluster.all_hear();
@@ -200,13 +200,13 @@ fn an_open_conflict_is_kept() {
 }
 
 #[test]
-fn one_liar_collects_nothing() {
+fn false_confirmation_does_not_trigger_collection() {
     let mut cluster = Cluster::new(4);
     cluster.want(0, "a", Some("1"));
     cluster.all_hear();
     let dot = cluster.want(0, "a", None);
     cluster.hear(1, 0);
-    // The last one says that all have seen everything; the third one has seen nothing.
+    // The last node claims that all members confirmed everything, although the third has confirmed nothing.
     let all = Column {
         want: 0,
         seen: u64::MAX,
@@ -233,7 +233,7 @@ fn one_liar_collects_nothing() {
 }
 
 #[test]
-fn an_open_conflict_holds_back_only_what_is_not_below_it() {
+fn conflict_does_not_block_collection_below_it() {
     let mut cluster = Cluster::new(3);
     let first = cluster.want(0, "a", Some("1"));
     cluster.want(0, "b", Some("1"));
@@ -255,7 +255,7 @@ fn an_open_conflict_holds_back_only_what_is_not_below_it() {
 }
 
 #[test]
-fn what_was_said_in_an_earlier_epoch_is_void() {
+fn seen_from_earlier_epoch_is_invalid() {
     let mut cluster = Cluster::new(1);
     let red = domain("red");
     let old = Seen {
@@ -268,7 +268,7 @@ fn what_was_said_in_an_earlier_epoch_is_void() {
 }
 
 #[test]
-fn a_tombstone_is_small() {
+fn tombstone_is_small() {
     let mut cluster = Cluster::new(1);
     cluster.want(0, "an-endpoint-of-usual-length", Some(&"x".repeat(2_000)));
     cluster.at = 1_800_000_000_000;
@@ -278,7 +278,7 @@ fn a_tombstone_is_small() {
 }
 
 #[test]
-fn a_confirmation_fits_a_record() {
+fn largest_seen_fits_in_one_record() {
     let writer = |n: u64| NodeId::of_key(&[u8::try_from(n % 256).unwrap(); 32]);
     let column = Column {
         want: u64::MAX,

@@ -9,7 +9,7 @@ use crate::record::signed::Signer as _;
 use crate::replica::*;
 use crate::sim::fixture::{Host, domain, stamp};
 
-/// A version as a writer may sign it, whatever it saw.
+/// A signed version with an arbitrary context.
 fn version(writer: &Host, counter: u64, saw: &[(&Host, u64)]) -> Batch {
     let context = VersionVector(saw.iter().map(|(host, counter)| (host.id(), *counter)).collect());
     let intent = Intent {
@@ -41,7 +41,7 @@ fn held(replica: &Replica) -> Vec<Signed<Intent>> {
     held.into_iter().flat_map(Siblings::versions).cloned().collect()
 }
 
-/// All that a replica holds, as one batch.
+/// A replica's versions as one batch.
 fn all_of(replica: &Replica) -> Batch {
     Batch::Intents(IntentBatch::new(domain("red"), held(replica)).unwrap())
 }
@@ -53,10 +53,10 @@ fn counters(replica: &Replica, writer: &Host) -> BTreeSet<u64> {
         .collect()
 }
 
-/// What a version saw of the three writers, itself included.
+/// A version's context: a counter for each of the three writers, including its own.
 type Saw = [u64; 3];
 
-/// Versions of each of three writers. If `rising`, what each saw includes what its writer's versions before saw.
+/// Signs versions for three writers. For writers with `rising` set, each context includes the previous one.
 fn signed(saw: &[Vec<Saw>; 3], rising: [bool; 3]) -> Vec<Batch> {
     let hosts = [1, 2, 3].map(Host::new);
     let mut made = Vec::new();
@@ -81,7 +81,7 @@ fn signed(saw: &[Vec<Saw>; 3], rising: [bool; 3]) -> Vec<Batch> {
     made
 }
 
-/// Mostly nothing, so that most versions stand side by side.
+/// Generates mostly empty contexts, so that most versions are concurrent.
 fn saw() -> impl Strategy<Value = Saw> {
     let upto = || prop_oneof![6 => Just(0u64), 1 => 0u64..24];
     [upto(), upto(), upto()]
@@ -95,7 +95,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn joining_crowded_states_is_commutative_associative_and_idempotent(
+    fn merge_is_a_join_above_sibling_limit(
         saw in written([24, 24, 6]),
         masks in [any::<u64>(), any::<u64>(), any::<u64>()],
         order in any::<u64>(),
@@ -111,7 +111,7 @@ proptest! {
         prop_assert_eq!(held(&left), held(&right));
         prop_assert_eq!(held(&merge_all([&a, &b])), held(&merge_all([&b, &a])));
         prop_assert_eq!(held(&merge_all([&a, &a])), held(&merge_all([&a])));
-        // One by one in whatever order, or all at once.
+        // The delivery order of single versions does not matter either.
         let mut shuffled = made.clone();
         shuffled.sort_by_key(|batch| Digest::of(&[&order.to_le_bytes(), format!("{batch:?}").as_bytes()]));
         let one_by_one = merge_all(&shuffled);
@@ -121,9 +121,9 @@ proptest! {
         }
     }
 
-    /// A member may sign any contexts. Then what is kept may depend on who heard what, but those who talk agree on it.
+    /// With forged contexts, the surviving versions may depend on merge order, but connected nodes still agree.
     #[test]
-    fn whatever_a_member_claims_to_have_seen_those_who_talk_end_equal(
+    fn connected_nodes_converge_despite_forged_contexts(
         saw in written([32, 4, 4]),
         heard in proptest::collection::vec(any::<[u64; 2]>(), 2..6),
         talks in proptest::collection::vec(any::<[prop::sample::Index; 2]>(), 0..12),
@@ -154,7 +154,7 @@ proptest! {
             prop_assert_eq!(held(node), held(&nodes[0]));
             prop_assert!(counters(node, &Host::new(1)).len() <= SIBLINGS_MAX);
         }
-        // Nobody crowds out another one's: what honest ones wrote is held, or something that saw it was written.
+        // No writer can evict another's versions: each honest version is stored or dominated.
         let all: Vec<Signed<Intent>> = made.iter().flat_map(|batch| held(&merge_all([batch]))).collect();
         let heard_of = heard.iter().fold(0, |all, [mask, _]| all | mask);
         for (at, version) in all.iter().enumerate().filter(|(at, _)| heard_of >> at & 1 == 1) {
@@ -165,7 +165,7 @@ proptest! {
     }
 
     #[test]
-    fn of_versions_that_saw_nothing_the_latest_stay(heard in subsequence((1..=40u64).collect::<Vec<_>>(), 9..40).prop_shuffle()) {
+    fn newest_concurrent_versions_are_kept(heard in subsequence((1..=40u64).collect::<Vec<_>>(), 9..40).prop_shuffle()) {
         let host = Host::new(1);
         let batches: Vec<Batch> = heard.iter().map(|counter| version(&host, *counter, &[])).collect();
         let mut wanted = heard.clone();
@@ -176,17 +176,17 @@ proptest! {
 }
 
 #[test]
-fn what_is_crowded_out_takes_nothing_with_it_and_its_writer_is_named() {
+fn evicted_version_dominates_nothing_and_writer_is_reported() {
     let (enemy, honest) = (Host::new(1), Host::new(2));
     let mine = version(&honest, 5, &[]);
     let over_it = version(&enemy, 1, &[(&honest, 5)]);
     let crowd: Vec<Batch> = (2..10).map(|counter| version(&enemy, counter, &[])).collect();
     let mut replica = merge_all(crowd.iter().chain([&mine]));
     let merged = replica.merge(&over_it).unwrap();
-    assert_eq!(merged.change, None, "it is not kept, so it replaces nothing");
+    assert_eq!(merged.change, None, "an evicted version replaces nothing");
     assert_eq!(merged.crowded, [enemy.id()].into());
     assert_eq!(counters(&replica, &honest), [5].into());
-    // One batch brings all of it as well.
+    // Merging everything in one batch gives the same result.
     let all: Vec<_> = crowd
         .iter()
         .chain([&over_it, &mine])
@@ -194,7 +194,7 @@ fn what_is_crowded_out_takes_nothing_with_it_and_its_writer_is_named() {
         .collect();
     let at_once = Batch::Intents(IntentBatch::new(domain("red"), all).unwrap());
     assert_eq!(held(&merge_all([&at_once])), held(&replica));
-    // A later one of its own that saw them replaces them, and is not crowded out.
+    // The writer's next version dominates them all, so it is within the limit.
     let after = version(&enemy, 10, &[(&enemy, 9), (&honest, 5)]);
     assert!(replica.merge(&after).unwrap().crowded.is_empty());
     assert_eq!(

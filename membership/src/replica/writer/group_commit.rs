@@ -1,7 +1,7 @@
-//! Local batches that are committed together.
+//! Group commit: builds several local batches for one transaction.
 //!
-//! The replica holds none of them yet, so what one has to know of those before it is kept here: where the chains of
-//! facts are, which counters are used, what counts against the limits.
+//! The batches are not merged until they are committed, so this module tracks the state that each needs from its
+//! predecessors: fact chains, used counters and quota usage.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,35 +14,35 @@ use crate::record::{Dot, Intent, Key};
 use crate::replica::facts::{Judgement, OriginFacts, judge};
 use crate::replica::{Change, Replica};
 
-/// Batches of one node that are merged in the order in which they are made, or not at all if their commit fails: then the
-/// turn is forgotten, and the next one begins where this one did.
+/// One group commit of this node. Its batches must be merged in creation order. If the commit fails, the group is
+/// discarded and the next one starts from the same state.
 #[derive(Debug, Default)]
 pub struct Turn {
     said: BTreeMap<Scope, OriginFacts>,
     wrote: BTreeSet<(Scope, Key)>,
-    /// The last one that was used, in whichever scope.
+    /// The last counter used in any scope.
     counter: u64,
     versions: usize,
     version_bytes: usize,
 }
 
 impl Turn {
-    /// Whether nothing was made in it. If something was, a limit may refuse what fits once that is merged: what a batch takes
-    /// the place of counts until then.
+    /// Whether the group has no batches. In a non-empty group, a quota may refuse a write that would fit later, because
+    /// replaced records still count until the group is merged.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.said.is_empty() && self.wrote.is_empty()
     }
 
-    /// Whether an object was written in this turn. Who writes it again has to see that first, in a later one.
+    /// Whether this group writes the object. A second write must see the first, so it has to wait for a later group.
     #[must_use]
     pub fn has_written(&self, scope: &Scope, key: &Key) -> bool {
         !self.wrote.is_empty() && self.wrote.contains(&(scope.clone(), key.clone()))
     }
 
-    /// As [`author::facts`], behind what was made in this turn.
+    /// Like [`writer::facts`], continuing after this group's earlier batches.
     ///
-    /// [`author::facts`]: super::facts
+    /// [`writer::facts`]: super::facts
     pub fn facts(
         &mut self,
         replica: &Replica,
@@ -55,7 +55,7 @@ impl Turn {
         let held = self.said.get(scope).or_else(|| replica.origin(scope, signer.id()));
         let mut chain = Chain::after(signer, scope, held);
         let first = chain.head.seq.saturating_add(1);
-        // The clock may have gone back over a restart: what is said later has the later stamp all the same.
+        // Keep timestamps increasing even if the clock went back across a restart.
         let last = chain.current.values().map(|fact| fact.value().stamp).max();
         let stamp = last.filter(|last| *last >= stamp).map_or(stamp, Stamp::next);
         for Write { key, body } in writes {
@@ -79,7 +79,7 @@ impl Turn {
         })
     }
 
-    /// By how much this turn added to the facts in other scopes: their number, and their bytes.
+    /// The number and size of the facts that this group adds in other scopes.
     fn grown(&self, replica: &Replica, node: NodeId, scope: &Scope) -> (usize, usize) {
         let others = self.said.iter().filter(|(of, _)| *of != scope);
         others.fold((0, 0), |(facts, bytes), (of, said)| {
@@ -92,9 +92,9 @@ impl Turn {
         })
     }
 
-    /// As [`author::intents`], behind what was made in this turn. None of the objects may have been written in it.
+    /// Like [`writer::intents`], continuing after this group's earlier batches, which must not write the same objects.
     ///
-    /// [`author::intents`]: super::intents
+    /// [`writer::intents`]: super::intents
     pub fn intents(
         &mut self,
         replica: &Replica,
@@ -146,7 +146,7 @@ impl Turn {
     }
 }
 
-/// What a batch changes of what holds when its turn comes.
+/// The change that `batch` makes to `held`, the state after the group's earlier batches.
 fn follow(held: Option<&OriginFacts>, batch: &FactBatch) -> Result<Change, AuthorError> {
     match judge(held, batch) {
         Judgement::Applies(change) => Ok(Change::Facts(change)),
@@ -160,7 +160,7 @@ mod tests {
     use crate::sim::fixture::{Host, domain, stamp, write};
     use crate::store::{Durable, Store};
 
-    /// Two scopes, facts and objects, several of each.
+    /// Builds several fact and object batches in each of two scopes.
     fn make(turn: &mut Turn, replica: &Replica, host: &Host, text: &str) -> Vec<Authored> {
         let mut made = Vec::new();
         for name in ["a", "b", "c"] {
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_in_one_turn_is_merged_and_stored_as_if_made_one_after_the_other() {
+    fn group_commit_equals_sequential_writes() {
         let (host, dir) = (Host::new(1), tempfile::tempdir().unwrap());
         let store = Store::open(&dir.path().join("store")).unwrap();
         let mut replica = Replica::default();
@@ -191,7 +191,7 @@ mod tests {
                 counters.extend(made.dots.iter().map(|(_, dot)| (scope.clone(), dot.counter)));
             }
         }
-        assert_eq!(counters.len(), 2 * 6, "none is used twice");
+        assert_eq!(counters.len(), 2 * 6, "no counter is reused");
         let head = replica.head(&domain("red"), host.id()).unwrap();
         assert_eq!((head.epoch, head.seq), (1, 2 * 6));
         let loaded = store.load(host.id()).unwrap().replica;
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_is_written_once_in_a_turn() {
+    fn object_is_written_at_most_once_per_group() {
         let (host, red, replica) = (Host::new(1), domain("red"), Replica::default());
         let mut turn = Turn::default();
         let mut wants = |scope: &Scope| turn.intents(&replica, &host, scope, "x", vec![write("a", None)], stamp(1));
@@ -209,9 +209,9 @@ mod tests {
         assert!(turn.has_written(&red, &Key::new("K", "a")) && !turn.has_written(&red, &Key::new("K", "b")));
     }
 
-    /// Else others would take what was withdrawn for lost, and tell the node to say it again.
+    /// Otherwise peers would treat a withdrawn fact as lost, and ask the node to republish it.
     #[test]
-    fn what_is_said_later_has_the_later_stamp_though_the_clock_went_back() {
+    fn timestamps_increase_when_clock_goes_back() {
         let (host, scope, mut replica) = (Host::new(1), domain("red"), Replica::default());
         host.says(&mut replica, &scope, 9_000, vec![write("a", Some("1"))]);
         host.says(

@@ -1,7 +1,7 @@
 //! Numbers, chains and signs this node's writes.
 //!
-//! Pure: what it makes must be on disk before it is merged or told to anybody. Several batches that go to disk together
-//! are made in one [`Turn`].
+//! This module does no I/O. The caller must persist a batch before merging or sending it. Batches that are committed
+//! together are built in one [`Turn`].
 
 mod group_commit;
 
@@ -17,48 +17,48 @@ use crate::record::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Body, Digest, Dot, Fact,
 
 pub use self::group_commit::Turn;
 
-/// One write: what becomes of a key.
+/// The new value of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
-    /// Which fact or object.
+    /// The fact or object to write.
     pub key: Key,
     /// `None` withdraws the fact, or deletes the object.
     pub body: Option<Body>,
 }
 
-/// An own batch. Commit `change` durably, then hand `batch` to [`Sync`] as [`Event::LocalBatch`].
+/// A local batch. Commit `change` durably, then pass `batch` to [`Sync`] as [`Event::LocalBatch`].
 ///
 /// [`Sync`]: crate::sync::Sync
 /// [`Event::LocalBatch`]: crate::sync::Event::LocalBatch
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Authored {
-    /// What is merged and pushed.
+    /// The batch to merge and push.
     pub batch: Batch,
-    /// What goes to disk first.
+    /// The change to persist first.
     pub change: Change,
-    /// For each object written, in the order of the writes, its version. Empty for facts.
+    /// The dot of each written object, in the order of the writes. Empty for facts.
     pub dots: Vec<(Key, Dot)>,
 }
 
-/// Why there is no batch.
+/// Why a local batch could not be built.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AuthorError {
-    /// More records than fit a batch.
+    /// Too many records for one batch.
     #[error("{0} records are more than the {max} of one batch", max = BATCH_RECORDS_MAX)]
     TooMany(usize),
-    /// More bytes than fit a batch.
+    /// Too many bytes for one batch.
     #[error("{0} bytes are more than the {max} of one batch", max = BATCH_BYTES_MAX)]
     TooLarge(usize),
-    /// One key twice in one batch.
+    /// The batch writes the same key twice.
     #[error("{0} is written twice in one batch")]
     Twice(Key),
-    /// A record that cannot be signed: too large.
+    /// A record is too large to sign.
     #[error("{0}: {1}")]
     Record(Key, SignedError),
-    /// A head that cannot be signed, or a batch that contradicts itself.
+    /// The head cannot be signed, or the batch is inconsistent.
     #[error(transparent)]
     Batch(#[from] BatchError),
-    /// The replica does not hold what this node wrote last.
+    /// The replica lacks this node's latest writes.
     #[error("own writes before these are missing")]
     Behind,
     /// This host has too many facts in the scope.
@@ -81,17 +81,17 @@ pub enum AuthorError {
     Empty,
 }
 
-/// Most bytes of signed facts that a host may have in one scope, so that a peer can take all of them as one.
+/// Maximum signed size of a node's facts in one scope, so that a peer can receive the full set at once.
 pub const SET_BYTES_MAX: usize = 3 * 1024 * 1024;
 
-/// How far others may have seen this node's counter ahead of its clock, in milliseconds: a day, for clocks that went
-/// back.
+/// How far ahead of the clock this node's counter may plausibly be in other versions' contexts, in milliseconds. One
+/// day allows for a clock that was set back.
 pub(crate) const BELIEVED_AHEAD: u64 = 24 * 60 * 60 * 1_000;
 
-/// Withdrawn facts are kept until there are more than this many, and more than half of the set.
+/// Withdrawal markers are kept until they exceed both this number and half of the set.
 const WITHDRAWN_KEPT: usize = 64;
 
-/// Makes a batch of facts of this host. `replica` must hold all own batches made before.
+/// Builds a batch of this node's facts. `replica` must contain all earlier local batches.
 pub fn facts(
     replica: &Replica,
     signer: &dyn Signer,
@@ -102,9 +102,10 @@ pub fn facts(
     Turn::default().facts(replica, signer, scope, writes, stamp)
 }
 
-/// Answers [`Effect::Reclaim`]: joins what peers hold of this node with what it holds itself, the later stamp of each
-/// key winning, and says all of it again in an epoch above both, but for what was withdrawn since so long ago that the
-/// withdrawal is forgotten. If this node's own head is the higher one, it says only what it lacks; `None` if that is nothing.
+/// Handles [`Effect::Reclaim`]: merges this node's facts from a peer with the local ones, and republishes them in an
+/// epoch above both. The later timestamp wins per key, and facts withdrawn below the floor are omitted.
+///
+/// If the local head is higher, only the missing facts are republished; returns `None` if there are none.
 ///
 /// [`Effect::Reclaim`]: crate::sync::Effect::Reclaim
 pub fn reclaim(replica: &Replica, signer: &dyn Signer, theirs: &FactBatch) -> Result<Option<Authored>, AuthorError> {
@@ -130,13 +131,13 @@ pub fn reclaim(replica: &Replica, signer: &dyn Signer, theirs: &FactBatch) -> Re
             *known = fact;
         }
     }
-    // Both histories may have traces of what was withdrawn; where there is no room for all, none is said again.
+    // Drop all withdrawal markers if the merged set would be too large with them.
     let bytes: usize = latest.values().map(|fact| fact.raw().len()).sum();
     if bytes > SET_BYTES_MAX {
         latest.retain(|_, fact| fact.value().body.is_some());
     }
     let mut chain = Chain::empty(signer, scope.clone(), epoch);
-    // Whoever compares this with an older epoch has to know that something was forgotten.
+    // A non-zero floor shows comparisons with older epochs that withdrawal markers were dropped.
     let has_forgotten = theirs.head().value().floor > 0 || held.is_some_and(|held| held.head.value().floor > 0);
     chain.head.floor = u64::from(has_forgotten);
     for fact in latest.into_values().map(Signed::value) {
@@ -155,7 +156,8 @@ fn said(replica: &Replica, mut chain: Chain<'_>) -> Result<Authored, AuthorError
     })
 }
 
-/// This node's disk was put back, and it said more before it heard of what it had said: it says that behind the rest.
+/// Appends the facts of `theirs` that are missing locally. This happens if the node published from a restored disk
+/// before it learned of its earlier facts.
 fn say_missing(
     replica: &Replica,
     signer: &dyn Signer,
@@ -173,12 +175,12 @@ fn say_missing(
     said(replica, chain).map(Some)
 }
 
-/// Orders what one node said of one key on two histories.
+/// Orders two facts for the same key from forked histories.
 fn age(fact: &Signed<Fact>) -> impl Ord {
     (fact.value().stamp, fact.value().epoch, fact.value().seq, fact.digest())
 }
 
-/// The facts of this node while more are being said.
+/// Builds a batch by appending to this node's fact chain.
 struct Chain<'a> {
     signer: &'a dyn Signer,
     head: Head,
@@ -207,7 +209,7 @@ impl<'a> Chain<'a> {
         }
     }
 
-    /// Goes on from what is held.
+    /// Continues from the stored facts.
     fn after(signer: &'a dyn Signer, scope: &Scope, held: Option<&OriginFacts>) -> Self {
         match held {
             Some(held) => Self {
@@ -247,7 +249,7 @@ impl<'a> Chain<'a> {
         Ok(())
     }
 
-    /// Drops withdrawn facts numbered below `first`, once they are many.
+    /// Raises the floor to `first` and drops the withdrawal markers below it, once enough have accumulated.
     fn forget_withdrawn(&mut self, first: u64) {
         let withdrawn = self.current.values().filter(|fact| fact.value().body.is_none()).count();
         if withdrawn > WITHDRAWN_KEPT && withdrawn > self.current.len() / 2 {
@@ -269,8 +271,8 @@ impl<'a> Chain<'a> {
     }
 }
 
-/// Makes a batch of versions of objects, each of which replaces all that the replica holds of its key. `author` is the
-/// API user who asks for it.
+/// Builds a batch of object versions, each replacing all stored versions of its key. `author` is the API user who
+/// requested the write.
 pub fn intents(
     replica: &Replica,
     signer: &dyn Signer,
@@ -282,8 +284,8 @@ pub fn intents(
     Turn::default().intents(replica, signer, scope, author, writes, stamp)
 }
 
-/// The highest counter that this node used in a scope. Others that say they saw far more of it than its clock allows
-/// are not believed: no counter would be left for it.
+/// The highest counter that this node has used in a scope. A value from other versions' contexts is ignored if it is
+/// far ahead of the clock, since a forged one could exhaust the counter.
 pub(crate) fn last_counter(replica: &Replica, scope: &Scope, writer: NodeId, stamp: Stamp) -> u64 {
     let promised = gc::stated(replica, scope, writer).map_or(0, |stated| stated.upto);
     let seen = replica.last_counter(scope, writer);
@@ -295,8 +297,8 @@ pub(crate) fn last_counter(replica: &Replica, scope: &Scope, writer: NodeId, sta
     own.map(|dot| dot.counter).max().unwrap_or_default().max(promised)
 }
 
-/// All that the held versions of a key are or saw before `dot`. Of a key that is not there, that includes what was
-/// collected of it: others may hold its tombstones still.
+/// The context for a new version of `key`: the stored versions' dots and contexts. For an absent or deleted object it
+/// includes the floor, because peers may still have tombstones that were collected here.
 fn context(replica: &Replica, scope: &Scope, key: &Key, dot: Dot) -> VersionVector {
     let mut context = VersionVector::default();
     let held = replica.intent(scope, key);
@@ -307,7 +309,7 @@ fn context(replica: &Replica, scope: &Scope, key: &Key, dot: Dot) -> VersionVect
         context.join(&version.context);
         context.insert(version.dot);
     }
-    // Somebody claims to have seen what is only being written.
+    // A forged context may include this new dot, but no context may contain its own dot.
     if context.contains(dot) {
         context.0.insert(dot.writer, dot.counter.saturating_sub(1));
     }
@@ -347,7 +349,7 @@ mod tests {
     use crate::sim::fixture::{Host, domain, stamp, write};
 
     #[test]
-    fn what_does_not_fit_is_refused_whole() {
+    fn oversized_or_invalid_batch_is_refused() {
         let (host, scope, replica) = (Host::new(1), domain("red"), Replica::default());
         let write_all = |writes| facts(&replica, &host, &scope, writes, stamp(1)).err();
         let large = "x".repeat(15_000);
@@ -367,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_is_never_used_twice_even_by_a_restored_disk() {
+    fn counters_are_not_reused_after_disk_restore() {
         let (host, scope) = (Host::new(1), domain("red"));
         let mut replica = Replica::default();
         let first = host

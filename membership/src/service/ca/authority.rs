@@ -1,6 +1,6 @@
 //! Distributes the CA keys to new anchors and deletes them on former ones.
 //!
-//! The key is in memory that is wiped, apart from what the QUIC library has under way; it is never logged.
+//! CA keys are never logged. Their buffers are zeroized, except for copies inside the QUIC library.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,21 +20,21 @@ use crate::service::shared::state::{Kept, State, lock};
 use crate::store::data_dir::{AuthorityFiles, Home, HomeError};
 use crate::wallclock;
 
-/// More than key and certificate ever take.
+/// Upper bound on the encoded size of a key and its certificate.
 const ANSWER_MAX: usize = 8 * 1024;
 
-/// The root that issues: the one that was trusted last.
+/// The issuing root, which is the most recently added one.
 pub(crate) fn wanted(state: &State) -> Option<Bytes> {
     state.roster().standing().roots().last().cloned()
 }
 
-/// The authority that makes certificates here: of the trusted roots the latest whose key this node has.
+/// The CA that this node issues from: the newest trusted root whose key it holds.
 pub(crate) fn issuing(state: &State) -> Option<Arc<Authority>> {
     let roots = state.roster().standing().roots().to_vec();
     roots.iter().rev().find_map(|root| held(state, root_digest(root)))
 }
 
-/// The authority with this root, if it lies here.
+/// The CA with this root certificate, if this node holds its key.
 pub(crate) fn held(state: &State, root: Digest) -> Option<Arc<Authority>> {
     kept(state, root).map(|kept| kept.authority)
 }
@@ -44,21 +44,20 @@ fn kept(state: &State, root: Digest) -> Option<Kept> {
     held.find(|kept| root_digest(kept.authority.certificate()) == root)
 }
 
-/// What a root is made for that is to be trusted beside another: exactly these anchors, who get its key, and these roots.
-/// When either changes it is worth nothing: one who is no anchor any more may know the key.
+/// Digest of the anchor list and the trusted roots, to which a candidate root is bound. A change to either invalidates
+/// the candidate, because a former anchor may know its key.
 pub(crate) fn occasion(standing: &Standing) -> Digest {
     let list = standing.lists().last().map_or(0, |list| list.version);
     let roots = standing.roots().iter().flat_map(|root| root_digest(root).0);
     Digest::of(&[b"fabric candidate\0", &list.to_be_bytes(), &roots.collect::<Vec<u8>>()])
 }
 
-/// Whether this root was made for the anchors and roots of this version, and its key lies here.
+/// Whether this node holds the root's key and the root is bound to this configuration's anchors and roots.
 pub(crate) fn is_made_for(state: &State, root: &Bytes, standing: &Standing) -> bool {
     kept(state, root_digest(root)).is_some_and(|kept| kept.made_for == Some(occasion(standing)))
 }
 
-/// The authorities that lay on disk. A key and a certificate that do not belong together are none, and are deleted, as is
-/// what a crash left.
+/// Loads the CAs found on disk. Deletes keys that do not match their certificate, and temporary files left by a crash.
 pub(crate) fn load(home: &Home, cluster: ClusterId, files: Vec<AuthorityFiles>) -> Result<Vec<Kept>, HomeError> {
     home.drop_authority_drafts()?;
     let mut loaded = Vec::new();
@@ -84,13 +83,13 @@ fn ready(cluster: ClusterId, files: AuthorityFiles) -> Kept {
     }
 }
 
-/// Gives the key to an anchor.
+/// Encodes a CA key and its certificate for another anchor.
 pub(crate) fn hand_over(state: &State, to: NodeId, root: Digest) -> Result<Bytes, String> {
     rpc::check_anchor(state, to)?;
     rpc::check_anchor(state, state.own())?;
     let authority = held(state, root).ok_or("the key of that root is not here")?;
     let pem = authority.key().to_pem().map_err(|error| error.to_string())?;
-    // As large as it may become, so that no copy is left behind by growing.
+    // Allocate the maximum size up front: growing would leave an unwiped copy of the key.
     let mut answer = Zeroizing::new(vec![0; ANSWER_MAX]);
     let said = postcard::to_slice(&(pem.as_str(), &authority.certificate()[..]), &mut answer);
     let length = said.map_err(|error| error.to_string())?.len();
@@ -99,7 +98,7 @@ pub(crate) fn hand_over(state: &State, to: NodeId, root: Digest) -> Result<Bytes
     Ok(Bytes::from_owner(answer))
 }
 
-/// Fetches the key of the root that issues if this anchor lacks it, from whichever anchor has it.
+/// Fetches the issuing root's key from another anchor, unless this anchor already holds it.
 pub(crate) async fn fetch(state: &State, mesh: &Mesh) -> Result<(), String> {
     let Some(root) = wanted(state) else { return Ok(()) };
     if held(state, root_digest(&root)).is_some() {
@@ -116,8 +115,7 @@ pub(crate) async fn fetch(state: &State, mesh: &Mesh) -> Result<(), String> {
     Err(why)
 }
 
-/// Takes the key of a root that another anchor is about to have trusted, from that anchor. It is on disk when this
-/// returns.
+/// Fetches a candidate root's key from the anchor that is about to propose it, and syncs the key to disk.
 pub(crate) async fn prepare(
     state: &State,
     mesh: &Mesh,
@@ -138,9 +136,9 @@ pub(crate) async fn prepare(
     keep(state, files)
 }
 
-/// The authority of a root that somebody was about to have trusted, here or on another anchor, and what it was made for.
-/// Of several all anchors that hold them take the same one. It is kept as long as the anchors and the roots stay what
-/// they are: until then they may have decided for it without this node having heard.
+/// Returns the candidate root of an unfinished rotation, begun on any anchor, and its binding. The lowest digest wins,
+/// so anchors with the same candidates choose the same one. A candidate is kept until the anchors or roots change,
+/// because it may have been committed without this node's knowledge.
 pub(crate) fn candidate(state: &State) -> Option<(Bytes, Digest)> {
     let fates = Fates::of(state);
     let candidates = state.authorities().into_iter().filter_map(|kept| {
@@ -151,7 +149,7 @@ pub(crate) fn candidate(state: &State) -> Option<(Bytes, Digest)> {
     candidates.min_by_key(|(root, _)| root_digest(root))
 }
 
-/// What became of roots.
+/// The trusted and the dropped roots, which determine the CA keys to keep.
 struct Fates {
     trusted: Vec<Bytes>,
     dropped: BTreeSet<Digest>,
@@ -173,8 +171,8 @@ impl Fates {
         }
     }
 
-    /// Whether a root may still be trusted beside the one that is: it was made for what holds, it is not older than those
-    /// that are trusted, and it is good already, whatever the clock was on the anchor that made it.
+    /// Whether a root is still a valid candidate: bound to the current configuration, neither trusted nor dropped, not
+    /// older than the trusted roots, and already valid even if its creator's clock was ahead.
     fn is_open(&self, root: &Bytes, made_for: Option<Digest>) -> bool {
         let from = |root: &Bytes| pki::root_validity(root).map_or(Duration::ZERO, |(from, _)| from);
         let latest = self.trusted.iter().map(from).max().unwrap_or_default();
@@ -198,7 +196,7 @@ impl Fates {
     }
 }
 
-/// Deletes the keys of roots that are not trusted any more, or never were and cannot be.
+/// Deletes the keys of roots that are neither trusted nor valid candidates.
 pub(crate) fn tidy(state: &State) -> Result<(), String> {
     let _one_at_a_time = lock(&state.keeping);
     clear_out(state)
@@ -225,7 +223,7 @@ async fn from(mesh: &Mesh, anchor: NodeId, root: &Bytes, made_for: Option<Digest
     };
     let answer = rpc::call(mesh, anchor, &request, ANCHOR_DEADLINE).await?;
     let files = read(&answer, root).map(|files| AuthorityFiles { made_for, ..files });
-    // Nobody else has the bytes.
+    // This is the only reference to the buffer, so it can be wiped.
     if let Ok(mut answer) = answer.try_into_mut() {
         answer.zeroize();
     }
@@ -246,7 +244,7 @@ pub(crate) fn read(answer: &[u8], root: &Bytes) -> Result<AuthorityFiles, String
     })
 }
 
-/// Has the authority on disk, then in use. Those that count for nothing make room first.
+/// Writes a CA to disk, then starts using it. Deletes obsolete keys first to make room.
 pub(crate) fn keep(state: &State, files: AuthorityFiles) -> Result<(), String> {
     let _one_at_a_time = lock(&state.keeping);
     clear_out(state)?;
@@ -258,7 +256,7 @@ pub(crate) fn keep(state: &State, files: AuthorityFiles) -> Result<(), String> {
     Ok(())
 }
 
-/// Lets go of all keys on a node that is no anchor.
+/// Deletes all CA keys. Called on nodes that are not anchors.
 pub(crate) fn drop_all(state: &State) -> Result<(), String> {
     let _one_at_a_time = lock(&state.keeping);
     if state.authorities().is_empty() {
@@ -275,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_key_of_the_wanted_root_is_taken() {
+    fn fetched_key_must_match_requested_root() {
         let now = Duration::from_secs(1_800_000_000);
         let made = |seed: u8| {
             Authority::create(ClusterId::from_random([1; 16]), NodeKey::from_seed(&[seed; 32]), now).unwrap()
@@ -290,11 +288,11 @@ mod tests {
             read(&answer(&good, &good), &root).unwrap().key.public(),
             good.key().public()
         );
-        assert!(read(&answer(&other, &other), &root).is_err(), "another authority");
-        assert!(read(&answer(&other, &good), &root).is_err(), "another one's key");
+        assert!(read(&answer(&other, &other), &root).is_err(), "different CA");
+        assert!(read(&answer(&other, &good), &root).is_err(), "key of a different CA");
         let whole = answer(&good, &good);
         for length in 0..whole.len() {
-            assert!(read(&whole[..length], &root).is_err(), "cut at {length}");
+            assert!(read(&whole[..length], &root).is_err(), "truncated to {length}");
         }
     }
 }

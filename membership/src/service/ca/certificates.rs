@@ -17,62 +17,62 @@ use crate::service::{Member, Membership};
 /// The cluster's CA.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ca {
-    /// The trusted roots, in the order in which they came: one, or two while one takes the place of the other.
+    /// The trusted roots, oldest first: one, or two during a rotation.
     pub roots: Vec<Root>,
-    /// How many members there are.
+    /// Number of cluster members.
     pub members: usize,
-    /// Members without a certificate of the root that issues, ascending.
+    /// Members without a certificate from the issuing root, sorted by ID.
     pub pending: Vec<NodeId>,
 }
 
 /// A trusted root.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Root {
-    /// Its certificate (DER).
+    /// The root certificate (DER).
     pub certificate: Bytes,
-    /// From when it is good, since 1970-01-01 UTC.
+    /// Start of validity, since the Unix epoch.
     pub not_before: Duration,
-    /// Until when it is good, since 1970-01-01 UTC.
+    /// End of validity, since the Unix epoch.
     pub not_after: Duration,
-    /// Members that have a certificate of it, as far as is known here.
+    /// Number of members known to have a certificate from this root.
     pub leaves: usize,
-    /// Whether certificates are made with it.
+    /// Whether this root issues new certificates.
     pub issues: bool,
-    /// Whether its key lies on this node.
+    /// Whether this node holds the root's key.
     pub held: bool,
 }
 
 impl Membership {
-    /// The CA as this node has it.
+    /// This node's view of the CA.
     #[must_use]
     pub fn ca(&self) -> Ca {
         ca(&self.0.state)
     }
 
-    /// Has a root trusted beside the one that is; every node gets a certificate of it. Only an anchor can.
+    /// Starts a CA rotation: adds a second trusted root, under which every node renews its certificate. Anchors only.
     pub async fn rotate_ca(&self) -> Result<(), RotateError> {
         rotation::begin(&self.0.state, &self.0.mesh).await
     }
 
-    /// Has the former one of two roots trusted no more. Unless `force`, all members must have certificates of the latter;
-    /// gives those who have not. Only an anchor can.
+    /// Finishes a rotation by dropping the old root. Unless `force` is set, all members must have a certificate from
+    /// the new root. Returns those that do not. Anchors only.
     pub async fn finish_ca_rotation(&self, force: bool) -> Result<Vec<NodeId>, RotateError> {
         rotation::end(&self.0.state, &self.0.mesh, Goes::Former, force).await
     }
 
-    /// Has the latter one of two roots trusted no more: nodes get certificates of the former again; gives those who have
-    /// one of the latter. Only an anchor can.
+    /// Cancels a rotation by dropping the new root. Returns the members that must renew under the old root. Anchors
+    /// only.
     pub async fn cancel_ca_rotation(&self) -> Result<Vec<NodeId>, RotateError> {
         rotation::end(&self.0.state, &self.0.mesh, Goes::Latter, true).await
     }
 
-    /// Told when [`Membership::api_tls`] would answer differently: the certificate was renewed, or the roots changed.
+    /// Notifies when [`Membership::api_tls`] changes because the certificate was renewed or the roots changed.
     #[must_use]
     pub fn credentials_changed(&self) -> watch::Receiver<u64> {
         self.0.state.credentials_changed.subscribe()
     }
 
-    /// What is left of the life of this node's certificate; zero behind its end. `now` is the time since 1970-01-01 UTC.
+    /// Remaining validity of this node's certificate; zero once expired. `now` is the time since the Unix epoch.
     #[must_use]
     pub fn certificate_left(&self, now: Duration) -> Duration {
         self.0.state.identity().leaf.not_after.saturating_sub(now)
@@ -80,8 +80,8 @@ impl Membership {
 }
 
 impl Member {
-    /// What is left of the life of its certificate as far as it is known here; zero behind its end, `None` if it cannot
-    /// be read. `now` is the time since 1970-01-01 UTC.
+    /// Remaining validity of the member's published certificate: zero once expired, `None` if it cannot be parsed.
+    /// `now` is the time since the Unix epoch.
     #[must_use]
     pub fn certificate_left(&self, now: Duration) -> Option<Duration> {
         let leaf = Leaf::parse(&self.record.certificate).ok()?;
@@ -114,7 +114,7 @@ pub(crate) fn ca(state: &State) -> Ca {
     }
 }
 
-/// The members without a certificate of this root.
+/// The members without a certificate from this root.
 pub(crate) fn without(state: &State, root: &Bytes) -> Vec<NodeId> {
     others(&signers(state), Some(root))
 }
@@ -124,7 +124,7 @@ fn others(signers: &[(NodeId, Option<Bytes>)], root: Option<&Bytes>) -> Vec<Node
     others.map(|(node, _)| *node).collect()
 }
 
-/// All members by id, each with the root that signed its certificate, if one did that is trusted.
+/// All members, sorted by ID, each with the trusted root that signed its certificate, if any.
 fn signers(state: &State) -> Vec<(NodeId, Option<Bytes>)> {
     let roots = state.trust.roots();
     let members = state.roster().members(&BTreeMap::new());

@@ -1,6 +1,6 @@
 //! Creates and redeems join tokens, and issues certificates.
 //!
-//! All of it is on disk before it is said.
+//! Token state is synced to disk before any reply is sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,27 +25,27 @@ use crate::store::data_dir::Bootstrap;
 use crate::store::{Store, StoreError};
 use crate::wallclock;
 
-/// The store's table with the book of tokens, and the book's key in it.
+/// Store table and key of the token list.
 const TABLE: &str = "tokens";
 const BOOK: &[u8] = b"book";
-/// How long to wait for the key where this node is about to get it, and how often to look.
+/// Timeout and poll interval while a new anchor waits for the CA key.
 const KEY_DEADLINE: Duration = Duration::from_secs(10);
 const KEY_PAUSE: Duration = Duration::from_millis(250);
-/// How long anchors that do not answer about a join are asked again: a connection that broke is made again within a second or
-/// two, and one that became an anchor a moment ago may not know it yet.
+/// How long to retry anchors that do not answer a join request. Reconnecting takes a second or two, and a new anchor
+/// may not yet know that it is one.
 const PATIENCE: Duration = Duration::from_secs(8);
 
-/// Why a token is good for nothing any more.
+/// Error for a token whose issuer has ceased to be an anchor.
 const NO_ANCHOR: &str = "the host where the token was made is no longer an anchor; make another token on one that is (`fabricctl anchor \
  list`)";
 
-/// Makes a token and its text.
+/// Creates a join token and returns its text form.
 pub(crate) async fn create(state: &State, uses: u32, ttl: Duration) -> Result<String, TokenError> {
     let (cluster, authority) = own_authority(state).await?;
     let (id, secret) = (TokenId(rand::random()), Secret(rand::random()));
     let own = state.own();
     let seeds = state.roster().addresses().remove(&own).unwrap_or_default();
-    // By which this node is known to who joins: not always the one that issues.
+    // The joiner verifies this node against the root of its certificate, which may not be the issuing root.
     let shown = state.trust.roots().signer(&state.identity().certificate).cloned();
     let root = shown.unwrap_or_else(|| authority.certificate().clone());
     let token = Token {
@@ -65,12 +65,12 @@ pub(crate) async fn create(state: &State, uses: u32, ttl: Duration) -> Result<St
     }
 }
 
-/// The cluster's authority, if this node is an anchor and has it.
+/// The issuing CA, if this node is an anchor and holds its key.
 pub(crate) fn authority(state: &State, cluster: &Cluster) -> Option<Arc<Authority>> {
     authority::issuing(state).filter(|_| cluster.anchors.nodes.contains(&state.own()))
 }
 
-/// The same; an anchor that became one a moment ago is waited for.
+/// Like [`authority()`], but waits for a newly added anchor to receive the key.
 async fn own_authority(state: &State) -> Result<(Cluster, Arc<Authority>), TokenError> {
     let until = wallclock::monotonic() + KEY_DEADLINE;
     loop {
@@ -93,7 +93,7 @@ fn no_authority(state: &State, cluster: Cluster) -> TokenError {
     }
 }
 
-/// Reads the book, changes it, and has it on disk when this returns.
+/// Modifies the token list and syncs it to disk.
 async fn change_book(
     state: &State,
     change: impl FnOnce(&mut Tokens) -> Result<(), CreateError> + Send + 'static,
@@ -121,7 +121,7 @@ fn write(store: &Store, book: &Tokens) -> Result<(), StoreError> {
     store.put(TABLE, BOOK, &bytes)
 }
 
-/// The desk of one node.
+/// Handles the join and renewal requests that reach this node's join listener.
 #[derive(Debug)]
 pub(crate) struct Desk {
     pub(crate) state: Arc<State>,
@@ -148,8 +148,8 @@ impl Registrar for Desk {
     }
 }
 
-/// Decides on the store's thread, so that two that come with one token do not both get its last use; the other anchors
-/// are asked in between, for nobody is let in whom a majority does not know.
+/// Admits a joining node. The token is checked and redeemed on the store thread, so two joiners cannot both take its
+/// last use. Between the two steps, a quorum of the anchors must acknowledge the join.
 async fn admit(state: Arc<State>, mesh: &Mesh, applicant: Applicant) -> Result<Bytes, Denied> {
     let cluster = state.roster().cluster().clone();
     if !cluster.anchors.nodes.contains(&state.own()) {
@@ -179,7 +179,7 @@ async fn admit(state: Arc<State>, mesh: &Mesh, applicant: Applicant) -> Result<B
     decided.unwrap_or_else(|error| Err(Denied::Failed(error.to_string())))
 }
 
-/// What the token gives, before anybody else is asked: a certificate, if this key has one already.
+/// Checks the token and name before other anchors are asked. Returns the certificate if this key already received one.
 fn look(state: &State, store: &Store, applicant: &Applicant) -> Result<Result<Option<Bytes>, Denied>, StoreError> {
     let now = wallclock::since_epoch();
     let book = read(store)?;
@@ -192,7 +192,7 @@ fn look(state: &State, store: &Store, applicant: &Applicant) -> Result<Result<Op
     })
 }
 
-/// What the token is worth to this key. Who was removed is told so, and gets no certificate again that it had before.
+/// Validates the token for this key. A removed node is denied, even if it received a certificate earlier.
 fn redeem(state: &State, book: &Tokens, applicant: &Applicant, now: Duration) -> Result<Redeemed, Denied> {
     let redeemed = book.redeem(applicant.token, &applicant.secret, &applicant.key, now)?;
     let node = NodeId::of_key(&applicant.key);
@@ -202,7 +202,7 @@ fn redeem(state: &State, book: &Tokens, applicant: &Applicant, now: Duration) ->
     }
 }
 
-/// Asks the other anchors, and those that do not answer again for a while. One that says no is believed, for it knows why.
+/// Waits for a quorum of the anchors to acknowledge the join, retrying those that do not answer. Any denial is final.
 async fn agreed(state: &State, mesh: &Mesh, cluster: &Cluster, node: NodeId, name: &Label) -> Result<(), Denied> {
     let anchors = &cluster.anchors;
     let mut silent: BTreeSet<NodeId> = anchors.nodes.iter().copied().collect();
@@ -235,7 +235,7 @@ async fn agreed(state: &State, mesh: &Mesh, cluster: &Cluster, node: NodeId, nam
     }
 }
 
-/// The word of another anchor: the name is kept for the node for a while, on disk when this returns.
+/// Acknowledges a join at another anchor's request: reserves the name for a limited time and syncs that to disk.
 pub(crate) async fn acknowledge(
     state: &Arc<State>,
     from: NodeId,
@@ -281,7 +281,7 @@ fn decide(state: &State, store: &Store, applicant: &Applicant) -> Result<Result<
     Ok(issued)
 }
 
-/// What a member needs to find the anchors, if this node is none.
+/// If this node is not an anchor, returns the configuration changes and addresses that lead a member to the anchors.
 fn others(state: &State, key: &[u8; 32], since: u64) -> Option<Anchors> {
     if maintenance::key_of(state, NodeId::of_key(key)) != Some(*key) {
         return None;
@@ -298,14 +298,14 @@ fn others(state: &State, key: &[u8; 32], since: u64) -> Option<Anchors> {
     })
 }
 
-/// What a member is called, unless another one from before names were certified says the same.
+/// The member's name, unless another member uses it too, which is possible with older certificates that have no name.
 fn name_of(state: &State, node: NodeId) -> Option<Label> {
     let roster = state.roster();
     let name = roster.record(node).map(|record| record.name.clone());
     name.filter(|name| roster.namesake(name, node).is_none())
 }
 
-/// A further certificate (DER) for a member who was proven to hold this key.
+/// Issues a new certificate (DER) to a member that has proven possession of this key.
 pub(crate) fn renew(state: &State, key: &[u8; 32]) -> Result<Bytes, Denied> {
     let (node, cluster) = (NodeId::of_key(key), state.roster().cluster().clone());
     let authority = authority(state, &cluster).ok_or_else(|| {
@@ -326,8 +326,8 @@ pub(crate) fn renew(state: &State, key: &[u8; 32]) -> Result<Bytes, Denied> {
     issued.map_err(|error| Denied::Failed(error.to_string()))
 }
 
-/// Name and place are promised to those who were let in a moment ago and whose records are not here yet; not to those who
-/// were removed since.
+/// Checks that the name is free and the cluster has room. Recently admitted nodes count even before their records
+/// arrive, unless they have been removed.
 fn check_place(state: &State, book: &Tokens, node: NodeId, name: &Label, now: Duration) -> Result<(), Denied> {
     let roster = state.roster();
     let removed = roster.standing().removed();

@@ -1,7 +1,7 @@
 //! Renews this node's certificate over the mesh or through an anchor's join listener.
 //!
-//! When is for [`crate::join::renewal_schedule`] to say. What is taken is on disk first, then in use, then said in the
-//! node's record.
+//! [`crate::join::renewal_schedule`] decides when. A new certificate is written to disk, then used, then published in
+//! the node record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -27,10 +27,10 @@ use crate::service::shared::state::{Identity, State};
 use crate::wallclock;
 
 const TICK: Duration = Duration::from_millis(500);
-/// Over how long renewals are spread after a change of the root, for each member and in all.
+/// After a root change, renewals are spread over this much time per member, up to `SPREAD_MAX`.
 const SPREAD_EACH: Duration = Duration::from_millis(50);
 const SPREAD_MAX: Duration = Duration::from_secs(60);
-/// Most doors at which one try asks.
+/// Maximum number of join listeners contacted per attempt.
 const DOORS_MAX: usize = 12;
 
 /// Runs until the peer stops.
@@ -75,7 +75,7 @@ async fn round(plan: &mut Renewal, state: &Arc<State>, mesh: &Mesh) {
     }
 }
 
-/// This node's certificate, as far as its renewal is concerned.
+/// The properties of this node's certificate that determine when to renew it.
 pub(crate) fn held(state: &State) -> Held {
     let identity = state.identity();
     let roots = state.trust.roots();
@@ -95,7 +95,7 @@ fn sight(state: &State, mesh: &Mesh) -> Sight {
     }
 }
 
-/// The anchors but this node, in an order of their own each time.
+/// The other anchors, in random order.
 fn others(state: &State) -> Vec<Seat> {
     let mut seats = state.roster().standing().seats().to_vec();
     seats.retain(|seat| seat.node != state.own());
@@ -133,14 +133,14 @@ async fn renew(state: &Arc<State>, mesh: &Mesh, why: Why, over: bool) -> Result<
     Err(reasons.join("; "))
 }
 
-/// A member at whose door another one may ask.
+/// A member whose join listener can be asked for a renewal.
 struct Door {
     node: NodeId,
     key: [u8; 32],
 }
 
-/// The anchors as far as this node knows them, and behind them the other members: while this node was away all that it knows may
-/// have ceased to be anchors, and any member can tell who is.
+/// The known anchors, followed by the other members. All anchors may have been replaced while this node was offline,
+/// and any member can name the current ones.
 fn doors(state: &State) -> Vec<Door> {
     let anchors = others(state)
         .into_iter()
@@ -164,8 +164,9 @@ async fn by_itself(state: &Arc<State>, mesh: &Mesh, why: Why) -> Result<(), Stri
     taken(state, mesh, why, made.map_err(|denied| denied.to_string())).await
 }
 
-/// The way for those whom the mesh does not take: the other one is known by its key as the cluster record or its own has it,
-/// whatever its certificate, and this node by its own. Who is no anchor any more gives `hints` where the anchors are.
+/// Renews through a join listener, for when the mesh rejects this node. Each side authenticates the other by its stored
+/// public key, regardless of certificates. A node that is not an anchor replies with the anchors' addresses, which are
+/// stored in `hints`.
 async fn at_the_door(
     state: &Arc<State>,
     mesh: &Mesh,
@@ -192,7 +193,7 @@ async fn at_the_door(
         match asked.await {
             Ok(renewed) => {
                 reconfigure::learn(state, &renewed.decrees).await;
-                // The roots may have changed by that.
+                // The configuration changes may have replaced the roots.
                 follow(state, mesh);
                 return take(state, mesh, renewed.certificate).await;
             }
@@ -217,7 +218,7 @@ async fn taken(state: &Arc<State>, mesh: &Mesh, why: Why, answer: Result<Bytes, 
     take(state, mesh, certificate).await
 }
 
-/// Has a certificate on disk, then in use, then said.
+/// Verifies a certificate, writes it to disk, starts using it and publishes it.
 async fn take(state: &Arc<State>, mesh: &Mesh, certificate: Bytes) -> Result<(), String> {
     let checked = state.trust.roots().check(&certificate, wallclock::since_epoch());
     let leaf: Leaf = checked.map_err(|error| error.to_string())?;
@@ -238,7 +239,7 @@ async fn take(state: &Arc<State>, mesh: &Mesh, certificate: Bytes) -> Result<(),
     own_record::repeat(state).await
 }
 
-/// Trusts what the cluster record says. Nothing happens if that is trusted already.
+/// Applies the trusted roots of the cluster configuration, if they changed.
 pub(crate) fn follow(state: &State, mesh: &Mesh) {
     let roots = state.roster().standing().roots().to_vec();
     match state.trust.trust(&roots) {
@@ -246,7 +247,7 @@ pub(crate) fn follow(state: &State, mesh: &Mesh) {
         Ok(true) => {
             tracing::info!(roots = roots.len(), "the trusted roots changed");
             show(state, mesh);
-            // A connection shows the certificate that it was made with: members may have another one since.
+            // A connection keeps its handshake certificate, but the member may have renewed since.
             mesh.recheck(&state.trust.roots(), &certified(state));
         }
         Err(error) => state.note(
@@ -256,7 +257,7 @@ pub(crate) fn follow(state: &State, mesh: &Mesh) {
     }
 }
 
-/// The members whose records have a certificate of a root that is trusted.
+/// The members whose published certificate has a trusted root.
 fn certified(state: &State) -> BTreeSet<NodeId> {
     let roots = state.trust.roots();
     let members = state.roster().members(&Default::default());

@@ -1,13 +1,13 @@
 //! Rotates the CA: trust a new root, reissue all certificates, drop the old root.
 //!
-//! Each step is a decree, and between two steps the cluster works, whoever is lost:
+//! Each step is a configuration change, and the cluster keeps working if any node fails between two steps:
 //!
 //! ```text
-//!  key made here ─► kept by a majority of the anchors ─► AddRoot ─► nodes renew ─► all have ─► DropRoot(former)
-//!                                                           └──────── given up ───────────► DropRoot(latter)
+//!  key created ─► stored by a quorum ─► AddRoot ─► nodes renew ─► all renewed ─► DropRoot(old)
+//!                                          └─────────── cancelled ─────────────► DropRoot(new)
 //! ```
 //!
-//! Since a majority of the anchors has the key before anybody trusts its root, losing less than a majority loses no key.
+//! A quorum of the anchors stores the key before its root is trusted, so the key survives the loss of a minority.
 
 use std::sync::Arc;
 
@@ -28,37 +28,37 @@ use crate::service::shared::state::State;
 use crate::store::data_dir::AuthorityFiles;
 use crate::wallclock;
 
-/// Why the CA was not replaced. What was trusted before still is.
+/// A failed CA rotation step. The trusted roots are unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RotateError {
-    /// The anchors did not decide it.
+    /// The configuration change failed.
     #[error("{0}")]
     Decree(#[from] DecreeError),
-    /// There are two roots already.
+    /// Two roots are already trusted.
     #[error("a rotation is under way: finish it with `fabricctl ca rotate --finish`, or abort it with `--cancel`")]
     UnderWay,
-    /// There is one root.
+    /// Only one root is trusted.
     #[error("no rotation is under way: begin one with `fabricctl ca rotate`")]
     NotUnderWay,
-    /// Too few anchors could keep the key.
+    /// Too few anchors stored the new key.
     #[error("{kept} of {anchors} anchors could store the key, {} are needed; check that they run and can be reached: {why}", anchors / 2 + 1)]
     NotKept {
-        /// How many do.
+        /// Number of anchors that stored it.
         kept: usize,
-        /// Of how many.
+        /// Total number of anchors.
         anchors: usize,
-        /// What the others said.
+        /// The errors from the other anchors.
         why: String,
     },
-    /// This anchor could not make certificates after it.
+    /// This anchor lacks the key of the remaining root, so it could not issue certificates afterwards.
     #[error(
         "this anchor does not hold the key of the root that would stay; try again in a moment, or on another anchor"
     )]
     NoKey,
-    /// These members would be left with a certificate that nobody takes.
+    /// These members would be left with an untrusted certificate.
     #[error("members still have certificates from the root being removed")]
     Pending(Vec<NodeId>),
-    /// The library or the disk refused.
+    /// A PKI or disk error.
     #[error("{0}")]
     Failed(String),
 }
@@ -69,22 +69,22 @@ impl From<PkiError> for RotateError {
     }
 }
 
-/// Which root goes.
+/// Which of the two roots to drop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Goes {
-    /// The one that was trusted first: the rotation is finished.
+    /// The old root, to finish the rotation.
     Former,
-    /// The one that was added: the rotation is given up.
+    /// The new root, to cancel the rotation.
     Latter,
 }
 
-/// Has another root trusted beside the one that is.
+/// Starts a rotation by adding a second trusted root.
 pub(crate) async fn begin(state: &Arc<State>, mesh: &Mesh) -> Result<(), RotateError> {
     only_on_anchors(state)?;
     if roots(state).len() > 1 {
         return Err(RotateError::UnderWay);
     }
-    // An earlier try, also another anchor's, may be decided already.
+    // Reuse the candidate of an earlier attempt by any anchor: it may already be committed.
     let candidate = authority::candidate(state);
     let (root, made_for) = candidate.map_or_else(|| make(state), Ok)?;
     let begun = match hand_out(state, mesh, &root, made_for).await {
@@ -99,8 +99,8 @@ pub(crate) async fn begin(state: &Arc<State>, mesh: &Mesh) -> Result<(), RotateE
     begun
 }
 
-/// Has all other anchors fetch the key, and waits for a majority. Whoever missed what was decided is told first: an anchor
-/// keeps the key only for the anchors and roots that it was made for.
+/// Asks the other anchors to fetch the key, and requires a quorum. Each is first sent the configuration changes,
+/// because it accepts the key only if its own anchor list and roots match the key's binding.
 async fn hand_out(state: &Arc<State>, mesh: &Mesh, root: &Bytes, made_for: Digest) -> Result<(), RotateError> {
     let anchors = state.roster().cluster().anchors.clone();
     let others = anchors.nodes.iter().filter(|anchor| **anchor != state.own());
@@ -128,7 +128,8 @@ async fn hand_out(state: &Arc<State>, mesh: &Mesh, root: &Bytes, made_for: Diges
     Ok(())
 }
 
-/// Has one of two roots trusted no more. Unless `force`, no member may have a certificate of it. Gives those who do.
+/// Drops one of the two roots, and returns the members without a certificate from the other. Dropping the old root
+/// fails if there are any, unless `force` is set.
 pub(crate) async fn end(state: &Arc<State>, mesh: &Mesh, goes: Goes, force: bool) -> Result<Vec<NodeId>, RotateError> {
     only_on_anchors(state)?;
     let roots = roots(state);
@@ -141,7 +142,7 @@ pub(crate) async fn end(state: &Arc<State>, mesh: &Mesh, goes: Goes, force: bool
         return Err(RotateError::NoKey);
     }
     let pending = certificates::without(state, stays);
-    // Who gives a rotation up has nodes that followed it: they come back by themselves.
+    // Cancelling need not wait: nodes that already renewed return to the old root by themselves.
     if !(force || pending.is_empty() || goes == Goes::Latter) {
         return Err(RotateError::Pending(pending));
     }
@@ -154,10 +155,10 @@ fn roots(state: &State) -> Vec<Bytes> {
     state.roster().standing().roots().to_vec()
 }
 
-/// Makes the authority that is to be trusted, and has its key on disk.
+/// Creates a candidate CA and writes its key to disk.
 fn make(state: &State) -> Result<(Bytes, Digest), RotateError> {
     let standing = state.roster().standing().clone();
-    // Not before those that are trusted, whatever the clock says: by that it is known for one that is to come.
+    // A candidate must not be older than the trusted roots, even if this node's clock is behind.
     let before = standing.roots().iter().filter_map(|root| pki::root_validity(root).ok());
     let latest = before.map(|(from, _)| from + BACKDATE).max().unwrap_or_default();
     let now = wallclock::since_epoch().max(latest);
@@ -192,7 +193,7 @@ mod tests {
             }
         };
         let met = tokio::time::timeout(Duration::from_secs(30), waits).await;
-        assert!(met.is_ok(), "not in time: {what}");
+        assert!(met.is_ok(), "timed out: {what}");
     }
 
     async fn started(config: &Config) -> Membership {
@@ -202,7 +203,7 @@ mod tests {
         Membership::start(config.clone(), Arc::new(silent)).await.unwrap()
     }
 
-    /// Three nodes, all anchors with the cluster's key.
+    /// Starts three anchors that all hold the CA key.
     async fn three() -> ([tempfile::TempDir; 3], [Membership; 3]) {
         let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
         let [one, two, three] = [0, 1, 2].map(|at: usize| Config {
@@ -223,7 +224,7 @@ mod tests {
         }
         let [b, c]: [Membership; 2] = further.try_into().ok().unwrap();
         let all = [a, b, c];
-        until("all are anchors with the key", || {
+        until("all nodes are anchors and hold the CA key", || {
             let ready = |peer: &Membership| {
                 peer.anchors().anchors.len() == 3 && peer.0.mesh.peers().len() == 2 && keys(peer).len() == 1
             };
@@ -233,15 +234,15 @@ mod tests {
         (dirs, all)
     }
 
-    /// The roots whose keys lie there.
+    /// The roots whose keys the peer holds.
     fn keys(peer: &Membership) -> Vec<Bytes> {
         let held = peer.0.state.authorities().into_iter();
         held.map(|kept| kept.authority.certificate().clone()).collect()
     }
 
-    /// An anchor that prepared a rotation, and handed the key out, but was stolen before anybody trusted its root.
+    /// An anchor distributes a candidate key and is compromised before the root becomes trusted.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn the_key_that_a_removed_anchor_knows_is_never_trusted() {
+    async fn candidate_known_to_removed_anchor_is_never_trusted() {
         let (_dirs, [a, b, c]) = three().await;
         let (root, made_for) = make(&a.0.state).unwrap();
         hand_out(&a.0.state, &a.0.mesh, &root, made_for).await.unwrap();
@@ -250,12 +251,12 @@ mod tests {
             assert_eq!(
                 candidate(peer).as_ref(),
                 Some(&root),
-                "it is what a rotation would take"
+                "a rotation would use this candidate"
             );
         }
-        until("it can be removed", || b.0.state.seated().is_some()).await;
+        until("b has completed the ledger handover", || b.0.state.seated().is_some()).await;
         b.remove_node("one").await.unwrap();
-        until("the others know", || {
+        until("b and c apply the removal", || {
             [&b, &c].iter().all(|peer| peer.anchors().anchors.len() == 2)
         })
         .await;
@@ -263,7 +264,7 @@ mod tests {
         let late = reconfigure::decide(&c.0.state, &c.0.mesh, Act::AddRoot(root.clone())).await;
         assert!(matches!(late, Err(DecreeError::Busy)), "{late:?}");
         b.rotate_ca().await.unwrap();
-        until("both trust another one, and its key is gone", || {
+        until("both trust a different root and delete the candidate key", || {
             [&b, &c].iter().all(|peer| {
                 let roots = peer.0.state.roster().standing().roots().to_vec();
                 roots.len() == 2 && !roots.contains(&root) && !keys(peer).contains(&root)
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn all_anchors_may_begin_a_rotation_at_once() {
+    async fn concurrent_rotations_agree_on_one_root() {
         let (_dirs, all) = three().await;
         let made = all.each_ref().map(|peer| make(&peer.0.state).unwrap());
         for (peer, (root, made_for)) in all.iter().zip(&made) {
@@ -284,7 +285,7 @@ mod tests {
         let [a, b, c] = &all;
         let begun = tokio::join!(a.rotate_ca(), b.rotate_ca(), c.rotate_ca());
         assert!(begun.0.is_ok() || begun.1.is_ok() || begun.2.is_ok(), "{begun:?}");
-        until("one of them is trusted, and the others are gone", || {
+        until("one candidate is trusted and the other keys are deleted", || {
             all.iter().all(|peer| {
                 let roots = peer.0.state.roster().standing().roots().to_vec();
                 let mut held = keys(peer);
@@ -296,7 +297,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_root_from_the_future_is_not_waited_for() {
+    async fn root_not_yet_valid_is_not_a_candidate() {
         let (_dirs, [a, _b, _c]) = three().await;
         let standing = a.0.state.roster().standing().clone();
         let later = wallclock::since_epoch() + 3 * BACKDATE;
@@ -308,7 +309,7 @@ mod tests {
         };
         let early = files(&made, made.key().clone());
         assert!(authority::keep(&a.0.state, early).is_err());
-        // One that lies there since before the clock was set right.
+        // Simulate a key that was stored before the clock was corrected.
         let state = &a.0.state;
         state.home.keep_authority(&files(&made, made.key().clone())).unwrap();
         let pair = state.home.node().unwrap().unwrap().authorities;
@@ -319,16 +320,16 @@ mod tests {
             pair.into_iter().chain([odd]).collect(),
         );
         let loaded = loaded.unwrap();
-        assert_eq!(loaded.len(), 2, "a key beside another one's certificate is none");
+        assert_eq!(loaded.len(), 2, "the mismatched key is dropped");
         loaded.into_iter().for_each(|kept| state.add_authority(kept));
         assert_eq!(authority::candidate(state), None);
         a.rotate_ca().await.unwrap();
         assert!(!keys(&a).contains(made.certificate()));
     }
 
-    /// Who has the key of the root that goes, and made itself a certificate with it.
+    /// The attacker holds the old root's key and has issued itself a certificate.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_thief_is_disconnected_with_the_root_that_it_stole_and_members_are_not() {
+    async fn dropping_stolen_root_disconnects_only_the_attacker() {
         let (_dirs, all) = three().await;
         let [a, b, c] = &all;
         let (key, cluster) = (NodeKey::generate(), a.cluster().id);
@@ -351,25 +352,25 @@ mod tests {
         let (events, _heard) = tokio::sync::mpsc::channel(4096);
         let thief = Mesh::start(settings, handlers, events).unwrap();
         thief.members(BTreeMap::from([(a.id(), vec![a.0.mesh.local_addr().unwrap()])]));
-        until("it is connected", || a.0.mesh.has(key.id())).await;
+        until("the attacker is connected", || a.0.mesh.has(key.id())).await;
 
         b.rotate_ca().await.unwrap();
-        until("all members have certificates of the other root", || {
+        until("all members have certificates from the new root", || {
             all.iter().all(|peer| {
                 let ca = peer.ca();
                 ca.roots.len() == 2 && ca.pending.is_empty()
             })
         })
         .await;
-        assert!(a.0.mesh.has(key.id()), "both roots count");
+        assert!(a.0.mesh.has(key.id()), "both roots are trusted");
         let before = a.0.state.counters.value(Counter::LinksDown);
         b.finish_ca_rotation(false).await.unwrap();
-        until("it is cut off", || !a.0.mesh.has(key.id())).await;
+        until("the attacker is disconnected", || !a.0.mesh.has(key.id())).await;
         assert!(a.0.mesh.has(b.id()) && a.0.mesh.has(c.id()));
         assert_eq!(
             a.0.state.counters.value(Counter::LinksDown),
             before + 1,
-            "nobody else was"
+            "no other link went down"
         );
         thief.close().await;
     }

@@ -16,27 +16,27 @@ use crate::wallclock;
 pub struct UserCertificate {
     /// The certificate (DER).
     pub certificate: Bytes,
-    /// The roots of the cluster (DER), by which nodes are known.
+    /// The cluster's root certificates (DER), with which the user verifies nodes.
     pub roots: Vec<Bytes>,
-    /// Until when it is good, since 1970-01-01 UTC.
+    /// End of validity, since the Unix epoch.
     pub not_after: Duration,
 }
 
-/// Why there is no certificate for a user.
+/// Failure to issue a user certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum UserError {
-    /// The cluster's key is elsewhere: on these nodes.
+    /// This node lacks the CA key. Lists the anchors.
     #[error("this node does not hold the cluster's CA key")]
     NotAnchor(Vec<NodeId>),
-    /// The request or the life asked for.
+    /// The signing request or the requested lifetime is invalid.
     #[error("{0}")]
     Invalid(#[source] PkiError),
-    /// It could not be made.
+    /// Creating the certificate failed.
     #[error("{0}")]
     Failed(#[source] PkiError),
 }
 
-/// Makes the certificate of who made `request`.
+/// Issues a user certificate for the key in the signing request.
 pub(crate) fn issue(
     state: &State,
     user: (&Label, Option<&Role>),
@@ -60,7 +60,7 @@ pub(crate) fn issue(
     })
 }
 
-/// This node's side of TLS.
+/// The API server's TLS configuration and the trusted roots.
 pub(crate) fn api_tls(state: &State) -> Result<(ServerConfig, Roots), PkiError> {
     let roots = state.trust.roots();
     Ok((tls::server(&state.key, &state.identity().certificate, &roots)?, roots))

@@ -10,38 +10,38 @@ use crate::mesh::Mesh;
 use crate::service::shared::state::State;
 use crate::service::{Liveness, Membership};
 
-/// The anchors, and what they need to decide.
+/// The anchors and their quorum size.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AnchorList {
-    /// Version of the cluster record: it rises with each decree.
+    /// Version of the cluster configuration. Each change increments it.
     pub version: u64,
-    /// How many of them must agree.
+    /// Number of anchors that form a quorum.
     pub majority: usize,
-    /// Ascending by id.
+    /// Sorted by ID.
     pub anchors: Vec<Anchor>,
 }
 
 /// An anchor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Anchor {
-    /// Who.
+    /// The node ID.
     pub id: NodeId,
-    /// Its name, where it is known.
+    /// The node name, if known.
     pub name: Option<Label>,
-    /// The version that made it one.
+    /// The configuration version in which it became an anchor.
     pub since: u64,
-    /// How it looks from here.
+    /// Liveness as seen by this node.
     pub liveness: Liveness,
 }
 
 impl Membership {
-    /// The anchors, and what they need to decide.
+    /// The anchors and their quorum size.
     #[must_use]
     pub fn anchors(&self) -> AnchorList {
         list(&self.0.state)
     }
 
-    /// Whether a majority of the anchors can be asked, as far as is known from here: gossip has them, or a connection.
+    /// Whether a quorum of the anchors is live according to gossip, or connected to this node.
     #[must_use]
     pub fn is_majority_there(&self) -> bool {
         let (list, connected) = (self.anchors(), self.0.mesh.peers());
@@ -49,18 +49,18 @@ impl Membership {
         list.anchors.iter().filter(is_there).count() >= list.majority
     }
 
-    /// Makes a member an anchor as well, by its id or name. Only an anchor can.
+    /// Promotes a member, given by ID or name, to an anchor. Must be called on an anchor.
     pub async fn add_anchor(&self, who: &str) -> Result<NodeId, DecreeError> {
         add(&self.0.state, &self.0.mesh, who).await
     }
 
-    /// Makes an anchor an ordinary member, by its id or name. Only an anchor can.
+    /// Demotes an anchor, given by ID or name, to an ordinary member. Must be called on an anchor.
     pub async fn drop_anchor(&self, who: &str) -> Result<NodeId, DecreeError> {
         drop_it(&self.0.state, &self.0.mesh, who).await
     }
 }
 
-/// The list as this node has it.
+/// This node's view of the anchor list.
 pub(crate) fn list(state: &State) -> AnchorList {
     let roster = state.roster();
     let standing = roster.standing();
@@ -77,7 +77,7 @@ pub(crate) fn list(state: &State) -> AnchorList {
     }
 }
 
-/// The member with this id or name.
+/// Finds a member by ID or name.
 pub(crate) fn find(state: &State, who: &str) -> Result<NodeId, DecreeError> {
     let roster = state.roster();
     if let Ok(node) = who.parse::<NodeId>()
@@ -124,7 +124,7 @@ pub(crate) async fn drop_it(state: &Arc<State>, mesh: &Mesh, who: &str) -> Resul
     Ok(node)
 }
 
-/// Whoever may ask here is known by the sockets of the anchors' hosts, and by nothing else.
+/// Fails unless this node is an anchor. Access to an anchor host's API socket is the only authorization for the caller.
 pub(crate) fn only_on_anchors(state: &State) -> Result<(), DecreeError> {
     let roster = state.roster();
     if roster.standing().seat(state.own()).is_some() {

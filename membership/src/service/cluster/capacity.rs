@@ -1,19 +1,19 @@
 //! The limit on the number of nodes in a cluster.
 //!
-//! The list of all of them, with those that were restarted of late twice, must fit one gossip message, or gossip ends
-//! everywhere at once.
+//! The list of all nodes must fit in one gossip message, with recently restarted nodes counted twice. Otherwise gossip
+//! stops on all nodes at once.
 
-/// Most nodes of one cell.
+/// Maximum number of nodes in a cluster.
 pub(crate) const MAX: usize = 800;
-/// Say that the cell is getting full when it is so in parts of ten.
+/// Fill level, in tenths, at which the capacity alarm is raised.
 const FILLED: usize = 6;
 
-/// Whether one more finds room beside so many.
+/// Whether a cluster of this size can admit another node.
 pub(crate) fn has_room(nodes: usize) -> bool {
     nodes < MAX
 }
 
-/// What an operator is told while the cell is getting full.
+/// The alarm text, if the cluster is close to its limit.
 pub(crate) fn filling(nodes: usize) -> Option<String> {
     let what = if has_room(nodes) {
         "create another cluster in time for additional hosts"
@@ -38,20 +38,20 @@ mod tests {
     use crate::store::data_dir::Home;
 
     #[test]
-    fn the_last_place_is_given_and_none_beyond() {
+    fn has_room_only_below_the_limit() {
         assert!(has_room(0) && has_room(MAX - 1));
         assert!(!has_room(MAX) && !has_room(MAX + 1));
     }
 
     #[test]
-    fn it_is_said_from_sixty_percent_on() {
+    fn alarm_starts_at_sixty_percent() {
         assert_eq!((filling(0), filling(479)), (None, None));
         assert!(filling(480).is_some_and(|words| words.contains("480 of at most 800")));
         assert!(filling(799).is_some_and(|words| words.contains("in time")));
         assert!(filling(800).is_some_and(|words| words.contains("no node can join")));
     }
 
-    /// What is known of a node that is nowhere.
+    /// A record for a node that does not exist.
     fn absent(number: u32) -> (NodeId, NodeRecord) {
         let mut key = [0; 32];
         key[..4].copy_from_slice(&number.to_le_bytes());
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn an_anchor_of_a_full_cell_says_so_and_lets_nobody_in() {
+    async fn full_cluster_raises_alarm_and_refuses_joins() {
         let [dir, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         setup::init(&config(&dir), "one".parse().unwrap(), "lab".parse().unwrap(), None).unwrap();
         let mut bootstrap = Home::at(&config(&dir).data).node().unwrap().unwrap().bootstrap;

@@ -20,19 +20,19 @@ use crate::service::shared::roster::decree_fact;
 use crate::service::shared::state::State;
 
 const TICK: Duration = Duration::from_secs(1);
-/// Ticks between two tries to make one more anchor.
+/// Ticks between attempts to add an anchor.
 const GROW_TICKS: u32 = 3;
-/// Ticks without a seat after which it is said, each time.
+/// Ticks between alarms while the ledger handover keeps failing.
 const STANDING_TICKS: u32 = 30;
 
-/// What a warden remembers between its rounds.
+/// State that the maintenance task keeps between rounds.
 #[derive(Debug, Default)]
 struct Warden {
     kept: Option<Digest>,
-    /// Those who are out and whose claims were freed.
+    /// Removed nodes whose claims have been released.
     released: BTreeSet<NodeId>,
     until_growing: u32,
-    /// Rounds in which this anchor did not get its seat.
+    /// Consecutive rounds in which the ledger handover failed.
     standing: u32,
 }
 
@@ -60,7 +60,8 @@ impl Warden {
         let anchors = state.roster().cluster().anchors.nodes.clone();
         state.shut_out(mesh.is_shut_out_by(&anchors));
         let anchor = state.roster().standing().seat(state.own()).is_some();
-        // Who was removed may never hear the decree. If it was not, the key comes back from another anchor.
+        // A removed node may never receive the configuration change, so being rejected by the anchors is enough. If
+        // that was a false signal, the key is fetched again from another anchor.
         if !anchor || state.is_out() {
             trouble(state, "authority-not-dropped", authority::drop_all(state));
             return;
@@ -97,7 +98,7 @@ impl Warden {
         }
     }
 
-    /// What those had claimed who are out, others may have.
+    /// Releases the claims of removed nodes.
     async fn release(&mut self, state: &State) {
         let out = state.roster().banished();
         if out == self.released {
@@ -110,7 +111,8 @@ impl Warden {
         }
     }
 
-    /// The first three that joined become anchors. With two nodes there is one: two anchors would bear no loss at all.
+    /// Promotes the first three nodes that joined to anchors. A two-node cluster keeps one anchor, because two anchors
+    /// would not tolerate a failure either.
     async fn grow(&mut self, state: &Arc<State>, mesh: &Mesh) {
         if !state.roster().standing().grows() || handover::witnesses_for(state).is_none() || !is_first(state, mesh) {
             return;
@@ -131,7 +133,7 @@ impl Warden {
                 ready.push(node);
             }
         }
-        // One at a time; the others with the next ones, once this one is in.
+        // Add one anchor per round, and only if enough nodes are ready to reach the target.
         let Some(key) = ready
             .first()
             .filter(|_| ready.len() == wanted)
@@ -155,7 +157,7 @@ fn trouble(state: &State, name: &str, done: Result<(), String>) {
     }
 }
 
-/// Whether this anchor is the one to act where one is enough.
+/// Whether this node is the first reachable anchor in the list, which handles work that needs only one anchor.
 fn is_first(state: &State, mesh: &Mesh) -> bool {
     let seats: Vec<NodeId> = state.roster().standing().seats().iter().map(|seat| seat.node).collect();
     let there = seats.into_iter().find(|node| *node == state.own() || mesh.has(*node));
@@ -169,7 +171,7 @@ pub(crate) fn key_of(state: &State, node: NodeId) -> Option<[u8; 32]> {
     Some(leaf.key)
 }
 
-/// Says the decrees of the window as facts, and takes back those before it.
+/// Publishes the retained configuration changes as facts, and withdraws older ones.
 async fn say(state: &Arc<State>) -> Result<(), String> {
     let steps = state.roster().decrees().steps().to_vec();
     let mut writes: Vec<FactWrite> = {

@@ -13,10 +13,10 @@ use crate::service::shared::state::State;
 use crate::service::{Config, FactWrite, StartError};
 use crate::store::data_dir::Bootstrap;
 
-/// Format of the bodies of node records.
+/// Encoding version of node record bodies.
 const BODY_VERSION: u16 = 1;
 
-/// Where others reach this node.
+/// The addresses at which peers can reach this node.
 pub(crate) fn advertised(config: &Config, mesh: &Mesh, bootstrap: &Bootstrap) -> Result<Vec<SocketAddr>, StartError> {
     if !config.advertise.is_empty() {
         return Ok(config.advertise.clone());
@@ -37,7 +37,7 @@ pub(crate) fn advertised(config: &Config, mesh: &Mesh, bootstrap: &Bootstrap) ->
     })
 }
 
-/// The address from which this host would reach these nodes, or else the world. Nothing is sent: connecting a UDP
+/// The source address of the route to a known node, or else of the default route. No packet is sent: connecting a UDP
 /// socket only looks up a route.
 fn source_address(bound: SocketAddr, known: impl Iterator<Item = SocketAddr>) -> Option<IpAddr> {
     // Documentation addresses (RFC 5737, RFC 3849) follow the default route.
@@ -63,7 +63,7 @@ fn source_address(bound: SocketAddr, known: impl Iterator<Item = SocketAddr>) ->
     })
 }
 
-/// Writes this node's record, where the replica says something else.
+/// Publishes this node's record, unless the replica already holds an identical one.
 pub(crate) async fn say(state: &Arc<State>, own: NodeRecord) -> Result<(), String> {
     let (key, body) = (Key::new(NODE_KIND, NODE_NAME), body(&own)?);
     let said = {
@@ -81,7 +81,7 @@ pub(crate) async fn say(state: &Arc<State>, own: NodeRecord) -> Result<(), Strin
         .map_err(|error| error.to_string())
 }
 
-/// Says it again with the certificate of the moment, where the replica says something else.
+/// Republishes this node's record with the current certificate, if that changed.
 pub(crate) async fn repeat(state: &Arc<State>) -> Result<(), String> {
     match state.record() {
         Some(own) => {

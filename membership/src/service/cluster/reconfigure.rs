@@ -1,6 +1,7 @@
 //! Proposes, accepts and stores cluster configuration changes.
 //!
-//! What is decided is told to the other anchors at once, and to everybody as facts by the warden.
+//! A committed change is sent to the other anchors immediately. The maintenance task publishes it to all nodes as a
+//! fact.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,43 +30,42 @@ use crate::store::data_dir::NodeFiles;
 use crate::store::{Store, StoreError};
 use crate::wallclock;
 
-/// The store's table of the chain and of this anchor's ledger, and the keys in it.
+/// Store table and keys for the configuration chain and this anchor's Paxos state.
 const TABLE: &str = "decrees";
 const CHAIN: &[u8] = b"chain";
 const LEDGER: &[u8] = b"ledger";
-/// How long proposing may take, whoever else proposes.
+/// Overall timeout for a proposal, including retries after competing proposals.
 const DECIDE_DEADLINE: Duration = Duration::from_secs(20);
-/// Longest pause after another proposer's higher ballot.
+/// Delay between retries, and the maximum random backoff after a competing higher ballot.
 const PAUSE_MAX: Duration = Duration::from_millis(400);
-/// How often who does not answer is asked again, after such a pause each: a connection that broke is made again within a
-/// second or two.
+/// Number of retries for anchors that do not answer. Reconnecting takes a second or two.
 const PATIENCE: u32 = 10;
 
-/// Why the cluster record was not changed.
+/// A failed cluster configuration change.
 #[derive(Debug, thiserror::Error)]
 pub enum DecreeError {
-    /// Only these decide.
+    /// This node is not an anchor. Lists the anchors.
     #[error("only an anchor can do that")]
     NotAnchor(Vec<NodeId>),
-    /// It cannot be done to the record as it stands.
+    /// The change is not valid for the current configuration.
     #[error("{0}")]
     Illegal(#[from] Illegal),
-    /// Nobody knows the node.
+    /// No member has this name or ID.
     #[error("no member is called {0}, and none has that id")]
     Unknown(String),
-    /// It was a member.
+    /// The node has already been removed.
     #[error("{0} was removed from the cluster already")]
     Gone(String),
     /// More than one member has the name.
     #[error("more than one member is called {0}: give the id")]
     Ambiguous(String),
-    /// The node must be there to become an anchor.
+    /// The node must be connected to become an anchor.
     #[error(
         "node {0} is not connected, or its software does not support membership changes: start it, or upgrade it, and \
      try again"
     )]
     NotReady(NodeId),
-    /// Some member is not there, or would not understand what the others say then.
+    /// A member is offline or does not support the next wire version.
     #[error(
         "not all members support wire version {version}: {who}; upgrade them, and start or remove those that are \
          offline"
@@ -73,15 +73,15 @@ pub enum DecreeError {
     Unspoken {
         /// The next version.
         version: u16,
-        /// Who, and what is the matter.
+        /// The blocking members, each with its reason.
         who: String,
     },
-    /// There is nothing newer.
+    /// This node supports no newer wire version.
     #[error(
         "the cluster uses wire version {0}, and this node supports nothing newer: upgrade its software first, or raise `max` under [wire]"
     )]
     Newest(u16),
-    /// Those that would be left could not decide anything.
+    /// The remaining anchors would have no quorum. Lists the unreachable ones.
     #[error("removing this anchor would lose quorum: first restore or remove the unreachable anchors")]
     Stranded(Vec<NodeId>),
     /// Too few anchors answered.
@@ -89,18 +89,18 @@ pub enum DecreeError {
         "{agreed} of {} anchors agreed, {} are needed; check that they run and can be reached", anchors.nodes.len(), anchors.majority()
     )]
     NoMajority {
-        /// How many did.
+        /// Number of anchors that agreed.
         agreed: usize,
-        /// Who was asked.
+        /// The anchors that were asked.
         anchors: Anchors,
     },
-    /// So many refused that no majority was left.
+    /// Too many anchors refused for a quorum to be possible.
     #[error("the anchors refused: {0}")]
     Refused(String),
-    /// Others changed the record all the time.
+    /// Concurrent changes prevented this one.
     #[error("the cluster record was changed concurrently; try again")]
     Busy,
-    /// The disk refused.
+    /// Writing to the store failed.
     #[error("the store could not be written: {0}")]
     Store(String),
 }
@@ -111,7 +111,8 @@ impl From<DiskError> for DecreeError {
     }
 }
 
-/// The chain as it was kept, or as the set-up knew it, or the founding of a cluster from before there were decrees.
+/// Loads the configuration chain from the store, or else from the bootstrap file. For a cluster that predates
+/// configuration changes, derives the initial configuration.
 pub(crate) async fn load(disk: &Disk, files: &NodeFiles, replica: &Replica) -> Result<Chain, String> {
     let kept = disk
         .run(|store| read(store, CHAIN))
@@ -150,13 +151,13 @@ fn write(store: &Store, key: &[u8], value: &impl serde::Serialize) -> Result<(),
     store.put(TABLE, key, &bytes)
 }
 
-/// Has the chain on disk when it returns.
+/// Syncs the configuration chain to disk.
 pub(crate) async fn keep(state: &State) -> Result<(), DiskError> {
     let kept = state.roster().decrees().keep();
     state.disk.run(move |store| write(store, CHAIN, &kept)).await
 }
 
-/// Says what an operator should know of what came in.
+/// Raises an alarm if the received changes revealed a fork of the configuration chain.
 pub(crate) fn note(state: &State, taken: Taken) {
     if let Some(version) = taken.forked {
         let message = format!(
@@ -167,18 +168,18 @@ pub(crate) fn note(state: &State, taken: Taken) {
     }
 }
 
-/// Takes up what was decided, whoever says so.
+/// Verifies and applies committed configuration changes from any source.
 pub(crate) async fn learn(state: &State, decrees: &[Sealed]) {
     let taken = state.roster().learn(decrees);
     note(state, taken);
     if taken.changed {
-        // The engine looks at the members at its next turn; it is gone only at the end.
+        // Ask the engine to refresh the member list. Sending fails only during shutdown.
         let _ended = state.commands.send(Command::Look).await;
         state.members_changed();
     }
 }
 
-/// Answers a proposer. What was promised or accepted is on disk when this returns.
+/// Answers a Paxos proposer. A promise or accept is synced to disk before this returns.
 pub(crate) async fn answer(state: &Arc<State>, from: NodeId, request: Asked) -> Result<Answer, String> {
     if let Asked::Learn(decrees) = &request {
         learn(state, decrees).await;
@@ -203,7 +204,7 @@ pub(crate) async fn answer(state: &Arc<State>, from: NodeId, request: Asked) -> 
     state.disk.run(answered).await.map_err(|error| error.to_string())
 }
 
-/// Whether a request would have this anchor seal another list of anchors.
+/// Whether the request asks this anchor to accept a change to the anchor list.
 fn changes_list(state: &State, request: &Asked) -> bool {
     let Asked::Accept { decree, .. } = request else {
         return false;
@@ -215,7 +216,8 @@ fn changes_list(state: &State, request: &Asked) -> bool {
     }
 }
 
-/// Has the anchors decide this, as one of them. What it is based on may change meanwhile: then it is looked at again.
+/// Commits a configuration change with this anchor as the proposer. Revalidates it if the configuration changes
+/// meanwhile.
 pub(crate) async fn decide(state: &Arc<State>, mesh: &Mesh, act: Act) -> Result<(), DecreeError> {
     let _one_at_a_time = state.deciding.lock().await;
     let tried = tokio::time::timeout(DECIDE_DEADLINE, tries(state, mesh, act));
@@ -227,7 +229,7 @@ async fn tries(state: &Arc<State>, mesh: &Mesh, mut act: Act) -> Result<(), Decr
     let mut patience = PATIENCE;
     let began = state.roster().standing().version();
     loop {
-        // Another proposer may have brought it through, and this node heard so from a third.
+        // Another proposer may already have committed this change.
         if state
             .roster()
             .decrees()
@@ -241,13 +243,14 @@ async fn tries(state: &Arc<State>, mesh: &Mesh, mut act: Act) -> Result<(), Decr
         if standing.seat(own).is_none() {
             return Err(DecreeError::NotAnchor(standing.cluster().anchors.nodes));
         }
-        // By now the key may be known to somebody who is no anchor any more.
+        // If the anchors changed, a former anchor may know the candidate's key.
         if let Act::AddRoot(root) = &act
             && !authority::is_made_for(state, root, &standing)
         {
             return Err(DecreeError::Busy);
         }
-        // Meanwhile the node may have written more, unless nothing of it is to count.
+        // Recompute the cutoff, since the node may have written more. A cutoff of zero invalidates all writes and
+        // stays.
         if let Act::Remove(removal) = &mut act
             && removal.cut > 0
         {
@@ -282,7 +285,7 @@ async fn tries(state: &Arc<State>, mesh: &Mesh, mut act: Act) -> Result<(), Decr
                 }
             }
             Outcome::Learned(steps) => {
-                // What was looked for may be among them, if they check. If not, who told them is not asked again at once.
+                // These changes may include the proposed one. If none of them verifies, wait before retrying.
                 learn(state, &steps).await;
                 if state.roster().standing().version() == standing.version() {
                     tokio::time::sleep(PAUSE_MAX).await;
@@ -307,8 +310,8 @@ async fn tries(state: &Arc<State>, mesh: &Mesh, mut act: Act) -> Result<(), Decr
     }
 }
 
-/// Those that are lost, if a shorter list could decide nothing more though the one before can. Where that cannot either, asking
-/// its anchors says so.
+/// Returns an error if removing an anchor would lose a quorum that is currently reachable. If there is none now either,
+/// the proposal itself reports that.
 fn stranded(before: &Standing, after: &Standing, is_there: impl Fn(NodeId) -> bool) -> Option<DecreeError> {
     let lost = |of: &Standing| -> Vec<NodeId> {
         let nodes = of.seats().iter().map(|seat| seat.node);
@@ -319,7 +322,7 @@ fn stranded(before: &Standing, after: &Standing, is_there: impl Fn(NodeId) -> bo
     (is_shorter && decides(before) && !decides(after)).then(|| DecreeError::Stranded(lost(after)))
 }
 
-/// Above all that was heard, and one that this node did not use before it was started.
+/// A ballot above all those seen. It is at least the clock time, so that a restarted node does not reuse a ballot.
 fn ballot(heard: Option<Ballot>, own: NodeId) -> Ballot {
     let above = Ballot::above(heard, own);
     let clock = u64::try_from(wallclock::since_epoch().as_millis()).unwrap_or(0);
@@ -334,7 +337,7 @@ enum Outcome {
     Learned(Vec<Sealed>),
     Outbid(Ballot),
     Refused(String),
-    /// So many agreed, and the others did not answer.
+    /// Only this many anchors agreed; the others did not answer.
     Silent(usize),
 }
 
@@ -405,7 +408,7 @@ async fn ask(state: &Arc<State>, mesh: &Mesh, node: NodeId, request: &Asked) -> 
     rpc::ask(mesh, node, &Request::Decree(request.clone())).await
 }
 
-/// Tells the anchors what was decided, those that it made included. Who does not hear it here hears it as a fact.
+/// Sends a committed change to the anchors, including a newly added one. Any that miss it receive it as a fact.
 fn spread(state: &Arc<State>, mesh: &Mesh, before: &Standing, sealed: &Sealed) {
     let mut nodes: Vec<NodeId> = before.seats().iter().map(|seat| seat.node).collect();
     if let Act::AddAnchor(key) = &sealed.decree.act {
@@ -419,13 +422,13 @@ fn spread(state: &Arc<State>, mesh: &Mesh, before: &Standing, sealed: &Sealed) {
     }
 }
 
-/// Whether a node runs, is connected and knows decrees.
+/// Sends the configuration changes to a node. Returns whether it is connected and accepted the request.
 pub(crate) async fn knows_decrees(state: &Arc<State>, mesh: &Mesh, node: NodeId) -> bool {
     let steps = state.roster().decrees().since(0);
     mesh.has(node) && ask(state, mesh, node, &Asked::Learn(steps)).await.is_ok()
 }
 
-/// As [`knows_decrees`], of a node that is expected to.
+/// Like [`knows_decrees`], with retries.
 pub(crate) async fn comes_to_know_decrees(state: &Arc<State>, mesh: &Mesh, node: NodeId) -> bool {
     for _ in 0..PATIENCE {
         if knows_decrees(state, mesh, node).await {

@@ -24,64 +24,64 @@ use crate::service::shared::state::State;
 use crate::store::{StoreError, VOID_MAX};
 use crate::wallclock;
 
-/// How long an anchor may take to remove a node that asks for it.
+/// Timeout for an anchor to handle a leave request.
 pub(crate) const LEAVE_DEADLINE: Duration = Duration::from_secs(25);
 
-/// How long to wait for the word that this node is out, and how often to look.
+/// Timeout and poll interval while this node waits to learn that it was removed.
 const HEARD_DEADLINE: Duration = Duration::from_secs(5);
 const HEARD_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long a node may take that is asked to take no more changes, and then what it took, to come here.
+/// Timeout for a node to suspend its writes, and again for its earlier writes to replicate to this node.
 const REST_DEADLINE: Duration = Duration::from_secs(4);
-/// How long an anchor may take to say what it has seen.
+/// Timeout for an anchor to report the highest write counter that it has seen.
 const SEEN_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Most void versions that wait for the disk: as many as it keeps.
+/// Maximum number of invalidated versions queued for the disk, equal to the number that the store keeps.
 const VOIDS_WAITING: usize = VOID_MAX;
 
-/// A write that counts nowhere: the node that took it was removed, and had not told it to the anchors by then.
+/// A write that was invalidated because its writer was removed before the write reached the anchors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Void {
-    /// What that node was called, where its removal is still known by name.
+    /// The writer's name, if it is still known.
     pub writer: Option<Label>,
-    /// What was written, with its author, its time and its digest.
+    /// The written version, with its author, timestamp and digest.
     pub record: Signed<Intent>,
 }
 
 impl Membership {
-    /// Removes a member for good, by its id or name: it is cut off, what it said of itself is forgotten, and what it wrote
-    /// that no majority of the anchors had seen is void. Only an anchor can.
+    /// Permanently removes a member, given by ID or name. The node is disconnected and its facts are dropped. Writes
+    /// beyond the latest one seen in a quorum of the anchors are invalidated. Must be called on an anchor.
     pub async fn remove_node(&self, who: &str) -> Result<NodeId, DecreeError> {
         remove(&self.0.state, &self.0.mesh, who, Written::Counts).await
     }
 
-    /// The same for a node in others' hands: all that it ever wrote is void, and what that replaced counts again, as far as
-    /// it is remembered.
+    /// Removes a compromised node and invalidates all its writes. The versions that they replaced are restored if they
+    /// are still in the history.
     pub async fn disown_node(&self, who: &str) -> Result<NodeId, DecreeError> {
         remove(&self.0.state, &self.0.mesh, who, Written::Void).await
     }
 
-    /// Has this node removed from the cluster.
+    /// Removes this node from the cluster.
     pub async fn leave(&self) -> Result<(), DecreeError> {
         leave(&self.0.state, &self.0.mesh).await
     }
 
-    /// Writes of removed nodes that count nowhere, as far as they came here, by scope and key; at most 1,000.
+    /// The invalidated writes of removed nodes that this node received, sorted by scope and key; at most 1,000.
     pub async fn void_records(&self) -> Result<Vec<Void>, String> {
         void(&self.0.state).await
     }
 }
 
-/// What becomes of the objects that a node wrote which is removed.
+/// What happens to the objects written by a removed node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Written {
-    /// What a majority of the anchors had seen counts.
+    /// Writes up to the cutoff stay valid.
     Counts,
-    /// Nothing counts.
+    /// All writes are invalidated.
     Void,
 }
 
-/// Removes a member, by its id or name.
+/// Removes a member, given by ID or name.
 async fn remove(state: &Arc<State>, mesh: &Mesh, who: &str, written: Written) -> Result<NodeId, DecreeError> {
     only_on_anchors(state)?;
     let node = find(state, who)?;
@@ -89,7 +89,7 @@ async fn remove(state: &Arc<State>, mesh: &Mesh, who: &str, written: Written) ->
     Ok(node)
 }
 
-/// Removes a member, as an anchor.
+/// Proposes a member's removal. This node must be an anchor.
 async fn remove_node(state: &Arc<State>, mesh: &Mesh, node: NodeId, written: Written) -> Result<(), DecreeError> {
     let known = state.roster().record(node).map(|record| record.name.clone());
     let (Some(key), Some(name)) = (maintenance::key_of(state, node), known) else {
@@ -97,9 +97,9 @@ async fn remove_node(state: &Arc<State>, mesh: &Mesh, node: NodeId, written: Wri
     };
     rest(state, mesh, node, true).await;
     let cut = match written {
-        // It is found out when this is proposed.
+        // A placeholder: the real cutoff is computed for each ballot.
         Written::Counts => 1,
-        // No write has a lower number than 1.
+        // Write counters start at 1.
         Written::Void => 0,
     };
     let removal = Removal { node, key, name, cut };
@@ -110,8 +110,8 @@ async fn remove_node(state: &Arc<State>, mesh: &Mesh, node: NodeId, written: Wri
     removed
 }
 
-/// Asks a node to take no more changes, and waits a moment for those that it took, for they shall count; or asks it to take
-/// changes again. Who does not answer is removed all the same.
+/// Suspends or resumes object writes on a node. After suspending, waits briefly for its accepted writes to arrive, so
+/// that they stay valid. A node that does not answer is removed anyway.
 async fn rest(state: &State, mesh: &Mesh, node: NodeId, rests: bool) {
     let asked = match node == state.own() {
         true => writing::rest(state, rests.then_some(node))
@@ -135,7 +135,7 @@ async fn rest(state: &State, mesh: &Mesh, node: NodeId, rests: bool) {
     }
 }
 
-/// Up to where the node's writes count: the furthest that any of a majority of the anchors has seen.
+/// The removal cutoff: the node's highest write counter that any anchor in a quorum has seen.
 pub(crate) async fn cut(state: &Arc<State>, mesh: &Mesh, node: NodeId) -> Result<u64, DecreeError> {
     let anchors = state.roster().cluster().anchors.clone();
     let asked = anchors.nodes.iter().map(|anchor| async move {
@@ -152,7 +152,7 @@ pub(crate) async fn cut(state: &Arc<State>, mesh: &Mesh, node: NodeId) -> Result
     Ok(counters.into_iter().max().unwrap_or_default())
 }
 
-/// The highest counter of a node that this one has seen.
+/// The highest write counter of `node` that this node has seen.
 pub(crate) fn seen(state: &State, node: NodeId) -> u64 {
     let core = state.core();
     let highest = core.replica().highest_counter(node);
@@ -160,11 +160,11 @@ pub(crate) fn seen(state: &State, node: NodeId) -> u64 {
     if highest <= now.saturating_add(BELIEVED_AHEAD) {
         return highest;
     }
-    // Anybody can say that it saw more of that node than there is.
+    // An implausible counter may come from a forged context, so use only the versions that the node signed.
     core.replica().highest_held(node)
 }
 
-/// Removes a node that asks for it; the same one may ask several anchors.
+/// Handles a leave request. Idempotent, because the node may ask several anchors.
 pub(crate) async fn let_go(state: &Arc<State>, mesh: &Mesh, node: NodeId) -> Result<(), String> {
     if state.roster().standing().removed().contains_key(&node) {
         return Ok(());
@@ -173,7 +173,7 @@ pub(crate) async fn let_go(state: &Arc<State>, mesh: &Mesh, node: NodeId) -> Res
     removed.map_err(|error| error.to_string())
 }
 
-/// Has this node removed: by itself if it is an anchor, else by one of them.
+/// Removes this node. An anchor proposes its own removal; any other node asks an anchor.
 pub(crate) async fn leave(state: &Arc<State>, mesh: &Mesh) -> Result<(), DecreeError> {
     if only_on_anchors(state).is_ok() {
         return remove_node(state, mesh, state.own(), Written::Counts).await;
@@ -196,13 +196,13 @@ pub(crate) async fn leave(state: &Arc<State>, mesh: &Mesh) -> Result<(), DecreeE
     }
     match refused {
         Some(why) => Err(DecreeError::Refused(why)),
-        // Who removed it may have cut it off before the answer was here.
+        // The anchor may have closed the connection before its reply arrived.
         None if is_out(state).await => Ok(()),
         None => Err(DecreeError::NoMajority { agreed: 0, anchors }),
     }
 }
 
-/// Waits a moment whether this node hears that it is out: from a decree, or from peers that refuse it.
+/// Waits briefly for evidence that this node was removed: the configuration change, or a rejection by a peer.
 async fn is_out(state: &State) -> bool {
     let refused = || state.counters.value(Counter::RefusedAsRemoved) > 0;
     let heard = tokio::time::timeout(HEARD_DEADLINE, async {
@@ -213,7 +213,7 @@ async fn is_out(state: &State) -> bool {
     heard.await.is_ok()
 }
 
-/// Does what follows from removals that this node did not know of, on disk before anything else is. Tells which scopes changed.
+/// Applies new removals to the replica and persists them before any later change. Returns the changed scopes.
 pub(crate) async fn apply(state: &State, now: Duration) -> BTreeSet<Scope> {
     let known: Vec<Removal> = {
         let roster = state.roster();
@@ -221,7 +221,7 @@ pub(crate) async fn apply(state: &State, now: Duration) -> BTreeSet<Scope> {
     };
     let mut changed = BTreeSet::new();
     for removal in known {
-        // A node that is out keeps what it has: nobody hears it, and its workloads go on until its host is told.
+        // A removed node keeps its state. Peers ignore it, and its workloads run until the host is reset.
         if removal.node == state.own() || state.core().replica().is_out(removal.node) {
             continue;
         }
@@ -231,14 +231,14 @@ pub(crate) async fn apply(state: &State, now: Duration) -> BTreeSet<Scope> {
     changed
 }
 
-/// After a crash, or if the disk fails, the next start does the same again.
+/// Applies one removal. After a crash or disk failure, the next start repeats it.
 async fn carry_out(state: &State, removal: &Removal, now: Duration) -> Vec<Scope> {
     let void = state.core().replica().void_after(removal);
     let past = match void.is_empty() {
         true => Ok(Vec::new()),
         false => state.disk.run(move |store| store.replaced(&void)).await,
     };
-    // It is out, whatever the disk says.
+    // Apply the removal even if the history could not be read.
     let past_known = past.as_deref().unwrap_or_default();
     let Removed { changes, void, scopes } = state.core().remove(removal, past_known, now);
     tracing::info!(node = %removal.node, name = %removal.name, void = void.len(), "a node was removed from the cluster");
@@ -253,16 +253,17 @@ async fn carry_out(state: &State, removal: &Removal, now: Duration) -> Vec<Scope
     scopes
 }
 
-/// Void versions that wait for the disk. Whoever hands on many must not fill the memory, or keep the disk from others.
+/// Invalidated versions queued for the disk. Bounded and batched, so that a flood cannot exhaust memory or disk time.
 #[derive(Debug, Default)]
 pub(crate) struct Voids {
     waiting: Vec<Signed<Intent>>,
-    /// Somebody writes them already.
+    /// Whether a task is draining the queue.
     writes: bool,
 }
 
 impl Voids {
-    /// Takes one more, unless it is there or they are many. Says whether somebody has to begin writing.
+    /// Queues a version, unless it is a duplicate or the queue is full. Returns whether the caller must start a writer
+    /// task.
     fn add(&mut self, version: Signed<Intent>) -> bool {
         let known = self.waiting.iter().any(|waits| waits.digest() == version.digest());
         if !known && self.waiting.len() < VOIDS_WAITING {
@@ -271,7 +272,7 @@ impl Voids {
         !std::mem::replace(&mut self.writes, true)
     }
 
-    /// All that wait. If none do, whoever writes is done.
+    /// Takes all queued versions. After `None`, the writer task must exit.
     fn next(&mut self) -> Option<Vec<Signed<Intent>>> {
         let next = std::mem::take(&mut self.waiting);
         self.writes = !next.is_empty();
@@ -279,7 +280,7 @@ impl Voids {
     }
 }
 
-/// Keeps a version that came and is void.
+/// Stores a received invalidated version in the background.
 pub(crate) fn keep_void(state: &Arc<State>, version: Signed<Intent>) {
     if !state.voids().add(version) {
         return;
@@ -297,7 +298,7 @@ pub(crate) fn keep_void(state: &Arc<State>, version: Signed<Intent>) {
     });
 }
 
-/// The writes that count nowhere, by scope and key.
+/// The invalidated writes, sorted by scope and key.
 pub(crate) async fn void(state: &State) -> Result<Vec<Void>, String> {
     let read = state.disk.run(|store| -> Result<_, StoreError> { store.void() }).await;
     let versions = read.map_err(|error| error.to_string())?;
@@ -323,7 +324,7 @@ mod tests {
     use crate::sim::fixture::{Host, domain, write};
 
     #[test]
-    fn void_versions_wait_once_each_and_are_not_too_many() {
+    fn invalidated_queue_is_deduplicated_and_bounded() {
         let (host, mut replica, mut voids) = (Host::new(1), Replica::default(), Voids::default());
         let mut version = |n: usize| {
             let scope = domain("red");
@@ -334,12 +335,12 @@ mod tests {
             batch.versions()[0].clone()
         };
         let first = version(0);
-        assert!(voids.add(first.clone()), "the first one has somebody write");
+        assert!(voids.add(first.clone()), "the first version starts a writer task");
         assert!((0..1_000).all(|_| !voids.add(first.clone())));
         assert_eq!(voids.next().map(|next| next.len()), Some(1));
         assert!((1..VOIDS_WAITING + 9).all(|n| !voids.add(version(n))));
         assert_eq!(voids.next().map(|next| next.len()), Some(VOIDS_WAITING));
         assert_eq!(voids.next(), None);
-        assert!(voids.add(first), "nobody writes any more");
+        assert!(voids.add(first), "the previous writer task has exited");
     }
 }

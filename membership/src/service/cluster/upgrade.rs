@@ -1,6 +1,6 @@
-//! Raises the cluster version once all members speak the next one.
+//! Raises the cluster version once all members support the next one.
 //!
-//! Until then every node may go back to the release before.
+//! Until then, any node can be downgraded to the previous release.
 
 use std::sync::Arc;
 
@@ -17,42 +17,42 @@ use crate::service::shared::state::State;
 use crate::service::{Liveness, Membership};
 use crate::wire::Versions;
 
-/// Who speaks which wire versions.
+/// The wire versions of the cluster and its members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Upgrade {
-    /// What the cluster agreed on.
+    /// The current cluster version.
     pub agreed: u16,
-    /// The next version, if this node speaks it.
+    /// The next version, if this node supports it.
     pub next: Option<u16>,
-    /// By id, this node included.
+    /// All members including this node, sorted by ID.
     pub nodes: Vec<UpgradeNode>,
 }
 
-/// What a member speaks.
+/// The wire versions that a member supports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpgradeNode {
-    /// Who.
+    /// The node ID.
     pub id: NodeId,
-    /// For people.
+    /// The node name.
     pub name: Label,
-    /// Its software, for people.
+    /// The software version, for display.
     pub software: String,
-    /// Oldest and newest wire version, as it says itself.
+    /// The oldest and newest wire version that it advertises.
     pub wire: (u16, u16),
-    /// How it looks from here.
+    /// Liveness as seen by this node.
     pub liveness: Liveness,
-    /// What keeps the cluster from agreeing on the next version.
+    /// Why this member blocks the next version, if it does.
     pub obstacle: Option<String>,
 }
 
 impl Membership {
-    /// Who speaks which wire versions, and who keeps the cluster from the next one.
+    /// Reports each member's wire versions and whether it blocks the next cluster version.
     #[must_use]
     pub fn upgrade(&self) -> Upgrade {
         look(&self.0.state)
     }
 
-    /// Has the cluster agree on the next wire version, which every member must speak and be there for. Only an anchor can.
+    /// Raises the cluster version by one. Every member must be online and support the new version. Anchors only.
     pub async fn finish_upgrade(&self) -> Result<u16, DecreeError> {
         finish(&self.0.state, &self.0.mesh).await
     }
@@ -91,7 +91,7 @@ async fn finish(state: &Arc<State>, mesh: &Mesh) -> Result<u16, DecreeError> {
     Ok(version)
 }
 
-/// What of a member stands against a version.
+/// Why a member blocks this version, if it does.
 fn obstacle(record: &NodeRecord, liveness: Liveness, version: u16) -> Option<String> {
     unspoken(record, version).or_else(|| match liveness {
         Liveness::Live => None,
@@ -107,8 +107,8 @@ fn unspoken(record: &NodeRecord, version: u16) -> Option<String> {
     }
 }
 
-/// What an anchor knows against a version, as the node that asks may not know who joined: it, or a member that it knows,
-/// would not understand the others then.
+/// Checks that this anchor and all members known to it support a version. The asking anchor may not know of every node
+/// that joined.
 pub(crate) fn objection(state: &State, version: u16) -> Option<String> {
     if !state.wire.speaks(version) {
         return Some(format!("anchor {} supports wire version {}", state.own(), state.wire));
@@ -121,9 +121,8 @@ pub(crate) fn objection(state: &State, version: u16) -> Option<String> {
     })
 }
 
-/// Has the anchors agree on a version against which none of the others knows anything either. They are asked before anything is
-/// proposed: what one of them accepted must be taken up by whoever proposes next, so nobody may object to it then, or the
-/// cluster record would never change again.
+/// Raises the cluster version unless another anchor objects. Objections are collected before proposing: later Paxos
+/// proposers must adopt an accepted value, so rejecting it at that stage would block all further configuration changes.
 async fn raise(state: &Arc<State>, mesh: &Mesh, version: u16) -> Result<(), DecreeError> {
     let anchors: Vec<NodeId> = state.roster().standing().seats().iter().map(|seat| seat.node).collect();
     let others = anchors.into_iter().filter(|anchor| *anchor != state.own());
@@ -169,12 +168,12 @@ mod tests {
             }
         };
         let met = tokio::time::timeout(Duration::from_secs(30), waits).await;
-        assert!(met.is_ok(), "not in time: {what}");
+        assert!(met.is_ok(), "timed out: {what}");
     }
 
-    /// The one that proposes does not know what the other one knows.
+    /// Only the second anchor knows that the version is unsupported.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn an_anchor_that_objects_to_a_version_does_not_keep_the_record_from_changing() {
+    async fn rejected_upgrade_does_not_block_later_changes() {
         let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
         let config = |at: usize, newest: u16| Config {
             data: dirs[at].path().join("data"),
@@ -188,7 +187,7 @@ mod tests {
         let a = started(&config(0, 2)).await;
         let b = joined(&config(1, 1), "two", &a).await;
         let met = || a.0.mesh.has(b.id()) && a.members().len() == 2 && b.members().len() == 2;
-        until("they know each other", met).await;
+        until("both nodes are connected members", met).await;
         a.add_anchor("two").await.unwrap();
 
         let refused = raise(&a.0.state, &a.0.mesh, 2).await;
@@ -197,9 +196,9 @@ mod tests {
             matches!(&refused, Err(DecreeError::Refused(why)) if *why == said),
             "{refused:?}"
         );
-        // A third one becomes an anchor by itself: the list grows by a decree of the two.
+        // The third node is promoted automatically, which takes a configuration change by both anchors.
         let c = joined(&config(2, 2), "three", &a).await;
-        until("it is an anchor", || a.anchors().anchors.len() == 3).await;
+        until("the third node is an anchor", || a.anchors().anchors.len() == 3).await;
         let removed = a.remove_node("three").await;
         assert!(matches!(removed, Ok(node) if node == c.id()), "{removed:?}");
         assert_eq!((a.upgrade().agreed, b.upgrade().agreed), (1, 1));

@@ -1,9 +1,9 @@
 //! Claims an exclusive key from the anchors and keeps the proof.
 //!
-//! What is asked for and not used can be given up (`releasing`).
+//! The `releasing` module frees keys that were claimed but are unused.
 //!
-//! The word of an anchor counts until it is removed from the cluster. So a claim is *firm* only once so many gave theirs that any
-//! one of them can go; whoever holds one that is not has it witnessed again.
+//! An anchor's acknowledgement becomes invalid when the anchor is removed from the cluster. A claim is *firm* once it
+//! would survive the removal of any one anchor. Until then, its holder asks for more acknowledgements.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,34 +20,33 @@ use crate::service::rpc::{self, Claimed, NOT_SEATED, Request};
 use crate::service::shared::state::State;
 use crate::wallclock;
 
-/// The store's table of claims that this node holds; without witnesses where it asked for one.
+/// Store table of this node's claims. Claims that were requested but not granted have no acknowledgements.
 pub(crate) const TABLE: &str = "claims-held";
-/// How long to wait for an anchor that is about to take its seat, and how often to look.
+/// Timeout and poll interval while an anchor completes its ledger handover.
 const SEAT_DEADLINE: Duration = Duration::from_secs(10);
 const SEAT_PAUSE: Duration = Duration::from_millis(250);
-/// How long anchors that do not answer are asked again: a connection that broke, or is not there yet after a start, is made
-/// within a second or two.
+/// How long to retry anchors that do not answer. Connecting after a failure or restart takes a second or two.
 const PATIENCE: Duration = Duration::from_secs(4);
-/// How long the other anchors are waited for once a majority answered. One that hangs holds nobody up.
+/// How long to wait for the remaining anchors after a quorum has answered, so that a hung anchor delays little.
 const GRACE: Duration = Duration::from_millis(250);
 
-/// Claims a key for this node, or finds the claim that it has.
+/// Claims a key for this node, or returns its existing claim.
 pub(crate) async fn claim(state: &Arc<State>, mesh: &Mesh, scope: Scope, key: &str) -> Result<Claim, ClaimError> {
     if !(1..=KEY_MAX).contains(&key.len()) {
         return Err(ClaimError::Key(key.len()));
     }
-    // An old disk may hold claims that were given up.
+    // A restored disk may hold claims that have since been released.
     state.settled().await;
     let began = wallclock::monotonic();
     if releasing::is_given_up(state, &scope, key).await {
-        // An anchor may hear only later that it is free.
+        // The release may still be on its way to an anchor.
         let (key, holder) = (key.into(), state.own());
         return Err(ClaimError::Held { key, holder });
     }
     if let Some(held) = held(state, &scope, key).await {
         return Ok(firmer(state, mesh, held).await);
     }
-    // Whatever becomes of it, it is known that some anchor may hold it for this node.
+    // Record the attempt first: whatever the outcome, an anchor may grant the key and it must be released later.
     let asked = Claim {
         scope: scope.clone(),
         key: key.into(),
@@ -68,10 +67,11 @@ pub(crate) async fn claim(state: &Arc<State>, mesh: &Mesh, scope: Scope, key: &s
             keep(state, &claim).await;
             return Ok(claim);
         }
-        // So many, and not for one list: it changed in between.
+        // A majority of acknowledgements without a valid proof means that the anchor list changed meanwhile.
         let changed = answers.given.len() >= cluster.anchors.majority();
         if let Some(holder) = answers.held {
-            // It must not stay half ours. Freed at once, a word that an anchor hears late would free what is claimed anew.
+            // Release the partial claim through the normal procedure. If it were freed immediately, a delayed request
+            // could free a later claim.
             if let Err(error) = releasing::give_up(state, &scope, key).await {
                 state.note("store-failed", error.to_string());
             }
@@ -93,7 +93,7 @@ pub(crate) async fn claim(state: &Arc<State>, mesh: &Mesh, scope: Scope, key: &s
     }
 }
 
-/// The anchors that are there and did not give their word, if the claim is not firm.
+/// The reachable anchors that have not acknowledged the claim. Empty if the claim is firm.
 fn missing(state: &State, mesh: &Mesh, claim: &Claim) -> Vec<NodeId> {
     let roster = state.roster();
     let anchors = &roster.cluster().anchors;
@@ -109,13 +109,13 @@ fn missing(state: &State, mesh: &Mesh, claim: &Claim) -> Vec<NodeId> {
     nodes.filter(|anchor| !has_given(anchor) && is_there(anchor)).collect()
 }
 
-/// Whether asking may make a claim firmer.
+/// Whether the claim is not firm and reachable anchors could add acknowledgements.
 pub(crate) fn lacks_witnesses(state: &State, mesh: &Mesh, claim: &Claim) -> bool {
     !missing(state, mesh, claim).is_empty()
 }
 
-/// The same claim with the words of further anchors, if it is not firm and they are there; else as it is. Nothing is given up
-/// where one of them knows another holder.
+/// Collects more acknowledgements for a claim that is not firm. The claim is kept even if an anchor reports another
+/// holder.
 pub(crate) async fn firmer(state: &Arc<State>, mesh: &Mesh, held: Claim) -> Claim {
     let cluster = state.roster().cluster().clone();
     let mut asked = cluster.clone();
@@ -132,7 +132,7 @@ pub(crate) async fn firmer(state: &Arc<State>, mesh: &Mesh, held: Claim) -> Clai
     better
 }
 
-/// Asks these anchors, until enough answered.
+/// Asks the anchors in parallel. Returns shortly after a quorum has granted the key, or when all have answered.
 async fn ask_all(state: &Arc<State>, mesh: &Mesh, cluster: &Cluster, scope: &Scope, key: &str) -> Answers {
     let anchors = &cluster.anchors;
     let asked = anchors.nodes.iter();
@@ -159,7 +159,7 @@ async fn ask_all(state: &Arc<State>, mesh: &Mesh, cluster: &Cluster, scope: &Sco
 struct Answers {
     given: Vec<Acknowledgement>,
     held: Option<NodeId>,
-    /// One of them will answer soon.
+    /// An anchor is still completing its ledger handover.
     soon: bool,
 }
 
@@ -214,7 +214,7 @@ fn is_witnessed(state: &State, claim: &Claim) -> bool {
     proof.is_some()
 }
 
-/// A claim that this node holds.
+/// The stored claim for this key, if its proof is valid.
 async fn held(state: &State, scope: &Scope, key: &str) -> Option<Claim> {
     let row = row(scope, key)?;
     let bytes = state.disk.run(move |store| store.get(TABLE, &row)).await.ok()??;
@@ -222,7 +222,7 @@ async fn held(state: &State, scope: &Scope, key: &str) -> Option<Claim> {
     (claim.holder == state.own() && is_witnessed(state, &claim)).then_some(claim)
 }
 
-/// Losing it costs a question: the anchors give the same answer again.
+/// Stores a claim. A failure only costs another request, since the anchors give the same answer again.
 async fn keep(state: &State, claim: &Claim) {
     let (Some(row), Ok(bytes)) = (row(&claim.scope, &claim.key), postcard::to_stdvec(claim)) else {
         return;

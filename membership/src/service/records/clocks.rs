@@ -1,6 +1,6 @@
 //! Measures clock skew, and refuses writes when most peers contradict this node's clock.
 //!
-//! When and whom to ask, and who is wrong, is for [`crate::liveness::clock_skew`] to say.
+//! [`crate::liveness::clock_skew`] decides which peer to query when, and whose clock is wrong.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -18,10 +18,10 @@ use crate::service::shared::state::State;
 use crate::wallclock;
 
 const TICK: Duration = Duration::from_millis(500);
-/// How long an answer may take.
+/// Timeout for a time request.
 const DEADLINE: Duration = Duration::from_secs(2);
-/// How far ahead of this node's clock an honest stamp may be: its writer's clock may be 5 s off, follow others by as much, and
-/// this node's may be off the other way.
+/// How far an honest timestamp can be ahead of this node's clock: 5 s each for the writer's skew, for the writer
+/// following other nodes' timestamps, and for this node's skew in the opposite direction.
 const AHEAD: Duration = Duration::from_secs(15);
 
 /// Runs until the peer stops.
@@ -48,7 +48,7 @@ async fn ask(state: &Arc<State>, mesh: &Mesh) {
         .due(&connected, wallclock::since_boot(), &mut rand::rng());
     let Some(node) = due else { return };
     let asked = wallclock::since_boot();
-    // An earlier release does not know the question.
+    // Older releases do not support this request.
     let said: Result<u64, String> = rpc::ask_for(mesh, node, &Request::Time, DEADLINE).await;
     if let Ok(millis) = said {
         let heard = Heard {
@@ -60,13 +60,13 @@ async fn ask(state: &Arc<State>, mesh: &Mesh) {
     }
 }
 
-/// This node's time, in milliseconds since 1970-01-01.
+/// This node's time, in milliseconds since the Unix epoch.
 pub(crate) fn shown() -> u64 {
     u64::try_from(wallclock::since_epoch().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Names who stamps objects far ahead of time. Nothing is refused for its stamp, but of versions side by side the latest is
-/// shown.
+/// Raises an alarm for writers whose timestamps are far in the future. Their versions are accepted, but win every
+/// conflict with a concurrent version.
 pub(crate) fn look_at_stamps(state: &State, change: &Change) {
     let Change::Intents(change) = change else { return };
     let limit = shown().saturating_add(AHEAD.as_secs() * 1_000);
@@ -89,12 +89,12 @@ pub(crate) fn look_at_stamps(state: &State, change: &Change) {
 }
 
 impl State {
-    /// How far this node's clock is off, if that is too far.
+    /// This node's clock offset, if it exceeds the limit.
     pub(crate) fn clock_off(&self) -> Option<Off> {
         self.clocks().off(wallclock::since_epoch(), wallclock::since_boot())
     }
 
-    /// Refuses what would get a stamp that most others contradict.
+    /// Fails if this node's clock disagrees with most of its peers.
     pub(crate) fn check_clock(&self) -> Result<(), WriteError> {
         self.clock_off()
             .map_or(Ok(()), |off| Err(WriteError::Clock(off.to_string())))
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn others_are_asked_and_a_clock_that_they_contradict_takes_no_writes() {
+    async fn node_with_skewed_clock_refuses_writes() {
         let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let config = |at: usize| Config {
             data: dirs[at].path().join("data"),
@@ -162,7 +162,7 @@ mod tests {
         assert_eq!(state.clock_off(), None, "both have the same clock");
         write(&a).await.unwrap();
 
-        // Three that are an hour behind, and are not asked again, are more than both.
+        // Three fake peers that are an hour behind, and are never queried again, outvote the two real nodes.
         for node in [1, 2, 3].map(|number| Host::new(number).id()) {
             let shows = wallclock::since_epoch() - Duration::from_secs(3600);
             let (asked, answered) = (wallclock::since_boot(), wallclock::since_boot());

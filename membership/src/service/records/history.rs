@@ -6,10 +6,10 @@ use crate::record::signed::Signed;
 use crate::service::Membership;
 use crate::service::shared::disk::DiskError;
 
-/// Why there is no history.
+/// Failure to read the history.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
-    /// The disk refused.
+    /// Reading the store failed.
     #[error("the store could not be read: {0}")]
     Store(String),
     /// The node is shutting down.
@@ -18,9 +18,9 @@ pub enum HistoryError {
 }
 
 impl Membership {
-    /// Every version of the objects of a scope that this node merged and still remembers, those that count included, in
-    /// any order. It forgets first what was replaced first, beyond [`HISTORY_VERSIONS_MAX`] versions or
-    /// [`HISTORY_BYTES_MAX`] bytes of a scope. What was replaced before this node could merge it was never here.
+    /// The current and past versions of a scope's objects, in no particular order. Beyond [`HISTORY_VERSIONS_MAX`]
+    /// versions or [`HISTORY_BYTES_MAX`] bytes per scope, those replaced earliest are dropped. Versions that were
+    /// replaced before they reached this node are missing.
     ///
     /// [`HISTORY_VERSIONS_MAX`]: crate::store::HISTORY_VERSIONS_MAX
     /// [`HISTORY_BYTES_MAX`]: crate::store::HISTORY_BYTES_MAX
@@ -31,7 +31,7 @@ impl Membership {
             DiskError::Store(why) => HistoryError::Store(why),
             DiskError::Closed => HistoryError::Closed,
         })?;
-        // What was merged a moment ago may not be on disk yet.
+        // Recently merged versions may not be on disk yet.
         versions.extend(self.read(|replica| {
             let held = replica.intents(scope).flat_map(|(_, siblings)| siblings.versions());
             held.cloned().collect::<Vec<_>>()

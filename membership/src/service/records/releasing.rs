@@ -1,7 +1,7 @@
 //! Releases claims that this node does not use.
 //!
-//! A key is given up first, on disk: from then on this node does not use it, nor claim it again, until every anchor has
-//! freed it. Else a word that reaches an anchor late would free what is claimed anew.
+//! The release is first recorded on disk. From then on, this node neither uses nor claims the key until every anchor
+//! has freed it. Otherwise a delayed release request could free a new claim.
 
 use std::sync::Arc;
 
@@ -16,11 +16,11 @@ use crate::service::shared::disk::DiskError;
 use crate::service::shared::state::State;
 use crate::service::{Membership, WriteError};
 
-/// The store's table of keys that this node gave up and some anchor may hold for it.
+/// Store table of keys whose release has begun, but which an anchor may still hold for this node.
 const GIVEN_UP: &str = "claims-given-up";
 
 impl Membership {
-    /// The keys that this node claimed, or tried to claim, and did not give up.
+    /// The keys that this node claimed or tried to claim, except those being released.
     pub async fn keys_held(&self) -> Result<Vec<(Scope, String)>, WriteError> {
         let state = &self.0.state;
         let given_up = keys(state, GIVEN_UP).await?;
@@ -28,21 +28,22 @@ impl Membership {
         Ok(held.filter(|key| !given_up.contains(key)).collect())
     }
 
-    /// The keys that this node gave up and that are not free yet.
+    /// The keys whose release has begun but not finished.
     pub async fn keys_given_up(&self) -> Result<Vec<(Scope, String)>, WriteError> {
         Ok(keys(&self.0.state, GIVEN_UP).await?)
     }
 
-    /// Gives a key up: this node neither uses nor claims it from here on. Nobody else can have it before [`Self::free`].
+    /// Begins releasing a key: this node stops using and claiming it. Other nodes can claim it only after
+    /// [`Self::free`].
     pub async fn give_up(&self, scope: &Scope, key: &str) -> Result<(), WriteError> {
         Ok(give_up(&self.0.state, scope, key).await?)
     }
 
-    /// Has the anchors free a key that was given up; whether all have. Call it when nobody in the cluster can still believe
-    /// that the key is this node's, and again while it is not true.
+    /// Asks the anchors to free a key after [`Self::give_up`], and returns whether all did. Call it once no node can
+    /// still consider the key this node's, and retry until it returns true.
     pub async fn free(&self, scope: &Scope, key: &str) -> Result<bool, WriteError> {
         let (state, mesh) = (&self.0.state, &self.0.mesh);
-        // An old disk may say so of keys that are in use again.
+        // A restored disk may list keys as being released that are in use again.
         state.settled().await;
         let _no_doubt_meanwhile = state.freeing.read().await;
         if !is_given_up(state, scope, key).await {
@@ -54,7 +55,7 @@ impl Membership {
         if !freed {
             return Ok(false);
         }
-        // A word of a try before this one may still be under way.
+        // A request from an earlier attempt may still be in flight.
         tokio::time::sleep(ANCHOR_DEADLINE).await;
         if state.roster().cluster().anchors != anchors {
             return Ok(false);
@@ -69,22 +70,22 @@ impl Membership {
     }
 }
 
-/// Whether this node gave the key up and not every anchor has freed it. What the disk does not tell counts as given up.
+/// Whether the key's release is in progress. Returns true if the store cannot be read.
 pub(crate) async fn is_given_up(state: &State, scope: &Scope, key: &str) -> bool {
     let Some(row) = row(scope, key) else { return true };
     let found = state.disk.run(move |store| store.get(GIVEN_UP, &row)).await;
     !matches!(found, Ok(None))
 }
 
-/// Notes that this node gave the key up.
+/// Records on disk that the key's release has begun.
 pub(crate) async fn give_up(state: &State, scope: &Scope, key: &str) -> Result<(), DiskError> {
     let Some(row) = row(scope, key) else { return Ok(()) };
     state.disk.run(move |store| store.put(GIVEN_UP, &row, &[])).await
 }
 
-/// Forgets the proofs of all claims, and what was given up, but not the keys: the disk is older than what this node said
-/// since, and it may have given up or claimed any of them. Whoever claims asks the anchors again; what nobody uses is given
-/// up once more.
+/// Discards all claim proofs and release records after a disk restore, keeping only the keys. Any key may have been
+/// released or claimed since the backup. Keys in use are claimed from the anchors again, and unused ones are released
+/// again.
 pub(crate) async fn doubt(state: &State) -> Result<(), DiskError> {
     let _nothing_is_freed_meanwhile = state.freeing.write().await;
     let holder = state.own();
@@ -103,7 +104,7 @@ pub(crate) async fn doubt(state: &State) -> Result<(), DiskError> {
     forgotten.await
 }
 
-/// The claim of a row as it is before anybody witnessed it.
+/// The encoded claim for a row, without acknowledgements.
 fn asked(row: &[u8], holder: NodeId) -> Option<Vec<u8>> {
     let (scope, key): (Scope, String) = postcard::from_bytes(row).ok()?;
     let claim = Claim {

@@ -16,32 +16,32 @@ use crate::service::rpc::{self, Request};
 use crate::service::shared::state::{Command, State};
 use crate::service::{Mark, Membership};
 
-/// The first wire version that has the question.
+/// The first wire version that supports this request.
 const SINCE: u16 = 2;
-/// How long a node waits for what it is asked for. Then others are asked too.
+/// How long a peer waits for the write to arrive. After that, other peers are asked too.
 const TRY: Duration = Duration::from_secs(2);
-/// For question and answer to travel.
+/// Allowance for the network round trip.
 const TRAVEL: Duration = Duration::from_secs(1);
-/// Before a node is asked again.
+/// Delay before a peer is asked again.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Largest request, in bytes: it takes several times as many where it is read, and is held there while the answer waits.
+/// Maximum request size in bytes. Decoded, it is several times larger and stays in memory until the peer replies.
 const REQUEST_MAX: usize = 64 * 1024;
-/// Of these, what stands before the marks, at most: which request it is, and their number.
+/// Upper bound on the bytes before the marks: the request tag and the number of marks.
 const REQUEST_HEAD: usize = 8;
-/// So many more nodes are asked at the same time than have to answer: not all, for each syncs its disk.
+/// Number of extra peers asked in parallel. Asking all peers would make each of them sync its disk.
 const SPARE: usize = 2;
 
-/// Which other nodes can say that they have a write on their disks.
+/// The peers, grouped by whether they can confirm that a write is on their disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Keepers {
-    /// These can.
+    /// Peers that support confirmations.
     pub able: Vec<NodeId>,
-    /// These speak an earlier wire version, or this node does.
+    /// Peers with which the common wire version is too old.
     pub too_old: Vec<NodeId>,
 }
 
 impl Mark {
-    /// Whether a replica holds what it names.
+    /// Whether the replica contains the write that this mark identifies.
     pub(crate) fn is_held(&self, replica: &Replica) -> bool {
         match self {
             Self::Facts {
@@ -58,28 +58,28 @@ impl Mark {
 }
 
 impl Membership {
-    /// Which other nodes [`Self::replicated`] can count, connected or not.
+    /// The peers that [`Self::replicated`] can count, whether connected or not.
     #[must_use]
     pub fn keepers(&self) -> Keepers {
         keepers(&self.0.state)
     }
 
-    /// Waits until so many other nodes have what the marks name on their disks, or later versions that saw it, and says how
-    /// many have. Fewer than `wanted` if that took longer than `wait`.
+    /// Waits until `wanted` peers have these writes, or versions that supersede them, on disk. Returns the number of
+    /// confirmations, which is lower if `wait` expires.
     pub async fn replicated(&self, marks: &[Mark], wanted: usize, wait: Duration) -> usize {
         let (mut have, requests) = (0, requests(marks));
         let (state, mesh) = (&self.0.state, &self.0.mesh);
-        // What is known by then counts.
+        // On timeout, return the confirmations received so far.
         let _late = timeout(wait, gather(state, mesh, &requests, wanted, &mut have)).await;
         have
     }
 }
 
-/// Asks for the marks, in as many requests as that takes.
+/// Splits the marks into requests within the size limit.
 fn requests(marks: &[Mark]) -> Vec<Request> {
     let (mut requests, mut part, mut bytes) = (Vec::new(), Vec::new(), REQUEST_HEAD);
     for mark in marks.iter().flat_map(single) {
-        // A mark can always be written.
+        // Serializing a mark cannot fail.
         let more = postcard::to_stdvec(&mark).map_or(0, |mark| mark.len());
         if bytes + more > REQUEST_MAX {
             requests.push(Request::Keep(std::mem::take(&mut part)));
@@ -94,7 +94,7 @@ fn requests(marks: &[Mark]) -> Vec<Request> {
     requests
 }
 
-/// The same with one version each.
+/// Splits a mark into one mark per version.
 fn single(mark: &Mark) -> Vec<Mark> {
     match mark {
         Mark::Facts { .. } => vec![mark.clone()],
@@ -124,7 +124,7 @@ fn keepers(state: &State) -> Keepers {
 }
 
 async fn gather(state: &State, mesh: &Mesh, requests: &[Request], wanted: usize, have: &mut usize) {
-    // With how many of the requests each has answered with yes.
+    // Each peer with the number of requests that it has confirmed.
     let mut waiting: VecDeque<(NodeId, usize)> = keepers(state).able.into_iter().map(|node| (node, 0)).collect();
     let mut asked = FuturesUnordered::new();
     while *have < wanted {
@@ -141,7 +141,7 @@ async fn gather(state: &State, mesh: &Mesh, requests: &[Request], wanted: usize,
     }
 }
 
-/// Asks one request after the other, from the first that was not answered with yes.
+/// Sends the requests in order from index `kept`, until one is not confirmed. Returns the total number confirmed.
 async fn ask(mesh: &Mesh, node: NodeId, requests: &[Request], mut kept: usize) -> (NodeId, usize) {
     while let Some(request) = requests.get(kept) {
         let keeps = rpc::ask_for(mesh, node, request, TRY + TRAVEL).await;
@@ -158,7 +158,7 @@ async fn ask(mesh: &Mesh, node: NodeId, requests: &[Request], mut kept: usize) -
     (node, kept)
 }
 
-/// The answer to a request of so many bytes: whether what the marks name is here and on disk, waited for a while.
+/// Handles a confirmation request of size `bytes`. Waits briefly for the writes, and returns whether they are on disk.
 pub(crate) async fn keep(state: &State, bytes: usize, marks: Vec<Mark>) -> Result<bool, String> {
     let is_empty = |mark: &Mark| matches!(mark, Mark::Intents { versions, .. } if versions.is_empty());
     if bytes > REQUEST_MAX || marks.is_empty() || marks.iter().any(is_empty) {
@@ -174,13 +174,14 @@ async fn kept(state: &State, mut marks: Vec<Mark>) -> bool {
             return false;
         }
     }
-    // What can be read may not have been handed to the disk yet: the engine answers when it has done that.
+    // A visible write may not be queued for the disk yet. The engine replies to an empty batch once it is.
     let (done, handed) = oneshot::channel();
     let told = state.commands.send(Command::Local(Vec::new(), done)).await;
     told.is_ok() && handed.await.is_ok() && state.disk.commit(Vec::new()).await.is_ok()
 }
 
-/// Lets go of what is held, from the end, so that each change costs one look, however much a node asks for.
+/// Pops received writes off the end of `marks` and returns whether none remain. Each change thus costs one failed
+/// lookup, however large the request is.
 fn is_all_held(marks: &mut Vec<Mark>, replica: &Replica) -> bool {
     let is_held = |mark: &mut Mark| match mark {
         Mark::Facts { .. } => mark.is_held(replica),
@@ -202,7 +203,7 @@ mod tests {
     use crate::sim::fixture::domain;
 
     #[test]
-    fn many_objects_are_asked_for_in_several_requests() {
+    fn many_marks_are_split_into_several_requests() {
         let writer = NodeId::of_key(&[1; 32]);
         let version = |counter| {
             (

@@ -1,7 +1,7 @@
 //! The thread that owns the store.
 //!
-//! Everything that touches the disk goes through its queue, so that commits keep their order, several that wait become
-//! one (group commit), and the file is closed when the peer stops.
+//! All store access goes through its queue. This keeps commits in order, combines waiting ones (group commit), and
+//! closes the file when the peer stops.
 
 use std::thread;
 
@@ -10,17 +10,17 @@ use tokio::sync::{mpsc, oneshot};
 use crate::replica::Change;
 use crate::store::{Recovering, Store, StoreError};
 
-/// Jobs that may wait; more make their senders wait.
+/// Capacity of the job queue. Senders block when it is full.
 const WAITING: usize = 1_024;
-/// Most jobs in one commit.
+/// Maximum number of jobs per commit.
 const GROUP_MAX: usize = 256;
 
 type Reply = oneshot::Sender<Result<(), DiskError>>;
 
-/// Why the disk did not do it.
+/// A failed store operation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DiskError {
-    /// The store refused.
+    /// The store returned an error.
     #[error("{0}")]
     Store(String),
     /// The peer is shutting down.
@@ -35,10 +35,10 @@ impl From<StoreError> for DiskError {
 }
 
 enum Job {
-    /// Commit together; durable before the reply, where one is wanted.
+    /// Commits the changes atomically. If a reply is requested, syncs them first.
     Change(Vec<Change>, Option<Reply>),
     Run(Box<dyn FnOnce(&mut Recovering) + Send>),
-    /// Flush, close the file, reply, end.
+    /// Flushes and closes the store, replies, and ends the thread.
     Close(oneshot::Sender<()>),
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Starts the thread. `failed` is told of commits that nobody waits for.
+    /// Starts the thread. `failed` is called for failed commits, which may have no waiting caller.
     pub(crate) fn start(store: Store, failed: impl Fn(String) + Send + 'static) -> std::io::Result<Self> {
         let (jobs, queue) = mpsc::channel(WAITING);
         thread::Builder::new()
@@ -58,31 +58,31 @@ impl Disk {
         Ok(Self { jobs })
     }
 
-    /// Commits changes, all or none of them, that are on disk when this returns.
+    /// Commits the changes atomically and syncs them to disk.
     pub(crate) async fn commit(&self, changes: Vec<Change>) -> Result<(), DiskError> {
         let (reply, answer) = oneshot::channel();
         self.send(Job::Change(changes, Some(reply))).await?;
         answer.await.map_err(|_| DiskError::Closed)?
     }
 
-    /// Commits a change some time later, after all that were handed over before.
+    /// Queues a change behind all earlier ones, without waiting for the commit.
     pub(crate) async fn commit_later(&self, change: Change) -> Result<(), DiskError> {
         self.send(Job::Change(vec![change], None)).await
     }
 
-    /// Does something else with the store.
+    /// Runs a closure on the store thread.
     pub(crate) async fn run<R: Send + 'static>(
         &self,
         f: impl FnOnce(&Store) -> Result<R, StoreError> + Send + 'static,
     ) -> Result<R, DiskError> {
         let (reply, answer) = oneshot::channel();
-        // Whoever asked may have gone.
+        // The caller may have stopped waiting.
         self.send(Job::Run(Box::new(move |store| drop(reply.send(store.run(f))))))
             .await?;
         answer.await.map_err(|_| DiskError::Closed)?.map_err(DiskError::from)
     }
 
-    /// Makes all durable and closes the file.
+    /// Flushes and closes the store.
     pub(crate) async fn close(&self) {
         let (reply, closed) = oneshot::channel();
         if self.send(Job::Close(reply)).await.is_ok() {
@@ -136,7 +136,7 @@ fn commit(store: &mut Recovering, group: Vec<(Vec<Change>, Option<Reply>)>, fail
         failed(error.to_string());
     }
     for reply in replies.into_iter().flatten() {
-        // A write goes on even if nobody waits for it any more.
+        // The caller may have stopped waiting.
         let _gone = reply.send(outcome.clone());
     }
 }

@@ -13,7 +13,7 @@ use crate::replica::Replica;
 use crate::service::{Liveness, Member};
 use crate::store::data_dir::Bootstrap;
 
-/// Format of the bodies of decrees.
+/// Encoding version of facts that carry configuration changes.
 const DECREE_VERSION: u16 = 2;
 
 /// The members of a cluster.
@@ -25,21 +25,21 @@ pub(crate) struct Roster {
     cluster: Cluster,
     nodes: BTreeMap<NodeId, NodeRecord>,
     liveness: BTreeMap<NodeId, Liveness>,
-    /// Whether anything may be decided by it.
+    /// Whether `liveness` is reliable enough to act on.
     certain: bool,
 }
 
-/// What looking again came to.
+/// The result of [`Roster::refresh`].
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Refreshed {
-    /// `members` answers differently.
+    /// Whether the member list changed.
     pub(crate) members: bool,
-    /// Of the cluster record.
+    /// The effect on the cluster configuration.
     pub(crate) decrees: Taken,
 }
 
 impl Roster {
-    /// What is known before the replica was looked at.
+    /// Creates the roster from the bootstrap data, before the replica is read.
     pub(crate) fn new(own: NodeId, bootstrap: Bootstrap, chain: Chain) -> Self {
         Self {
             own,
@@ -52,7 +52,7 @@ impl Roster {
         }
     }
 
-    /// Looks at the system scope again.
+    /// Updates the configuration and the members from the system scope.
     pub(crate) fn refresh(&mut self, replica: &Replica) -> Refreshed {
         let decrees = self.learn_all(&said_in(replica));
         let mut nodes: BTreeMap<_, _> = self.bootstrap.nodes.iter().cloned().collect();
@@ -62,7 +62,7 @@ impl Roster {
                 .filter_map(|fact| Some((fact.origin, keyring::node_record(fact)?))),
         );
         let removed = self.chain.now().removed();
-        // Who is out has no peers.
+        // A removed node has no peers.
         let out = removed.contains_key(&self.own);
         nodes.retain(|id, _| *id == self.own || !(out || removed.contains_key(id)));
         let members = nodes != self.nodes;
@@ -70,7 +70,8 @@ impl Roster {
         Refreshed { members, decrees }
     }
 
-    /// Looks at what each member says apart, for who says much that is none must not crowd out what others say.
+    /// Applies each member's published changes separately, so that one member's invalid changes cannot crowd out valid
+    /// ones.
     fn learn_all(&mut self, said: &BTreeMap<NodeId, Vec<Sealed>>) -> Taken {
         let mut all = Taken::default();
         loop {
@@ -82,7 +83,7 @@ impl Roster {
                 all.forked = all.forked.or(taken.forked);
                 all.missing = all.missing.max(taken.missing);
             }
-            // What one says may lead on from what another one does.
+            // Repeat until stable: one member's changes may build on another's.
             if !changed {
                 return all;
             }
@@ -90,7 +91,7 @@ impl Roster {
         }
     }
 
-    /// Looks at decrees, whoever hands them on.
+    /// Verifies and applies configuration changes from any source.
     pub(crate) fn learn(&mut self, decrees: &[Sealed]) -> Taken {
         let taken = self.chain.take(decrees);
         if taken.changed {
@@ -99,7 +100,7 @@ impl Roster {
         taken
     }
 
-    /// Takes how the others look, and whether that is certain. Says whether `members` would answer differently.
+    /// Updates the peers' liveness and its reliability. Returns whether either changed.
     pub(crate) fn looks(&mut self, liveness: BTreeMap<NodeId, Liveness>, certain: bool) -> bool {
         let changed = liveness != self.liveness || certain != self.certain;
         (self.liveness, self.certain) = (liveness, certain);
@@ -110,12 +111,12 @@ impl Roster {
         &self.cluster
     }
 
-    /// The cluster record with all that leads to it.
+    /// The cluster configuration with the chain of changes that led to it.
     pub(crate) fn decrees(&self) -> &Chain {
         &self.chain
     }
 
-    /// The cluster record as it stands.
+    /// The current cluster configuration.
     pub(crate) fn standing(&self) -> &Standing {
         self.chain.now()
     }
@@ -125,7 +126,7 @@ impl Roster {
         self.standing().removed().contains_key(&self.own)
     }
 
-    /// Whom this node does not talk to, whatever certificate they have.
+    /// The removed nodes other than this one. They are rejected regardless of their certificates.
     pub(crate) fn banished(&self) -> BTreeSet<NodeId> {
         self.standing()
             .removed()
@@ -135,7 +136,7 @@ impl Roster {
             .collect()
     }
 
-    /// The ids of all members, this node left out.
+    /// The IDs of all other members.
     pub(crate) fn others(&self) -> BTreeSet<NodeId> {
         self.nodes.keys().copied().filter(|id| *id != self.own).collect()
     }
@@ -147,12 +148,12 @@ impl Roster {
             .collect()
     }
 
-    /// What a member says of itself.
+    /// The record that a member publishes about itself.
     pub(crate) fn record(&self, node: NodeId) -> Option<&NodeRecord> {
         self.nodes.get(&node)
     }
 
-    /// All members by id; `round_trips` are of those that are connected.
+    /// All members, sorted by ID. `round_trips` covers the connected ones.
     pub(crate) fn members(&self, round_trips: &BTreeMap<NodeId, Duration>) -> Vec<Member> {
         let member = |(id, record): (&NodeId, &NodeRecord)| Member {
             id: *id,
@@ -172,7 +173,7 @@ impl Roster {
         }
     }
 
-    /// Another node of that name. Also one that is dead: it is a member, and what it said of itself stands.
+    /// Finds another member with this name. Dead members keep their names.
     pub(crate) fn namesake(&self, name: &Label, node: NodeId) -> Option<NodeId> {
         let clash = |id: NodeId, record: &NodeRecord| id != node && record.name == *name;
         self.nodes
@@ -181,7 +182,7 @@ impl Roster {
             .map(|(id, _)| *id)
     }
 
-    /// Members that may become anchors, those who were let in first before the others.
+    /// Live members that can become anchors, oldest certificate first.
     pub(crate) fn candidates(&self) -> Vec<NodeId> {
         let let_in = |record: &NodeRecord| Leaf::parse(&record.certificate).ok().map(|leaf| leaf.not_before);
         let free = self.nodes.iter().filter(|(id, _)| self.standing().seat(**id).is_none());
@@ -199,7 +200,7 @@ impl Roster {
         self.nodes.len()
     }
 
-    /// What a joiner is told.
+    /// The bootstrap data for a joining node.
     pub(crate) fn bootstrap(&self) -> Bootstrap {
         let nodes = self.nodes.iter().map(|(id, record)| (*id, record.clone())).collect();
         Bootstrap {
@@ -210,7 +211,7 @@ impl Roster {
     }
 }
 
-/// The decrees that each member says.
+/// The configuration changes that each member publishes.
 fn said_in(replica: &Replica) -> BTreeMap<NodeId, Vec<Sealed>> {
     let facts = replica.facts(&Scope::System);
     let mut said: BTreeMap<NodeId, Vec<Sealed>> = BTreeMap::new();
@@ -225,7 +226,7 @@ fn read_decree(fact: &Fact) -> Option<Sealed> {
     postcard::from_bytes(&body.bytes).ok()
 }
 
-/// A decree as a fact.
+/// Encodes a configuration change as a fact.
 pub(crate) fn decree_fact(sealed: &Sealed) -> Option<(Key, Body)> {
     let bytes = postcard::to_stdvec(sealed).ok()?.into();
     let body = Body {
@@ -254,9 +255,9 @@ mod tests {
         Write { key, body: Some(body) }
     }
 
-    /// Else one member could keep most others from hearing that it was removed.
+    /// Otherwise a member could keep most others from learning of its removal.
     #[test]
-    fn who_says_much_that_is_no_decree_does_not_hide_the_next_one() {
+    fn flood_of_invalid_changes_does_not_hide_valid_one() {
         let mut hosts = [1, 2, 3].map(Host::new);
         hosts.sort_by_key(Host::id);
         let [enemy, anchor, own] = hosts;

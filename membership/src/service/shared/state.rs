@@ -1,6 +1,6 @@
 //! The state that all tasks share.
 //!
-//! It holds no connections: those who answer other nodes hold this.
+//! It holds no connections, because the connection handlers hold a reference to it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -34,22 +34,22 @@ use crate::sync::{Sync, TICK};
 use crate::wallclock;
 use crate::wire::Versions;
 
-/// How far ahead of this node's clock another one's stamp may be to be followed.
+/// The hybrid logical clock follows a remote timestamp only if it is at most this far ahead.
 const STAMP_BOUND: Duration = Duration::from_secs(5);
 
-/// How long after the start own facts wait for a peer to be heard. A disk that is older than what was told would
-/// contradict it.
+/// How long local writes wait after startup for a comparison with a peer. Without it, a restored disk could contradict
+/// facts that were already published.
 const SETTLE: Duration = Duration::from_secs(3);
 
-/// How long a node that is being removed takes no changes, if nobody tells it how that ended. A removal takes no longer.
+/// How long writes stay suspended for a removal whose outcome is never reported. No removal takes longer.
 const REST_MAX: Duration = Duration::from_secs(60);
 
-/// What the engine is asked by other tasks.
+/// A request to the engine from another task.
 #[derive(Debug)]
 pub(crate) enum Command {
-    /// Merge and spread own batches that are on disk, in this order; tell when they can be read.
+    /// Merge and push these committed local batches in order, and reply once they are readable.
     Local(Vec<Batch>, oneshot::Sender<()>),
-    /// The cluster record changed: look who the members are.
+    /// Refresh the member list after a configuration change.
     Look,
 }
 
@@ -62,32 +62,33 @@ pub(crate) struct State {
     pub(crate) handler: CallHandler,
     pub(crate) commands: mpsc::Sender<Command>,
     pub(crate) trust: Arc<Trust>,
-    /// Of the certificates that this node makes for nodes.
+    /// Lifetime of the node certificates that this node issues.
     pub(crate) certificate_life: Duration,
-    /// Held while this node proposes a decree: one at a time.
+    /// Serializes this node's proposals of configuration changes.
     pub(crate) deciding: tokio::sync::Mutex<()>,
-    /// Own writes for the task that does them, for each builds on the one before.
+    /// Queue of the single writer task. Each local write builds on the previous one.
     pub(crate) wishes: mpsc::Sender<Wish>,
-    /// Read while keys are freed, written while the disk is doubted: it may say of keys in use that they were given up.
+    /// Read-locked while freeing keys, write-locked while discarding the claim state of a restored disk, whose release
+    /// records may cover keys in use.
     pub(crate) freeing: tokio::sync::RwLock<()>,
     pub(crate) changes: broadcast::Sender<Scope>,
     pub(crate) members_changed: watch::Sender<u64>,
     pub(crate) credentials_changed: watch::Sender<u64>,
     pub(crate) counters: Arc<Counters>,
-    /// What this node speaks with others.
+    /// The wire versions that this node supports.
     pub(crate) wire: Versions,
     /// Whether objects may be written on this node.
     pub(crate) intent: bool,
     pub(crate) stop: CancellationToken,
-    /// An anchor says that this node was removed, and it has no decree of that.
+    /// An anchor rejects this node as removed, though the configuration change may not have arrived.
     shut_out: AtomicBool,
-    /// An anchor let this node go.
+    /// An anchor confirmed this node's leave request.
     left: AtomicBool,
-    /// This node takes no changes of objects until then, for this anchor is removing it.
+    /// The anchor that is removing this node, and the time until which object writes are suspended.
     resting: Mutex<Option<(NodeId, Instant)>>,
-    /// Own facts may go on from what is held.
+    /// Whether the initial comparison with a peer has finished, so that local writes may proceed.
     settled: watch::Sender<bool>,
-    /// When own facts go on in any case.
+    /// When local writes proceed even without that comparison.
     settled_by: Instant,
     core: Mutex<Sync>,
     clock: Mutex<Clock>,
@@ -97,38 +98,38 @@ pub(crate) struct State {
     clocks: Mutex<Clocks>,
     counts: Mutex<BTreeMap<&'static str, u64>>,
     identity: Mutex<Arc<Identity>>,
-    /// What this node says of itself, once it does.
+    /// This node's record, once it has been published.
     record: Mutex<Option<NodeRecord>>,
-    /// Why the last try to renew the certificate came to nothing.
+    /// The error of the last failed certificate renewal.
     unrenewed: Mutex<Option<String>>,
-    /// On anchors only.
+    /// The CA keys. Only anchors have any.
     authorities: Mutex<Vec<Kept>>,
-    /// Held while an authority is put on disk or taken from there.
+    /// Held while CA keys are written to or deleted from disk.
     pub(crate) keeping: Mutex<()>,
-    /// Writes of removed nodes that wait for the disk.
+    /// Invalidated writes of removed nodes, queued for the disk.
     voids: Mutex<Voids>,
-    /// The version that gave this node the seat for which it holds the claims of those before it.
+    /// The anchor list version for which this node has completed the claim ledger handover.
     seated: Mutex<Option<u64>>,
 }
 
-/// An authority that lies here.
+/// A CA whose key is stored on this node.
 #[derive(Debug, Clone)]
 pub(crate) struct Kept {
     pub(crate) authority: Arc<Authority>,
-    /// Of one that was made to be trusted beside another: for which anchors and roots.
+    /// For a root created by a rotation, the digest of the anchor list and roots to which it is bound.
     pub(crate) made_for: Option<Digest>,
 }
 
-/// As whom this node speaks.
+/// This node's certificate.
 #[derive(Debug)]
 pub(crate) struct Identity {
-    /// Its certificate.
+    /// The parsed form.
     pub(crate) leaf: Leaf,
-    /// The same as DER.
+    /// The DER encoding.
     pub(crate) certificate: Bytes,
 }
 
-/// What [`State::new`] takes.
+/// The arguments of [`State::new`].
 pub(crate) struct Parts {
     pub(crate) home: Home,
     pub(crate) key: NodeKey,
@@ -149,7 +150,7 @@ pub(crate) struct Parts {
     pub(crate) events: Arc<Mutex<Events>>,
 }
 
-/// Scope changes that a slow reader may lag behind before it must read all again.
+/// Number of scope changes that a reader may lag behind before it must reread everything.
 const CHANGES: usize = 256;
 
 impl State {
@@ -218,7 +219,7 @@ impl State {
         self.own
     }
 
-    /// As whom this node speaks at the moment.
+    /// This node's current certificate.
     pub(crate) fn identity(&self) -> Arc<Identity> {
         lock(&self.identity).clone()
     }
@@ -235,7 +236,7 @@ impl State {
         *lock(&self.record) = Some(record);
     }
 
-    /// Why the certificate could not be renewed, if it should have been.
+    /// The error of the last renewal attempt, if it failed.
     pub(crate) fn unrenewed(&self) -> Option<String> {
         lock(&self.unrenewed).clone()
     }
@@ -256,12 +257,12 @@ impl State {
         lock(&self.health)
     }
 
-    /// The clocks of others.
+    /// The measurements of the peers' clocks.
     pub(crate) fn clocks(&self) -> MutexGuard<'_, Clocks> {
         lock(&self.clocks)
     }
 
-    /// Whether anything may be decided by how members look.
+    /// Whether the members' liveness is reliable enough to act on.
     pub(crate) fn may_act_on_liveness(&self) -> bool {
         self.health().doubt(wallclock::monotonic()).is_none()
     }
@@ -270,24 +271,24 @@ impl State {
         lock(&self.events)
     }
 
-    /// The authorities that lie here, trusted or not.
+    /// The CAs whose keys this node holds, trusted or not.
     pub(crate) fn authorities(&self) -> Vec<Kept> {
         lock(&self.authorities).clone()
     }
 
-    /// Takes an authority.
+    /// Adds a CA, replacing any with the same certificate.
     pub(crate) fn add_authority(&self, kept: Kept) {
         let mut held = lock(&self.authorities);
         held.retain(|other| other.authority.certificate() != kept.authority.certificate());
         held.push(kept);
     }
 
-    /// Lets go of those authorities that are not to be kept.
+    /// Retains only the CAs that match the predicate.
     pub(crate) fn keep_authorities(&self, keep: impl Fn(&Authority) -> bool) {
         lock(&self.authorities).retain(|kept| keep(&kept.authority));
     }
 
-    /// The seat for which this anchor has what it needs to witness claims.
+    /// The anchor list version of the last completed claim ledger handover.
     pub(crate) fn seated(&self) -> Option<u64> {
         *lock(&self.seated)
     }
@@ -296,7 +297,7 @@ impl State {
         *lock(&self.seated) = Some(since);
     }
 
-    /// Own facts may go on: a peer was heard, and what this node had lost was said again.
+    /// Unblocks local writes, once state has been compared with a peer and lost facts have been republished.
     pub(crate) fn settle(&self) {
         self.settled
             .send_if_modified(|settled| !std::mem::replace(settled, true));
@@ -306,7 +307,7 @@ impl State {
         *self.settled.borrow()
     }
 
-    /// Waits until own facts may go on. A node without peers has nobody to contradict.
+    /// Waits until local writes may proceed after startup. A node without peers does not wait.
     pub(crate) async fn settled(&self) {
         if self.roster().others().is_empty() {
             return;
@@ -319,30 +320,30 @@ impl State {
         }
     }
 
-    /// A stamp later than all this node gave or took note of.
+    /// A timestamp later than any that this node has issued or observed.
     pub(crate) fn stamp(&self) -> Stamp {
         lock(&self.clock).tick(wallclock::since_epoch())
     }
 
-    /// Takes note of another node's stamp.
+    /// Advances the hybrid logical clock with a remote timestamp.
     pub(crate) fn observe(&self, stamp: Stamp) {
         lock(&self.clock).observe(stamp, wallclock::since_epoch(), STAMP_BOUND);
     }
 
-    /// Notes something an operator should know, and logs it unless it is known.
+    /// Raises an alarm event, and logs it unless it is a repeat.
     pub(crate) fn note(&self, name: &str, message: String) {
         if self.events().note(name, message.clone(), wallclock::monotonic()) {
             tracing::warn!(alarm = name, "{message}");
         }
     }
 
-    /// Whether this node was removed: nobody hears it.
+    /// Whether this node was removed from the cluster.
     pub(crate) fn is_out(&self) -> bool {
         let is_told = self.shut_out.load(Ordering::Relaxed) || self.left.load(Ordering::Relaxed);
         is_told || self.roster().is_out()
     }
 
-    /// This node asked to be removed, and was.
+    /// Records that this node's leave request succeeded.
     pub(crate) fn left(&self) {
         self.left.store(true, Ordering::Relaxed);
     }
@@ -351,24 +352,24 @@ impl State {
         lock(&self.voids)
     }
 
-    /// Whether this node is being removed: what it took now might count nowhere.
+    /// Whether object writes are suspended because this node is being removed, which could invalidate them.
     pub(crate) fn is_resting(&self) -> bool {
         let asked = *lock(&self.resting);
-        // Of two that remove each other the one that is left goes on.
+        // If two anchors remove each other, the survivor resumes writing.
         asked.is_some_and(|(by, until)| wallclock::monotonic() < until && self.roster().standing().seat(by).is_some())
     }
 
-    /// Takes no changes for [`REST_MAX`], as this anchor asks, or takes them again.
+    /// Suspends object writes for [`REST_MAX`] at an anchor's request. `None` resumes them.
     pub(crate) fn rest(&self, by: Option<NodeId>) {
         *lock(&self.resting) = by.map(|by| (by, wallclock::monotonic() + REST_MAX));
     }
 
-    /// Takes what anchors say of that.
+    /// Records whether the anchors reject this node as removed.
     pub(crate) fn shut_out(&self, is_out: bool) {
         self.shut_out.store(is_out, Ordering::Relaxed);
     }
 
-    /// Adds to a counter of the replication.
+    /// Adds to a replication counter.
     pub(crate) fn count(&self, name: &'static str, n: u64) {
         *lock(&self.counts).entry(name).or_default() += n;
     }
@@ -393,7 +394,7 @@ impl fmt::Debug for State {
     }
 }
 
-/// Nothing panics while one of these locks is held but a defect; what they guard stays whole even then.
+/// Locks a mutex, ignoring poisoning. Only a bug can panic under these locks, and the data stays consistent even then.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

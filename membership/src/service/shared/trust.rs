@@ -13,19 +13,20 @@ use crate::record::node::NodeRecord;
 use crate::replica::Replica;
 use crate::store::data_dir::Bootstrap;
 
-/// Shared by all that judge certificates.
+/// The trust store, shared by everything that verifies certificates.
 #[derive(Debug)]
 pub(crate) struct Trust {
     roots: Mutex<(Vec<Bytes>, Roots)>,
-    /// Nodes that were certified once: records outlive the root that they came under.
+    /// Nodes whose certificate was verified once. Their records stay valid after its root is dropped.
     known: Mutex<BTreeMap<NodeId, Known>>,
 }
 
-/// What was certified.
+/// A node's verified key and name.
 #[derive(Debug, Clone)]
 struct Known {
     key: [u8; 32],
-    /// Where a certificate said it. It stays: who could call itself like another host would pass for it where hosts are named.
+    /// The certified name, if any. It never changes, so that a node cannot impersonate a host that is referenced by
+    /// name.
     name: Option<Label>,
 }
 
@@ -39,8 +40,8 @@ impl Known {
 }
 
 impl Trust {
-    /// Trusts these roots, and the keys of those of whom this node knows already: from its own disk, and from the anchor
-    /// that let it in.
+    /// Trusts these roots, and the keys of the nodes in the local replica and in the bootstrap data from the admitting
+    /// anchor.
     pub(crate) fn new(
         cluster: ClusterId,
         roots: &[Bytes],
@@ -51,7 +52,7 @@ impl Trust {
         let said = replica.facts(&Scope::System).filter_map(keyring::node_record);
         let known = told.chain(said).filter_map(|record| {
             let leaf = Leaf::parse(&record.certificate).ok()?;
-            // What is on the disk was accepted, its name included.
+            // Stored records were already verified, including their names.
             let name = Some(record.name);
             (leaf.cluster == cluster).then_some((leaf.node, Known { key: leaf.key, name }))
         });
@@ -66,7 +67,7 @@ impl Trust {
         lock(&self.roots).1.clone()
     }
 
-    /// Takes other roots. Says whether they are others.
+    /// Replaces the trusted roots. Returns whether they changed.
     pub(crate) fn trust(&self, roots: &[Bytes]) -> Result<bool, PkiError> {
         let mut held = lock(&self.roots);
         if held.0 == roots {
@@ -78,7 +79,7 @@ impl Trust {
     }
 }
 
-/// A root that cannot be read lets nobody in, and keeps nobody out whom another one lets in.
+/// Skips roots that cannot be parsed, so that they do not affect certificates from the other roots.
 fn usable(cluster: ClusterId, roots: &[Bytes]) -> Result<Roots, PkiError> {
     let good = roots
         .iter()
@@ -86,7 +87,7 @@ fn usable(cluster: ClusterId, roots: &[Bytes]) -> Result<Roots, PkiError> {
     Roots::new(cluster, &good.cloned().collect::<Vec<_>>())
 }
 
-/// Judges the records of nodes by it.
+/// Verifies node records against the trust store.
 #[derive(Debug)]
 pub(crate) struct Certifier(pub(crate) Arc<Trust>);
 
@@ -102,7 +103,7 @@ impl Certify for Certifier {
         if let Some(Known { key, name }) = &known
             && (name.is_some() || leaf.name.is_none())
         {
-            // An anchor of an earlier release leaves the name out when it renews.
+            // Anchors of earlier releases omit the name when renewing.
             return name.as_ref().is_none_or(|name| *name == record.name).then_some(*key);
         }
         match roots.check_record(&record.certificate) {
@@ -110,7 +111,7 @@ impl Certify for Certifier {
                 lock(&self.0.known).insert(leaf.node, Known::of(&leaf));
                 Some(leaf.key)
             }
-            // Who was known without a name may have got one under a root that is gone.
+            // A node known without a name may have had one certified under a root that has since been dropped.
             Err(_) => known.map(|known| known.key),
         }
     }
@@ -151,9 +152,9 @@ mod tests {
         }
     }
 
-    /// Endpoints may name the hosts that can have them.
+    /// Endpoints can be restricted to hosts by name.
     #[test]
-    fn a_node_cannot_call_itself_like_another_one() {
+    fn node_cannot_use_another_nodes_name() {
         let cluster = ClusterId::from_random([1; 16]);
         let authority = Authority::create(cluster, NodeKey::from_seed(&[1; 32]), NOW).unwrap();
         let roots = [authority.certificate().clone()];
@@ -175,7 +176,7 @@ mod tests {
             ..record
         };
         let good = issued(&authority, Some(&one));
-        // It has its own key, and can make certificates of no root with it.
+        // A node can sign certificates with its own key, but they have no trusted root.
         let own = Authority::create(cluster, NodeKey::from_seed(&[2; 32]), NOW).unwrap();
         let bad = [
             renamed(good.clone()),
@@ -194,18 +195,18 @@ mod tests {
             let renewed = issued(&authority, None);
             assert!(
                 certifier.public_key(&renewed).is_some(),
-                "by an anchor of an earlier release"
+                "renewal by an anchor of an earlier release is accepted"
             );
             assert_eq!(certifier.public_key(&renamed(renewed)), None);
         }
-        // Of an earlier release, until it has another certificate.
+        // A certificate from an earlier release has no name, so any name passes until one is certified.
         let (certifier, early) = (certifier(), issued(&authority, None));
         assert!(certifier.public_key(&early).is_some() && certifier.public_key(&renamed(early.clone())).is_some());
         assert!(certifier.public_key(&good).is_some() && certifier.public_key(&renamed(early)).is_none());
     }
 
     #[test]
-    fn members_outlive_the_root_they_came_under_and_strangers_do_not_come_under_it() {
+    fn dropped_root_keeps_known_nodes_and_rejects_new_ones() {
         let cluster = ClusterId::from_random([1; 16]);
         let [old, new] = [1, 2].map(|seed| Authority::create(cluster, NodeKey::from_seed(&[seed; 32]), NOW).unwrap());
         let roots = [old.certificate().clone(), new.certificate().clone()];
@@ -218,24 +219,24 @@ mod tests {
         let bootstrap = bootstrap(cluster, &roots, nodes);
         let trust = Arc::new(Trust::new(cluster, &roots, &bootstrap, &Replica::default()).unwrap());
         let certifier = Certifier(trust.clone());
-        assert!(certifier.public_key(&guest).is_some(), "both roots count");
+        assert!(certifier.public_key(&guest).is_some(), "both roots are trusted");
         assert_eq!(trust.trust(&roots), Ok(false));
         assert_eq!(trust.trust(&roots[1..]), Ok(true));
         assert!(certifier.public_key(&member).is_some() && certifier.public_key(&guest).is_some());
         assert_eq!(
             certifier.public_key(&thief),
             None,
-            "the old root lets nobody in any more"
+            "the dropped root admits no new nodes"
         );
         assert!(certifier.public_key(&record_of(&new, 12)).is_some());
         assert_eq!(trust.trust(&[roots[1].clone(), Bytes::from_static(b"junk")]), Ok(true));
         assert!(
             certifier.public_key(&record_of(&new, 13)).is_some(),
-            "the other one counts"
+            "the valid root is still trusted"
         );
         assert!(
             trust.roots().check(&member.certificate, NOW).is_err(),
-            "it opens no connection"
+            "a certificate from the dropped root cannot open a connection"
         );
     }
 }

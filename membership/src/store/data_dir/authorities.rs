@@ -1,5 +1,5 @@
-//! The authorities in the data directory of an anchor: each in a place of its own, a key, a certificate, and for what it was
-//! made. It knows files, and not which root is trusted.
+//! The CA files in an anchor's data directory. Each CA has a slot with its key, its certificate and the configuration
+//! that it was prepared for. Which roots are trusted is decided elsewhere.
 
 use bytes::Bytes;
 
@@ -8,19 +8,19 @@ use crate::consensus::decree::{ANCHORS_MAX, ROOTS_MAX};
 use crate::pki::identity::NodeKey;
 use crate::record::Digest;
 
-/// Places: for two that are trusted, and for what each anchor may have made at the same time.
+/// CA slots: two for trusted roots, plus one for each anchor that may prepare a root concurrently.
 pub(super) const PLACES: usize = ROOTS_MAX + ANCHORS_MAX;
 
-/// The authority's key and certificate (DER).
+/// A CA's key and certificate (DER).
 #[derive(Debug)]
 pub(crate) struct AuthorityFiles {
     pub(crate) key: NodeKey,
     pub(crate) certificate: Bytes,
-    /// Of one that was made to be trusted beside another: for which anchors and roots.
+    /// For a CA prepared for a rotation, the digest of the anchors and roots that it is bound to.
     pub(crate) made_for: Option<Digest>,
 }
 
-/// Where an authority lies. The key is written last and removed first, so that with it the authority is there.
+/// The file names of one CA slot. The key marks the slot as used, so it is written last and removed first.
 #[derive(Debug)]
 struct Place {
     key: String,
@@ -50,7 +50,7 @@ impl Place {
 }
 
 impl Home {
-    /// Keeps an authority, in the place that it has or in a free one.
+    /// Stores a CA in its existing slot, or in a free one.
     pub(crate) fn keep_authority(&self, authority: &AuthorityFiles) -> Result<(), HomeError> {
         let (mut own, mut free) = (None, None);
         for place in Place::all() {
@@ -64,7 +64,7 @@ impl Home {
         self.write_authority(&place, authority)
     }
 
-    /// Removes an authority, named by its certificate.
+    /// Removes the CA with this certificate.
     pub(crate) fn drop_authority(&self, certificate: &[u8]) -> Result<(), HomeError> {
         for place in Place::all() {
             let held = self.authority(&place)?;
@@ -75,12 +75,12 @@ impl Home {
         Ok(())
     }
 
-    /// Removes all authorities, of a node that is no anchor any more.
+    /// Removes all CAs, for example when the node stops being an anchor.
     pub(crate) fn drop_authorities(&self) -> Result<(), HomeError> {
         Place::all().try_for_each(|place| self.clear(&place))
     }
 
-    /// Removes what a crash left of authorities that were about to be kept.
+    /// Removes temporary CA files left by a crash.
     pub(crate) fn drop_authority_drafts(&self) -> Result<(), HomeError> {
         for place in Place::all() {
             for name in place.files() {
@@ -90,7 +90,7 @@ impl Home {
         Ok(())
     }
 
-    /// The key first. Of its draft, which a crash may have left, nothing stays either.
+    /// Removes a slot's files, the key first, and any temporary files left by a crash.
     fn clear(&self, place: &Place) -> Result<(), HomeError> {
         for name in place.files() {
             self.remove(name)?;
@@ -99,7 +99,7 @@ impl Home {
         Ok(())
     }
 
-    /// All of them.
+    /// Reads all stored CAs.
     pub(super) fn authorities(&self) -> Result<Vec<AuthorityFiles>, HomeError> {
         let held = Place::all().map(|place| self.authority(&place));
         held.filter_map(Result::transpose).collect()
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn authorities_come_and_go_each_by_itself() {
+    fn authorities_are_stored_and_removed_independently() {
         let dir = tempfile::tempdir().unwrap();
         let home = Home::at(dir.path());
         let mut files = files();
@@ -160,12 +160,12 @@ mod tests {
         home.drop_authority(b"third").unwrap();
         home.drop_authority(&first.certificate).unwrap();
         assert_eq!(held(), [said(&second)]);
-        // A crash between its two files leaves none.
+        // A crash between writing the certificate and the key leaves the slot unused.
         home.write("authority.der", &third.certificate).unwrap();
         assert_eq!(held(), [said(&second)]);
         home.keep_authority(&third).unwrap();
         assert_eq!(held(), [said(&third), said(&second)]);
-        // There is a place for what each anchor makes at the same time.
+        // There are enough slots for every anchor to prepare a CA concurrently.
         let further: Vec<Bytes> = (0..PLACES)
             .map(|n| Bytes::from(vec![0, u8::try_from(n).unwrap()]))
             .collect();
@@ -178,7 +178,7 @@ mod tests {
             assert_eq!(kept.is_ok(), at + 2 < PLACES, "{kept:?}");
         }
         assert_eq!(held().len(), PLACES);
-        // A crash while a key was written leaves it under another name.
+        // A crash while writing a key leaves a temporary file.
         home.write(&draft_of("authority.key"), b"key").unwrap();
         home.write(&draft_of("authority-2.key"), b"key").unwrap();
         home.drop_authority(&third.certificate).unwrap();

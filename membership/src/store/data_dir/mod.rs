@@ -1,21 +1,21 @@
 //! The files of a data directory, their permissions and how they are written.
 //!
-//! A directory holds a node once `node.json` is in it; that file is written last, so that a crash in the middle of a
-//! set-up leaves none. How authorities lie in it is [`authorities`]'s.
+//! A directory contains a node once it has `node.json`. That file is written last, so that a crash during setup leaves
+//! no partial node. [`authorities`] manages the CA files.
 //!
-//! | file | what |
+//! | file | content |
 //! |---|---|
-//! | `node.json` | [`Manifest`]: which node of which cluster, on which machine |
+//! | `node.json` | [`Manifest`]: the identities of the node, its cluster and its machine |
 //! | `node.key` | the node's key, PKCS#8 PEM |
 //! | `node.der` | its certificate |
-//! | `bootstrap.bin` | [`Bootstrap`]: the cluster and its nodes as they were at the set-up |
-//! | `authority.key`, `authority.der` | the cluster's authority, on anchors only |
-//! | `authority-2.key`, `authority-2.der` | another one, while it takes the place of the first, and then on; so up to 9 |
-//! | `authority.for`, `authority-2.for` | for which anchors and roots it was made, if it was made to be trusted beside another |
-//! | `generation` | number of the last start, for gossip |
+//! | `bootstrap.bin` | [`Bootstrap`]: the cluster and its nodes at the time of setup |
+//! | `authority.key`, `authority.der` | the cluster's CA, on anchors only |
+//! | `authority-2.key`, `authority-2.der` | a further CA, during and after a rotation; up to 9 slots |
+//! | `authority.for`, `authority-2.for` | the anchors and roots that a CA prepared for a rotation is bound to |
+//! | `generation` | the gossip generation of the last start |
 //! | `store.redb` | the records |
-//! | `setup.lock` | locked while `init` or `join` is at work |
-//! | `settings.toml` | flags that `init` or `join` was given; the daemon's own |
+//! | `setup.lock` | locked while `init` or `join` runs |
+//! | `settings.toml` | the flags given to `init` or `join`; managed by the daemon |
 
 mod authorities;
 
@@ -35,9 +35,9 @@ use crate::id::{ClusterId, Label, NodeId};
 use crate::pki::identity::{KeyError, NodeKey};
 use crate::record::node::{Cluster, NodeRecord};
 
-/// Layout of the directory.
+/// The version of the directory layout.
 const FORMAT: u32 = 1;
-/// Largest file that is read whole.
+/// Maximum size of a file that is read into memory.
 const FILE_MAX: u64 = 16 * 1024 * 1024;
 
 const MANIFEST: &str = "node.json";
@@ -51,52 +51,49 @@ const LOCK: &str = "setup.lock";
 /// Why the directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HomeError {
-    /// The disk refused.
+    /// An I/O error.
     #[error("{0}: {1}")]
     Io(PathBuf, #[source] io::Error),
-    /// A file is not what was written there.
+    /// A file is missing or corrupt.
     #[error("{0} is damaged: {1}")]
     Damaged(PathBuf, String),
-    /// Made by another version of the software.
+    /// The directory was created by an incompatible software version.
     #[error("{0} has format {1}, this version reads {FORMAT}; run the version that made it")]
     Format(PathBuf, u32),
-    /// A key that cannot be written or read.
+    /// A key cannot be encoded or parsed.
     #[error("{0}: {1}")]
     Key(PathBuf, #[source] KeyError),
-    /// Two set-ups at once would mix their files.
+    /// Another setup is running in this directory.
     #[error("another `init` or `join` is at work in {0}; wait for it")]
     Busy(PathBuf),
-    /// There is no place for another authority.
+    /// All CA slots are in use.
     #[error(
         "{0} holds {PLACES} authorities already; those that are not trusted go when a rotation of the CA is finished or given up"
     )]
     Full(PathBuf),
-    /// Records of a node that is not there any more.
+    /// The directory has a store from a previous node.
     #[error("{0} is left from another node: remove it, or choose another --data")]
     Leftover(PathBuf),
 }
 
-/// What a directory is the home of.
+/// Identifies the node that a data directory belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     format: u32,
-    /// The node.
     pub(crate) node: NodeId,
-    /// Its name.
     pub(crate) name: Label,
-    /// The cluster it is of.
     pub(crate) cluster: ClusterId,
-    /// That cluster's name when it was made.
+    /// The cluster's name at the time of setup.
     pub(crate) cluster_name: Label,
-    /// Hash of the machine's id, where it has one.
+    /// Hash of the machine ID, if the machine has one.
     pub(crate) machine: Option<String>,
-    /// Whether the node has a store: its key must not run without it.
+    /// Whether a store was created. If so, the node must not start without it.
     #[serde(default)]
     pub(crate) has_store: bool,
 }
 
 impl Manifest {
-    /// The manifest of a node on the machine with that hash.
+    /// Creates the manifest of a new node. `machine` is the hash of the machine ID.
     pub(crate) fn new(node: NodeId, name: Label, cluster: &Cluster, machine: Option<String>) -> Self {
         Self {
             format: FORMAT,
@@ -110,18 +107,18 @@ impl Manifest {
     }
 }
 
-/// What a node knows before it has met a peer.
+/// The cluster state that a node starts from before it contacts a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Bootstrap {
     /// The cluster record.
     pub(crate) cluster: Cluster,
-    /// Nodes that were known.
+    /// The nodes known at setup.
     pub(crate) nodes: Vec<(NodeId, NodeRecord)>,
-    /// The cluster record as a chain of decrees; none on the first node of a cluster that an older release created.
+    /// The chain of configuration changes. `None` on the first node of a cluster created by an older release.
     pub(crate) decrees: Option<Kept>,
 }
 
-/// The same as it was before there were decrees.
+/// The format of [`Bootstrap`] in releases without configuration changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Unchained {
     cluster: Cluster,
@@ -138,7 +135,7 @@ impl From<Unchained> for Bootstrap {
     }
 }
 
-/// Everything of a node that is not in its store.
+/// A node's persistent state outside the store.
 #[derive(Debug)]
 pub(crate) struct NodeFiles {
     pub(crate) manifest: Manifest,
@@ -148,7 +145,7 @@ pub(crate) struct NodeFiles {
     pub(crate) authorities: Vec<AuthorityFiles>,
 }
 
-/// Held by who sets up a directory; the kernel frees it with the process.
+/// An exclusive lock held during setup. The kernel releases it when the process exits.
 #[derive(Debug)]
 pub(crate) struct SetupLock(#[expect(dead_code, reason = "closing it frees the lock")] File);
 
@@ -157,12 +154,12 @@ pub(crate) struct SetupLock(#[expect(dead_code, reason = "closing it frees the l
 pub(crate) struct Home(PathBuf);
 
 impl Home {
-    /// The directory, which need not exist.
+    /// Refers to the directory at `path`, which need not exist.
     pub(crate) fn at(path: &Path) -> Self {
         Self(path.to_owned())
     }
 
-    /// What it is the home of; `None` if it holds no node.
+    /// Reads the manifest; `None` if the directory has no node.
     pub(crate) fn manifest(&self) -> Result<Option<Manifest>, HomeError> {
         let Some(bytes) = self.read(MANIFEST)? else {
             return Ok(None);
@@ -174,7 +171,7 @@ impl Home {
         }
     }
 
-    /// Everything of the node in it; `None` if it holds none.
+    /// Reads all of the node's files except the store; `None` if the directory has no node.
     pub(crate) fn node(&self) -> Result<Option<NodeFiles>, HomeError> {
         let Some(manifest) = self.manifest()? else {
             return Ok(None);
@@ -195,7 +192,7 @@ impl Home {
         }))
     }
 
-    /// What was known at the set-up.
+    /// Reads the cluster state saved at setup.
     pub(crate) fn bootstrap(&self) -> Result<Bootstrap, HomeError> {
         let bytes = self.required(BOOTSTRAP)?;
         let unchained = || postcard::from_bytes::<Unchained>(&bytes).map(Bootstrap::from);
@@ -203,7 +200,7 @@ impl Home {
         read.map_err(|error| self.damaged(BOOTSTRAP, error))
     }
 
-    /// Whether the store that the node has is gone. A file without content holds no more than none.
+    /// Whether the manifest records a store, but its file is missing or empty.
     pub(crate) fn lost_store(&self, manifest: &Manifest) -> Result<bool, HomeError> {
         match fs::metadata(self.store()) {
             _ if !manifest.has_store => Ok(false),
@@ -213,7 +210,7 @@ impl Home {
         }
     }
 
-    /// Notes that the node has a store from here on.
+    /// Records in the manifest that the store exists.
     pub(crate) fn note_store(&self, manifest: &Manifest) -> Result<(), HomeError> {
         if manifest.has_store {
             return Ok(());
@@ -224,18 +221,18 @@ impl Home {
         })
     }
 
-    /// Keeps the certificate that takes the place of the one before.
+    /// Replaces the node's certificate.
     pub(crate) fn keep_certificate(&self, certificate: &[u8]) -> Result<(), HomeError> {
         self.write(CERTIFICATE, certificate)
     }
 
-    /// Writes a node; `node.json` last. If it has a store, that is taken from [`Self::store_draft`].
+    /// Writes a new node's files, `node.json` last. If `has_store` is set, the store comes from [`Self::store_draft`].
     pub(crate) fn found(&self, files: &NodeFiles) -> Result<(), HomeError> {
         self.write_key(KEY, &files.key)?;
         self.write(CERTIFICATE, &files.certificate)?;
         let bootstrap = postcard::to_stdvec(&files.bootstrap).map_err(|error| self.damaged(BOOTSTRAP, error))?;
         self.write(BOOTSTRAP, &bootstrap)?;
-        // An `init` that was cut short leaves an authority that nobody knows.
+        // An interrupted `init` may have left an unused CA.
         self.drop_authorities()?;
         for authority in &files.authorities {
             self.keep_authority(authority)?;
@@ -252,8 +249,7 @@ impl Home {
         self.write(MANIFEST, &manifest)
     }
 
-    /// Begins a set-up: makes the directory, keeps others from setting it up as long as the lock is held, and checks that
-    /// no records of a former node would be taken for the next one's.
+    /// Begins a setup: creates the directory, takes the setup lock, and checks that no previous node's store is left.
     pub(crate) fn begin(&self) -> Result<SetupLock, HomeError> {
         self.make()?;
         let path = self.0.join(LOCK);
@@ -273,13 +269,13 @@ impl Home {
         if self.manifest()?.is_none() && self.store().exists() {
             return Err(HomeError::Leftover(self.store()));
         }
-        // Of a restore that was cut short.
+        // Left by an interrupted restore.
         self.remove(&draft_of(STORE))?;
         Ok(SetupLock(file))
     }
 
-    /// The key of a set-up that is under way: a second try must use the key of the first one, to which the token may
-    /// be bound already.
+    /// Returns the key for a setup in progress, creating it if needed. A retry must reuse the key, because the token
+    /// may already be bound to it.
     pub(crate) fn pending_key(&self) -> Result<NodeKey, HomeError> {
         if let Some(key) = self.key(KEY)? {
             return Ok(key);
@@ -289,7 +285,7 @@ impl Home {
         Ok(key)
     }
 
-    /// A number higher than at any start before: `at_least`, or one more than the last one.
+    /// Persists and returns a generation that is above every earlier one, and at least `at_least`.
     pub(crate) fn next_generation(&self, at_least: u64) -> Result<u64, HomeError> {
         let last = self
             .read(GENERATION)?
@@ -299,8 +295,8 @@ impl Home {
         Ok(next)
     }
 
-    /// Removes the node: the manifest first, with which there is none, then all that `Home` ever writes. Nobody else's files
-    /// are touched.
+    /// Deletes the node's files, starting with the manifest so that no partial node remains. Other files are left
+    /// alone.
     pub(crate) fn forget(&self) -> Result<(), HomeError> {
         for name in [MANIFEST, KEY] {
             self.remove(name)?;
@@ -314,12 +310,12 @@ impl Home {
         Ok(())
     }
 
-    /// Where the store is.
+    /// The path of the store.
     pub(crate) fn store(&self) -> PathBuf {
         self.0.join(STORE)
     }
 
-    /// Where a store is filled that the node is made with.
+    /// The temporary path at which setup prepares a restored store.
     pub(crate) fn store_draft(&self) -> PathBuf {
         self.0.join(draft_of(STORE))
     }
@@ -369,7 +365,7 @@ impl Home {
         fs::read(&path).map(Some).map_err(|error| HomeError::Io(path, error))
     }
 
-    /// All of it or nothing is on disk, whatever happens.
+    /// Writes a file atomically and durably.
     fn write(&self, name: &str, content: &[u8]) -> Result<(), HomeError> {
         let (path, draft) = (self.0.join(name), self.0.join(draft_of(name)));
         let write = || {
@@ -401,7 +397,7 @@ impl Home {
     }
 }
 
-/// What a file is written as before it takes its name.
+/// The temporary name under which a file is written before it is renamed.
 fn draft_of(name: &str) -> String {
     format!(".{name}.draft")
 }
@@ -437,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_survives_and_only_its_owner_reads_it() {
+    fn node_files_round_trip_with_owner_only_permissions() {
         let dir = tempfile::tempdir().unwrap();
         let home = Home::at(&dir.path().join("deep/home"));
         assert!(home.node().unwrap().is_none());
@@ -458,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_up_that_stopped_halfway_is_no_node_and_keeps_its_key() {
+    fn interrupted_setup_leaves_no_node_but_keeps_key() {
         let dir = tempfile::tempdir().unwrap();
         let home = Home::at(dir.path());
         let first = home.pending_key().unwrap();
@@ -467,16 +463,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_others_is_not_taken_over() {
+    fn leftovers_of_previous_node_are_not_reused() {
         let dir = tempfile::tempdir().unwrap();
         let home = Home::at(dir.path());
-        // An `init` that got as far as its authority, and then a `join`.
+        // Simulate an `init` interrupted after storing its CA, followed by a `join`.
         let mut files = files();
         let authority = files.authorities.remove(0);
         home.keep_authority(&authority).unwrap();
         home.found(&files).unwrap();
         assert!(home.node().unwrap().unwrap().authorities.is_empty());
-        // Somebody removed the manifest only.
+        // Only the manifest was deleted.
         home.write(STORE, b"records").unwrap();
         home.begin().unwrap();
         home.remove(MANIFEST).unwrap();
@@ -484,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_that_was_cut_short_can_be_done_again() {
+    fn interrupted_restore_can_be_retried() {
         let dir = tempfile::tempdir().unwrap();
         let home = Home::at(dir.path());
         for content in [b"half", b"full"] {
@@ -500,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_up_from_before_there_were_decrees_is_read() {
+    fn legacy_bootstrap_is_readable() {
         let dir = tempfile::tempdir().unwrap();
         let home = Home::at(dir.path());
         let files = files();
@@ -512,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_node_leaves_only_what_is_not_its_own() {
+    fn deleting_node_leaves_unrelated_files() {
         let dir = tempfile::tempdir().unwrap();
         let home = Home::at(dir.path());
         home.found(&files()).unwrap();
@@ -530,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_key_is_noticed() {
+    fn key_of_another_node_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let home = Home::at(dir.path());
         home.found(&files()).unwrap();
@@ -539,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn generations_rise_even_if_the_clock_goes_back() {
+    fn generation_increases_when_clock_goes_back() {
         let dir = tempfile::tempdir().unwrap();
         let home = Home::at(dir.path());
         assert_eq!(

@@ -1,7 +1,7 @@
 //! Tests power loss at any point of a commit.
 //!
-//! Of what was written since the last sync, any part may have reached the disk. What was acknowledged is there, and
-//! what is there fits together.
+//! Any subset of the writes since the last sync may have reached the disk. The store must still be consistent and
+//! contain every acknowledged write.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,7 +19,7 @@ use crate::replica::{Change, Replica, writer};
 use crate::sim::fixture::{Host, domain, stamp, write};
 use crate::store::{Durable, Store};
 
-/// A write that is not synced.
+/// An unsynced write, as (offset, data).
 type Pending = (usize, Vec<u8>);
 
 #[derive(Debug)]
@@ -28,13 +28,13 @@ struct Platter {
     synced: Vec<u8>,
     pending: Vec<Pending>,
     rng: StdRng,
-    /// What a crash at some moments would leave, and how much was acknowledged before.
+    /// Snapshots of simulated crashes, as (writes acknowledged so far, disk image).
     crashes: Vec<(usize, Vec<u8>)>,
-    /// One of so many operations is such a moment.
+    /// A crash is simulated before one in this many operations.
     one_of: u32,
 }
 
-/// A disk that remembers what it would hold if the power had gone.
+/// A disk that records the images that power failures at random points would leave.
 #[derive(Debug, Clone)]
 struct Disk {
     platter: Arc<Mutex<Platter>>,
@@ -74,9 +74,9 @@ impl Disk {
         .unwrap()
     }
 
-    /// Before each operation.
+    /// Randomly records a crash image. Called before each write and sync.
     fn may_crash(&self, platter: &mut Platter) {
-        // Before anything was acknowledged there is nothing to lose.
+        // There is nothing to lose before the first acknowledgement.
         let acknowledged = self.acknowledged.load(Ordering::Relaxed);
         if acknowledged == 0 || !platter.rng.random_ratio(1, platter.one_of) {
             return;
@@ -90,7 +90,7 @@ impl Disk {
                 image[*offset..end].copy_from_slice(data);
             }
         }
-        // The length is of the file system's, which keeps it in order.
+        // The file system orders length changes, so the latest length survives.
         image.resize(platter.live.len().max(image.len()), 0);
         platter.crashes.push((acknowledged, image));
     }
@@ -135,7 +135,7 @@ impl StorageBackend for Disk {
     }
 }
 
-/// What was acknowledged.
+/// Identifies an acknowledged write.
 enum Mark {
     Facts { epoch: u64, seq: u64 },
     Objects(Vec<(Key, Dot)>),
@@ -148,7 +148,7 @@ fn is_there(replica: &Replica, host: &Host, scope: &Scope, mark: &Mark) -> bool 
     }
 }
 
-/// A node writes, and hears of another one; tells what it acknowledged.
+/// Commits a random mix of local and remote writes, and returns the acknowledged ones.
 fn work(disk: &Disk, seed: u64, host: &Host) -> Vec<Mark> {
     let (other, red, store) = (Host::new(2), domain("red"), disk.open());
     let mut rng = StdRng::seed_from_u64(seed);
@@ -193,7 +193,7 @@ fn work(disk: &Disk, seed: u64, host: &Host) -> Vec<Mark> {
 }
 
 #[test]
-fn no_crash_loses_what_was_acknowledged() {
+fn acknowledged_writes_survive_any_crash() {
     let wanted = if std::env::var_os("FABRIC_LONG").is_some() {
         100_000
     } else {
@@ -207,13 +207,13 @@ fn no_crash_loses_what_was_acknowledged() {
         let crashes = std::mem::take(&mut disk.platter.lock().unwrap().crashes);
         for (acknowledged, image) in crashes {
             let loaded = Disk::holding(image).open().load(host.id()).unwrap();
-            assert_eq!(
-                loaded.forgotten, 0,
-                "seed {seed}: a crash leaves whole transactions only"
-            );
+            assert_eq!(loaded.forgotten, 0, "seed {seed}: the crash left a partial transaction");
             let there = |mark: &&Mark| is_there(&loaded.replica, &host, &red, mark);
             let lost = marks[..acknowledged].iter().find(|mark| !there(mark));
-            assert!(lost.is_none(), "seed {seed}: of {acknowledged} one is lost");
+            assert!(
+                lost.is_none(),
+                "seed {seed}: one of {acknowledged} acknowledged writes is lost"
+            );
             torn += usize::from(marks.get(acknowledged).is_some_and(|mark| !there(&mark)));
             points += 1;
         }

@@ -1,4 +1,4 @@
-//! Tests a member that writes without end.
+//! Tests a member that floods the cluster with writes.
 
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -18,12 +18,12 @@ struct Stage {
 }
 
 impl Stage {
-    /// A node that knows, and is connected to, these.
+    /// An honest node that knows these hosts and is connected to them.
     fn new(others: &[&Host]) -> Self {
         Self::allowing(Limits::default(), others)
     }
 
-    /// The same of one that lets each write so much.
+    /// Like `new`, with custom storage limits.
     fn allowing(limits: Limits, others: &[&Host]) -> Self {
         let own = Host::new(1);
         let replica = Replica::default().allowing(limits);
@@ -50,7 +50,7 @@ impl Stage {
         self.honest.handle(event, self.now, &mut self.rng)
     }
 
-    /// Why it was not taken, if it was not.
+    /// Pushes a batch and returns the reason of the quota alarm, if one is raised.
     fn push(&mut self, host: &Host, batch: &Batch) -> Option<&'static str> {
         let effects = self.event(Event::Frame(host.id(), pushed(batch)));
         effects.into_iter().find_map(|effect| match effect {
@@ -68,13 +68,13 @@ fn versions(host: &Host, scope: &Scope, at: u64, names: std::ops::Range<usize>, 
 }
 
 #[test]
-fn a_flood_is_slowed_down_and_bounded_and_others_are_heard() {
+fn flood_is_rate_limited_without_affecting_others() {
     let (enemy, friend) = (Host::new(2), Host::new(3));
     let mut stage = Stage::new(&[&enemy, &friend]);
     let red = domain("red");
     let large = "x".repeat(15_000);
     let (mut book, mut taken, mut reasons) = (Replica::default(), 0, BTreeSet::new());
-    // It says the same again and again, as fast as it can for a while, and then for a second.
+    // Overwrite the same facts repeatedly: first in one burst, then spread over a second.
     for round in 0..160 {
         let writes = (0..60).map(|name| write(&name.to_string(), Some(&large))).collect();
         let batch = enemy.says(&mut book, &red, round, writes).batch;
@@ -103,9 +103,9 @@ fn a_flood_is_slowed_down_and_bounded_and_others_are_heard() {
     assert_eq!(stage.honest.replica().facts_from(&red, friend.id()).count(), 1);
 }
 
-/// A gigabyte with `FABRIC_LONG`, else as much in proportion of a limit that is smaller.
+/// Pushes a gigabyte with `FABRIC_LONG`. Otherwise the data and the limit are scaled down equally.
 #[test]
-fn what_one_node_may_have_in_all_is_bounded() {
+fn storage_per_writer_is_bounded() {
     let smaller = if std::env::var_os("FABRIC_LONG").is_some() {
         1
     } else {
@@ -141,7 +141,7 @@ fn what_one_node_may_have_in_all_is_bounded() {
 }
 
 #[test]
-fn one_writer_has_few_versions_of_an_object_side_by_side() {
+fn siblings_per_writer_are_bounded() {
     let enemy = Host::new(2);
     let mut stage = Stage::new(&[&enemy]);
     let red = domain("red");
@@ -168,7 +168,7 @@ fn one_writer_has_few_versions_of_an_object_side_by_side() {
 }
 
 #[test]
-fn who_writes_little_comes_first_in_an_answer() {
+fn response_puts_smallest_writer_first() {
     let (enemy, friend) = (Host::new(2), Host::new(3));
     let mut stage = Stage::new(&[&enemy, &friend]);
     let (red, large) = (domain("red"), "x".repeat(15_000));

@@ -12,11 +12,11 @@ use crate::sim::fixture::{Host, Trusting, domain, stamp, write};
 use crate::sync::*;
 use crate::wire::{self, Listed, Pull, RawBatch};
 
-/// An honest node and one that is not, which it knows and is connected to.
+/// An honest node, and an attacker that is a known and connected member.
 struct Stage {
     honest: Sync,
     enemy: Host,
-    /// What the enemy holds of its own.
+    /// The attacker's replica of its own facts.
     book: Replica,
     rng: StdRng,
 }
@@ -44,7 +44,7 @@ impl Stage {
         self.event(Event::Frame(self.enemy.id(), wire::encode(message).unwrap()))
     }
 
-    /// The enemy says it of itself. Why it was refused, if it was.
+    /// Pushes facts signed by the attacker. Returns the reason if they are rejected.
     fn says(&mut self, scope: &Scope, writes: Vec<Write>) -> Option<String> {
         let Batch::Facts(batch) = self.enemy.says(&mut self.book, scope, 1, writes).batch else {
             unreachable!()
@@ -61,7 +61,7 @@ fn refusal(effects: Vec<Effect>) -> Option<String> {
 }
 
 #[test]
-fn what_certifies_a_node_cannot_be_taken_back() {
+fn node_record_cannot_be_withdrawn_or_corrupted() {
     let withdrawn = Write {
         key: Key::new(NODE_KIND, NODE_NAME),
         body: None,
@@ -77,14 +77,14 @@ fn what_certifies_a_node_cannot_be_taken_back() {
 }
 
 #[test]
-fn a_set_that_could_not_be_handed_on_is_refused() {
+fn fact_set_too_large_to_relay_is_rejected() {
     let (mut stage, red) = (Stage::new(), domain("red"));
     let large = "x".repeat(15_000);
     let mut held = 0;
     for round in 0.. {
         let writes = (0..60).map(|n| write(&format!("{round}-{n}"), Some(&large))).collect();
         let size = |signed: &Signed<_>| signed.raw().len();
-        // The author refuses it too, so the enemy signs without asking.
+        // Fill the set until the writer refuses. `unbounded` then bypasses that check.
         let Ok(made) = writer::facts(&stage.book, &stage.enemy, &red, writes, stamp(1)) else {
             break;
         };
@@ -108,7 +108,7 @@ fn a_set_that_could_not_be_handed_on_is_refused() {
     assert!(refusal(stage.hears(&Message::Push(RawBatch::Facts(batch)))).is_some());
 }
 
-/// Facts after a head, signed without a look at any bound.
+/// Signs facts that follow a head, without checking any limit.
 fn unbounded(stage: &Stage, mut head: crate::record::Head, writes: Vec<Write>) -> crate::record::batch::RawFacts {
     let mut facts = Vec::new();
     for Write { key, body } in writes {
@@ -152,7 +152,7 @@ fn scopes_are_bounded() {
 }
 
 #[test]
-fn a_forged_context_does_not_silence_the_node_that_it_names() {
+fn forged_context_does_not_suppress_victims_writes() {
     let (mut stage, red, own) = (Stage::new(), domain("red"), Host::new(1));
     let intent = Intent {
         scope: red.clone(),
@@ -191,7 +191,7 @@ fn a_forged_context_does_not_silence_the_node_that_it_names() {
 }
 
 #[test]
-fn floods_of_scopes_and_buckets_are_taken_in_and_bounded() {
+fn floods_of_roots_and_buckets_get_bounded_replies() {
     let mut stage = Stage::new();
     let roots: Vec<_> = (0..20_000)
         .map(|n| (domain(&format!("d{n}")), Digest([1; 32])))
@@ -234,7 +234,7 @@ fn floods_of_scopes_and_buckets_are_taken_in_and_bounded() {
 }
 
 #[test]
-fn cut_and_bent_frames_are_refused_without_a_trace() {
+fn truncated_and_corrupted_frames_change_nothing() {
     let mut stage = Stage::new();
     let made = writer::facts(
         &stage.book,
@@ -265,9 +265,9 @@ fn cut_and_bent_frames_are_refused_without_a_trace() {
     assert_ne!(stage.honest.replica().root_of_roots(), root);
 }
 
-/// Who starts later could not take its facts in, and so would not know its key.
+/// A node that joins later could not verify this origin's facts, and so would never learn its key.
 #[test]
-fn a_head_that_no_facts_lead_to_is_refused() {
+fn head_without_matching_facts_is_rejected() {
     let mut stage = Stage::new();
     let mut head = stage
         .honest
@@ -308,9 +308,9 @@ fn push_of(versions: impl Iterator<Item = Signed<Intent>>) -> Message {
     })
 }
 
-/// To find those that count, each would be compared with each.
+/// Merging them would take quadratic time.
 #[test]
-fn many_versions_of_one_object_at_once_are_refused() {
+fn batch_above_sibling_limit_is_rejected() {
     let mut stage = Stage::new();
     let enemy = stage.enemy.clone();
     let many = |from: u64, count: u64| push_of((from..from + count).map(|counter| version(&enemy, counter)));
@@ -318,11 +318,11 @@ fn many_versions_of_one_object_at_once_are_refused() {
     assert!(refusal(stage.hears(&many(1, most + 1))).is_some());
     assert_eq!(stage.honest.replica().intents(&domain("red")).count(), 0);
     assert_eq!(refusal(stage.hears(&many(1, most))), None);
-    assert!(refusal(stage.hears(&many(0, 1))).is_some(), "no write has the number 0");
+    assert!(refusal(stage.hears(&many(0, 1))).is_some(), "counter 0 is invalid");
 }
 
 #[test]
-fn a_void_version_is_handed_over_once_however_often_it_comes() {
+fn invalidated_version_is_reported_once() {
     let mut stage = Stage::new();
     let gone = Host::new(3);
     let removal = Removal {
@@ -344,7 +344,7 @@ fn a_void_version_is_handed_over_once_however_often_it_comes() {
 }
 
 #[test]
-fn who_asks_for_everything_all_the_time_is_answered_slowly_and_named() {
+fn repeated_full_pulls_are_rate_limited_and_reported() {
     let mut stage = Stage::new();
     let large = "x".repeat(15_000);
     let own = Host::new(1);
@@ -376,9 +376,9 @@ fn who_asks_for_everything_all_the_time_is_answered_slowly_and_named() {
             0 => break effects,
             some => (bytes, answered) = (bytes + some, answered + 1),
         }
-        assert!(answered < 1_000, "it is answered for ever");
+        assert!(answered < 1_000, "responses are never rate-limited");
     };
-    assert!(bytes > 100_000_000, "who lacks all gets all: {bytes}");
+    assert!(bytes > 100_000_000, "the burst must suffice for an empty node: {bytes}");
     let named =
         |effect: &Effect| matches!(effect, Effect::Alarm(Trouble::AsksTooMuch { from }) if *from == stage.enemy.id());
     assert!(last.iter().any(named));
@@ -387,5 +387,5 @@ fn who_asks_for_everything_all_the_time_is_answered_slowly_and_named() {
     let again = stage
         .honest
         .handle(Event::Frame(stage.enemy.id(), frame), later, &mut stage.rng);
-    assert!(sent(&again) > 0, "and after a while again");
+    assert!(sent(&again) > 0, "responses resume after a while");
 }

@@ -1,4 +1,4 @@
-//! Single replicas against each other, without loss: sizes, spreading, strangers and nonsense.
+//! Tests replication over a lossless network: large transfers, forwarding, unknown origins and malformed frames.
 
 pub(crate) mod bench;
 pub(crate) mod flood;
@@ -33,7 +33,7 @@ struct Net {
 }
 
 impl Net {
-    /// Nodes that know and do not yet hear each other.
+    /// Creates unconnected nodes, each with its own node record.
     fn new(nodes: u8) -> Self {
         let hosts: Vec<Host> = (1..=nodes).map(Host::new).collect();
         let sync = |host: &Host| Sync::new(&host.public(), Replica::default(), Box::new(Trusting));
@@ -100,7 +100,7 @@ impl Net {
         }
     }
 
-    /// Delivers, and lets no time pass, until nobody says any more.
+    /// Delivers frames, without advancing time, until none are left.
     fn settle(&mut self) {
         while !self.queue.is_empty() {
             for (from, to, frame) in std::mem::take(&mut self.queue) {
@@ -108,7 +108,7 @@ impl Net {
                     self.event(node, Event::Frame(from, frame));
                 }
             }
-            assert!(self.sent < 100_000, "they do not stop talking");
+            assert!(self.sent < 100_000, "the message exchange does not terminate");
         }
     }
 
@@ -128,7 +128,7 @@ impl Net {
 }
 
 #[test]
-fn a_joining_node_takes_more_than_fits_an_answer() {
+fn joiner_pulls_scope_larger_than_one_response() {
     let mut net = Net::new(2);
     let red = domain("red");
     let text = "x".repeat(3_000);
@@ -151,7 +151,7 @@ fn a_joining_node_takes_more_than_fits_an_answer() {
 }
 
 #[test]
-fn a_small_difference_in_a_large_scope_costs_little() {
+fn small_difference_in_large_scope_is_cheap_to_repair() {
     let mut net = Net::new(2);
     let red = domain("red");
     net.connect_all();
@@ -180,7 +180,7 @@ fn a_small_difference_in_a_large_scope_costs_little() {
 }
 
 #[test]
-fn many_peers_pass_it_on() {
+fn large_cluster_forwards_pushes_with_limited_fanout() {
     let mut net = Net::new(40);
     net.connect_all();
     net.settle();
@@ -195,7 +195,7 @@ fn many_peers_pass_it_on() {
         .filter(|sync| sync.replica().scopes().count() == 2)
         .count();
     assert!(reached >= 38, "{reached}");
-    assert!(net.sent - sent <= 6 * 40, "each passes it on once");
+    assert!(net.sent - sent <= 6 * 40, "each node forwards the write only once");
 }
 
 #[test]
@@ -233,11 +233,11 @@ fn facts_of_an_unknown_origin_wait_for_its_record() {
 }
 
 #[test]
-fn a_host_speaks_for_itself_only() {
+fn facts_signed_for_another_origin_are_rejected() {
     let mut net = Net::new(3);
     net.connect_all();
     net.settle();
-    // Node 0 says something in the name of node 1.
+    // Node 0 signs a fact with node 1 as its origin.
     let made = writer::facts(
         &Replica::default(),
         &Forger {
@@ -282,7 +282,7 @@ impl Signer for Forger {
 }
 
 #[test]
-fn nonsense_changes_nothing() {
+fn malformed_and_unsolicited_frames_change_nothing() {
     let mut net = Net::new(2);
     net.connect_all();
     net.settle();
@@ -298,7 +298,7 @@ fn nonsense_changes_nothing() {
     assert_eq!(
         net.syncs[1].replica().root_of_roots(),
         root,
-        "a changed byte is a refused record"
+        "every corrupted record is rejected"
     );
     let raw = Raw::new(Bytes::from(vec![0; 100])).unwrap();
     for items in [
@@ -319,11 +319,14 @@ fn nonsense_changes_nothing() {
     assert_eq!(net.count("frames_from_strangers"), 1);
     assert_eq!(net.syncs[1].replica().root_of_roots(), root);
     net.event(1, Event::Frame(from, push));
-    assert!(net.syncs[1].replica().root_of_roots() != root, "and it still listens");
+    assert!(
+        net.syncs[1].replica().root_of_roots() != root,
+        "a valid push is still accepted"
+    );
 }
 
 #[test]
-fn a_restored_disk_gets_back_what_peers_kept() {
+fn restored_node_recovers_its_facts_from_peers() {
     let mut net = Net::new(2);
     let red = domain("red");
     let mut disk = CrashDisk::default();
@@ -357,7 +360,7 @@ fn a_restored_disk_gets_back_what_peers_kept() {
     assert_eq!(
         net.syncs[0].replica().head(&red, host.id()).map(|head| head.seq),
         Some(1),
-        "not before it is on disk"
+        "own facts are not merged before they are on disk"
     );
     let made = writer::reclaim(net.syncs[0].replica(), &host, &reclaim.unwrap())
         .unwrap()
@@ -376,14 +379,14 @@ fn a_restored_disk_gets_back_what_peers_kept() {
 }
 
 #[test]
-fn a_copied_disk_is_reported_and_all_settle_on_one_state() {
+fn cloned_disk_is_reported_and_peers_converge() {
     let mut net = Net::new(3);
     let red = domain("red");
     net.connect_all();
     net.settle();
     net.say(0, &red, vec![write("a", Some("1"))]);
     net.settle();
-    // Two batches under one number, each seen by one peer only.
+    // Two batches with the same sequence number, each sent to a different peer.
     let host = net.hosts[0].clone();
     for (peer, text) in [(1, "left"), (2, "right")] {
         let replica = net.syncs[peer].replica();
@@ -406,7 +409,7 @@ fn a_copied_disk_is_reported_and_all_settle_on_one_state() {
 }
 
 #[test]
-fn a_signed_value_is_its_signers_and_of_its_kind() {
+fn signature_is_bound_to_signer_and_record_type() {
     let [one, two] = [Host::new(1), Host::new(2)];
     let mut replica = Replica::default();
     let Batch::Facts(batch) = one.says(&mut replica, &Scope::System, 1, vec![one.record()]).batch else {

@@ -15,7 +15,7 @@ use crate::sync::*;
 
 const SCOPES: [&str; 3] = ["blue", "green", "red"];
 
-/// An object of its own for each counter, in one scope or another; without a text it deletes it.
+/// A distinct object for each counter, spread over the scopes. Without `text`, it is a tombstone.
 fn object(writer: &Host, counter: u64, text: Option<&str>, saw: VersionVector) -> Batch {
     let scope = domain(SCOPES[counter as usize % SCOPES.len()]);
     version(writer, scope, &format!("o{counter}"), counter, text, saw)
@@ -54,7 +54,8 @@ fn held(sync: &Sync, writer: NodeId) -> BTreeSet<u64> {
 }
 
 impl Ring {
-    /// All hold of the enemy what these counters say, agree, and name it and nobody else.
+    /// Asserts that all nodes have converged, keep exactly these versions of the attacker, and report only the
+    /// attacker.
     fn has_only(&self, counters: std::ops::RangeInclusive<u64>) {
         for sync in &self.syncs {
             assert_eq!(held(sync, self.enemy.id()), counters.clone().collect());
@@ -66,7 +67,7 @@ impl Ring {
 }
 
 #[test]
-fn of_too_many_objects_all_nodes_keep_the_last_ones() {
+fn object_count_limit_keeps_newest_versions_on_all_nodes() {
     let limits = Limits {
         versions: 50,
         ..Limits::default()
@@ -75,7 +76,7 @@ fn of_too_many_objects_all_nodes_keep_the_last_ones() {
         let mut ring = Ring::allowing(limits);
         let enemy = ring.enemy.clone();
         let before = ring.wants(0, "before", "mine");
-        // Before any of them can tell the others, each has heard more than it keeps, and none all.
+        // Before the nodes exchange anything, each receives a different subset that exceeds the limit.
         for counter in shuffled(1..=240, seed) {
             let batch = object(&enemy, counter, Some("x"), VersionVector::default());
             ring.hears(counter as usize % HONEST, &batch);
@@ -91,7 +92,7 @@ fn of_too_many_objects_all_nodes_keep_the_last_ones() {
             );
         }
 
-        // While it deletes, what it deletes goes on all of them, and nothing that was left out returns.
+        // Deletions take effect on all nodes, and evicted versions do not return.
         for counter in shuffled(221..=240, seed) {
             let saw = VersionVector([(enemy.id(), counter)].into());
             let scope = domain(SCOPES[counter as usize % SCOPES.len()]);
@@ -106,14 +107,14 @@ fn of_too_many_objects_all_nodes_keep_the_last_ones() {
 }
 
 #[test]
-fn of_too_large_objects_all_nodes_keep_the_last_ones() {
+fn object_byte_limit_keeps_newest_versions_on_all_nodes() {
     let limits = Limits {
         version_bytes: 20_000,
         ..Limits::default()
     };
     let mut ring = Ring::allowing(limits);
     let enemy = ring.enemy.clone();
-    // Sizes that leave gaps into which earlier ones would fit.
+    // Varying sizes leave spare room that an older, smaller version would fit into.
     let text = |counter: u64| "x".repeat((counter as usize * 977) % 3_000);
     let (mut first, mut bytes) = (90, 0);
     for counter in (1..=90).rev() {
@@ -133,7 +134,7 @@ fn of_too_large_objects_all_nodes_keep_the_last_ones() {
 }
 
 #[test]
-fn of_too_many_facts_all_nodes_keep_those_of_the_first_scopes() {
+fn fact_limit_keeps_first_scopes_on_all_nodes() {
     let limits = Limits {
         facts: 35,
         ..Limits::default()
@@ -157,14 +158,14 @@ fn of_too_many_facts_all_nodes_keep_those_of_the_first_scopes() {
         let of = |scope| replica.facts_from(scope, enemy.id()).count();
         scopes.iter().map(of).collect()
     };
-    // Its own record is one, so the first four fill it.
+    // The node record counts as one fact, so the first four scopes fill the limit.
     for node in 0..HONEST {
         assert_eq!(kept(&ring, node), [10, 10, 10, 10, 0, 0, 0, 0, 0]);
     }
     assert!(ring.agree());
     assert_eq!(ring.named, (0..HONEST).map(|node| (node, enemy.id())).collect());
 
-    // More in an early scope takes the place of the last one.
+    // More facts in an early scope evict the last scope that was kept.
     let batch = facts(&mut book, &scopes[1], 10..16);
     ring.hears(1, &batch);
     let own = ring.wants(2, "own", "x");
@@ -176,9 +177,9 @@ fn of_too_many_facts_all_nodes_keep_those_of_the_first_scopes() {
     assert!(ring.agree());
 }
 
-/// What a crash brought back goes at the start, from memory and from disk.
+/// Evicted records that a crash restored are removed at startup, from memory and from disk.
 #[test]
-fn what_was_let_go_of_does_not_come_back_with_a_restart() {
+fn quota_is_enforced_again_at_startup() {
     let (own, enemy) = (Host::new(1), Host::new(9));
     let mut replica = Replica::default();
     for counter in 1..=20 {
@@ -213,9 +214,9 @@ fn what_was_let_go_of_does_not_come_back_with_a_restart() {
     assert_eq!(removed.sum::<usize>(), 115);
 }
 
-/// An honest node says no to who asks it to write what others would not keep, but lets him delete.
+/// An honest node refuses writes that its peers would not keep, but still allows deletions.
 #[test]
-fn a_node_does_not_write_more_than_others_keep() {
+fn writer_refuses_writes_above_its_quota() {
     let (host, red) = (Host::new(1), domain("red"));
     let limits = Limits {
         versions: 32,
@@ -242,15 +243,19 @@ fn a_node_does_not_write_more_than_others_keep() {
         let writes = names.iter().map(|name| write(name, Some("2"))).collect();
         writer::facts(&replica, &host, &domain(scope), writes, stamp(99)).map(drop)
     };
-    assert_eq!(says("red", &["a", "b", "c"]), Ok(()), "in place of what it has");
+    assert_eq!(
+        says("red", &["a", "b", "c"]),
+        Ok(()),
+        "overwritten facts do not count twice"
+    );
     assert_eq!(says("blue", &["a"]), Ok(()));
     assert_eq!(says("blue", &["a", "b"]), Err(AuthorError::FullOfFacts));
 }
 
-/// In whatever order the versions of one writer come, also such that replace others: once all were offered again, all hold
-/// the same.
+/// One writer's versions, some of which replace others, arrive in random order. Once they are all offered again, every
+/// order yields the same state.
 #[test]
-fn what_is_kept_depends_on_what_was_written_and_not_on_what_came_first() {
+fn eviction_is_independent_of_arrival_order() {
     let enemy = Host::new(9);
     let limits = Limits {
         versions: 12,
@@ -261,7 +266,7 @@ fn what_is_kept_depends_on_what_was_written_and_not_on_what_came_first() {
         let batches: Vec<Batch> = (1..=40)
             .map(|counter| {
                 let name = format!("o{}", counter * 7 % 23);
-                // A later one of the same name replaces it, or stands beside it.
+                // A later version of the same object either replaces the earlier one or becomes its sibling.
                 let saw = match counter % 4 {
                     0 => VersionVector::default(),
                     _ => VersionVector([(enemy.id(), counter - 1)].into()),
@@ -300,9 +305,9 @@ fn what_is_kept_depends_on_what_was_written_and_not_on_what_came_first() {
     }
 }
 
-/// All that a node's facts in a scope leave on disk goes with them.
+/// Evicting an origin's facts in a scope deletes all their rows and no others.
 #[test]
-fn facts_that_are_let_go_of_leave_the_disk() {
+fn evicted_facts_are_deleted_from_disk() {
     let mut disk = crate::sim::crash_disk::CrashDisk::default();
     let store = disk.open();
     let (host, other, mut replica) = (Host::new(1), Host::new(2), Replica::default());

@@ -12,12 +12,12 @@ use crate::wire;
 /// Bytes per second from each peer.
 const FAST: usize = 10 << 20;
 
-/// One that has it all, and its link to the joiner.
+/// A peer with all the data, and its link to the joiner.
 struct Peer {
     id: NodeId,
     sync: Sync,
     speed: usize,
-    /// When the link is free again.
+    /// When the link becomes idle.
     free: Duration,
     parts: usize,
     bytes: usize,
@@ -34,7 +34,7 @@ struct Stage {
     rng: StdRng,
 }
 
-/// All that is to be had, as batches.
+/// The batches that the joiner must fetch, and their approximate size in bytes.
 fn contents(writer: &Host, hosts: &[Host], objects: usize) -> (Vec<Batch>, usize) {
     let (red, text) = (domain("red"), "x".repeat(3_000));
     let mut book = Replica::default();
@@ -101,7 +101,7 @@ impl Stage {
         }
     }
 
-    /// What the joiner sends is small, and there at once.
+    /// Handles an event on the joiner. Its requests are small, so they are delivered without delay.
     fn joiner_hears(&mut self, event: Event) {
         for effect in self.joiner.handle(event, self.now, &mut self.rng) {
             if let Effect::Send { to, frame } = effect {
@@ -127,7 +127,7 @@ impl Stage {
         }
     }
 
-    /// Until the joiner holds what the others do, or too long; tells when.
+    /// Runs until the joiner has caught up, and returns the elapsed time.
     fn run(&mut self) -> Duration {
         let mut tick = TICK;
         while self.joiner.replica().root(&domain("red")) != self.peers[0].sync.replica().root(&domain("red")) {
@@ -147,9 +147,9 @@ impl Stage {
             let held: usize = self.joiner.held_bytes();
             assert!(
                 held <= 5 << 20 << self.peers.len().ilog2(),
-                "{held} bytes are held back"
+                "{held} bytes of responses are buffered"
             );
-            assert!(self.now < Duration::from_secs(600), "it never ends");
+            assert!(self.now < Duration::from_secs(600), "the joiner did not catch up");
         }
         self.now
     }
@@ -160,7 +160,7 @@ impl Stage {
 }
 
 #[test]
-fn several_peers_share_what_a_joiner_lacks() {
+fn joiner_pulls_from_all_peers_in_parallel() {
     let (mut one, bytes) = Stage::new(&[FAST], 6_000);
     one.connect();
     let alone = one.run();
@@ -179,7 +179,7 @@ fn several_peers_share_what_a_joiner_lacks() {
 }
 
 #[test]
-fn a_slow_peer_slows_nobody() {
+fn slow_peer_does_not_delay_transfer() {
     let (mut fast, bytes) = Stage::new(&[FAST; 3], 6_000);
     fast.connect();
     let without = fast.run();
@@ -187,6 +187,6 @@ fn a_slow_peer_slows_nobody() {
     mixed.connect();
     let with = mixed.run();
     println!("{bytes} bytes: without {without:?}, with {with:?} {:?}", mixed.shares());
-    // It may cost the time after which others are asked for what was asked of it.
+    // Allow for the delay before the slow peer's requests are repeated to other peers.
     assert!(with < without + Duration::from_millis(2_500), "{with:?} {without:?}");
 }

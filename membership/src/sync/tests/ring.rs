@@ -25,14 +25,14 @@ pub(crate) fn pushed(batch: &Batch) -> Bytes {
     wire::encode(&Message::Push(raw)).unwrap()
 }
 
-/// Honest nodes that hear each other, and an enemy that they know and hear.
+/// Fully connected honest nodes, and an attacker that is a known member connected to each of them.
 pub(crate) struct Ring {
     pub(crate) hosts: Vec<Host>,
     pub(crate) enemy: Host,
     pub(crate) syncs: Vec<Sync>,
     queue: Vec<(NodeId, NodeId, Bytes)>,
     pub(crate) counts: BTreeMap<&'static str, u64>,
-    /// Who named whom as over its quota.
+    /// Quota alarms as (reporting node, origin).
     pub(crate) named: BTreeSet<(usize, NodeId)>,
     now: Duration,
     rng: StdRng,
@@ -43,7 +43,7 @@ impl Ring {
         Self::allowing(Limits::default())
     }
 
-    /// Of nodes that let each write so much.
+    /// Like `new`, with custom storage limits.
     pub(crate) fn allowing(limits: Limits) -> Self {
         let hosts: Vec<Host> = (1..).take(HONEST).map(Host::new).collect();
         let sync = |host: &Host| Sync::new(&host.public(), Replica::default().allowing(limits), Box::new(Trusting));
@@ -97,12 +97,12 @@ impl Ring {
         }
     }
 
-    /// The enemy pushes this to one node.
+    /// Pushes a batch from the attacker to one node.
     pub(crate) fn hears(&mut self, node: usize, batch: &Batch) {
         self.event(node, Event::Frame(self.enemy.id(), pushed(batch)));
     }
 
-    /// Delivers what was sent; what goes to the enemy is not answered.
+    /// Delivers all queued frames. Those sent to the attacker are dropped.
     pub(crate) fn settle(&mut self) {
         for _ in 0..1_000 {
             let sent = std::mem::take(&mut self.queue);
@@ -115,7 +115,7 @@ impl Ring {
                 }
             }
         }
-        panic!("they do not stop talking");
+        panic!("the message exchange does not terminate");
     }
 
     pub(crate) fn pass(&mut self, seconds: u32) {

@@ -7,7 +7,7 @@ use crate::record::{Dot, Intent, Key, VersionVector};
 use crate::sim::fixture::{Host, domain, stamp};
 use crate::sync::*;
 
-/// One version of an object that saw nothing but this.
+/// One version of an object, with `saw` as its context.
 fn version(writer: &Host, name: &str, counter: u64, saw: VersionVector) -> Batch {
     let intent = Intent {
         scope: domain("red"),
@@ -26,11 +26,11 @@ fn version(writer: &Host, name: &str, counter: u64, saw: VersionVector) -> Batch
 }
 
 #[test]
-fn different_versions_for_each_node_do_not_keep_them_apart() {
+fn nodes_converge_after_receiving_different_excess_siblings() {
     let mut ring = Ring::new();
     let honest = ring.wants(0, "a", "mine");
     ring.settle();
-    // Before any of them can tell the others, each has heard more than it keeps.
+    // Before the nodes exchange anything, each receives a different subset that exceeds the limit.
     for counter in 1..=30 {
         let batch = version(&ring.enemy.clone(), "a", counter, VersionVector::default());
         ring.hears(counter as usize % HONEST, &batch);
@@ -48,12 +48,15 @@ fn different_versions_for_each_node_do_not_keep_them_apart() {
         .map(|dot| dot.counter)
         .collect();
     kept.sort_unstable();
-    assert_eq!(kept, (23..=30).collect::<Vec<u64>>(), "the last ones");
-    assert!(ring.held(0, "a").contains(&honest), "nobody crowds out another one's");
+    assert_eq!(kept, (23..=30).collect::<Vec<u64>>(), "the highest counters are kept");
+    assert!(
+        ring.held(0, "a").contains(&honest),
+        "another writer's version is not evicted"
+    );
     assert_eq!(ring.counts.get("scopes_in_doubt"), None);
     assert_eq!(ring.named, (0..HONEST).map(|node| (node, ring.enemy.id())).collect());
 
-    // In whatever order they come, and while they come, what is written goes on and resolves them.
+    // While more siblings arrive in reverse order, honest writes still replicate, and one resolves the conflict.
     for counter in (31..=90).rev() {
         let batch = version(&ring.enemy.clone(), "a", counter, VersionVector::default());
         ring.hears(counter as usize % HONEST, &batch);

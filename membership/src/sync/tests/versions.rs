@@ -14,12 +14,12 @@ use crate::sync::*;
 use crate::wire::versions::FIRST;
 use crate::wire::{self, Versions};
 
-/// A line of nodes: each hears its neighbours only.
+/// A chain of nodes, each connected only to its neighbours.
 struct Line {
     hosts: Vec<Host>,
     speak: Vec<Versions>,
     syncs: Vec<Sync>,
-    /// Version of each frame with the ends between which it went.
+    /// The (sender, receiver, wire version) of the frames sent.
     labels: BTreeSet<(usize, usize, u8)>,
     troubles: Vec<(usize, Trouble)>,
     queue: Vec<(usize, usize, Bytes)>,
@@ -93,7 +93,7 @@ impl Line {
         let mut rounds = 0;
         while !self.queue.is_empty() {
             rounds += 1;
-            assert!(rounds < 1_000, "they do not stop talking");
+            assert!(rounds < 1_000, "the message exchange does not terminate");
             for (from, to, frame) in std::mem::take(&mut self.queue) {
                 let from = self.hosts[from].id();
                 self.event(to, Event::Frame(from, frame));
@@ -101,7 +101,7 @@ impl Line {
         }
     }
 
-    /// Repair brings what no push does in so short a line.
+    /// Runs anti-entropy repair, because so few nodes do not forward pushes.
     fn repair(&mut self) {
         for _ in 0..40 {
             self.now += TICK;
@@ -112,7 +112,7 @@ impl Line {
         }
     }
 
-    /// All records of a scope as they lie there, each read and its signature checked.
+    /// The raw bytes of all records that a node stores in a scope.
     fn holds(&self, node: usize, scope: &Scope) -> BTreeSet<Vec<u8>> {
         let replica = self.syncs[node].replica();
         let facts = self.hosts.iter().filter_map(|host| replica.origin(scope, host.id()));
@@ -123,7 +123,7 @@ impl Line {
     }
 }
 
-/// A record of whatever kind and form; nothing in a release knows what it is.
+/// A record with an arbitrary kind and body that no release understands.
 fn anything() -> impl Strategy<Value = Write> {
     let body = (any::<u16>(), proptest::collection::vec(any::<u8>(), 0..300));
     let key = ("[A-Z][a-z]{0,9}", "[a-z0-9]{1,9}");
@@ -140,7 +140,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn an_older_node_hands_on_bit_for_bit_what_it_cannot_read(
+    fn older_node_relays_unknown_records_unchanged(
         facts in proptest::collection::vec(anything(), 1..8),
         objects in proptest::collection::vec(anything(), 1..8),
         before in any::<bool>(),
@@ -166,12 +166,12 @@ proptest! {
             prop_assert_eq!(line.syncs[node].replica().root(&red), line.syncs[0].replica().root(&red));
         }
         prop_assert!(line.troubles.is_empty(), "{:?}", line.troubles);
-        prop_assert!(line.labels.iter().all(|(_, _, label)| *label == 1), "one end of each speaks 1 only");
+        prop_assert!(line.labels.iter().all(|(_, _, label)| *label == 1), "every link includes the version 1 node");
     }
 }
 
 #[test]
-fn each_pair_speaks_its_newest_and_a_push_is_handed_on_in_anothers_version() {
+fn each_link_uses_newest_common_version() {
     let (mut line, red) = (Line::new(&[2, 2, 1]), domain("red"));
     line.connect();
     line.labels.clear();
@@ -190,12 +190,12 @@ fn each_pair_speaks_its_newest_and_a_push_is_handed_on_in_anothers_version() {
     assert_eq!(between(1, 2), [1].into());
 }
 
-/// Writes more versions of one object side by side than any node may.
+/// Pushes more concurrent versions of one object than the sibling limit allows.
 fn crowd(line: &mut Line, node: usize) {
     let red = domain("red");
     let host = line.hosts[node].clone();
     for n in 0..=SIBLINGS_MAX {
-        // Each from a disk that knows of no other.
+        // Each is written from an empty replica, so all are concurrent.
         let writes = vec![write("a", Some(&n.to_string()))];
         let made = writer::intents(&Replica::default(), &host, &red, "test", writes, stamp(n as u64 + 1)).unwrap();
         let Batch::Intents(batch) = made.batch else { panic!() };
@@ -210,7 +210,7 @@ fn crowd(line: &mut Line, node: usize) {
 }
 
 #[test]
-fn who_is_over_its_quota_is_told_once_the_cluster_agreed_on_version_2() {
+fn rejection_notice_requires_cluster_version_2() {
     for (newest, agreed, told) in [([2, 2], 2, true), ([2, 2], 1, false), ([2, 1], 2, false)] {
         let mut line = Line::new(&newest);
         line.connect();
@@ -246,6 +246,6 @@ fn who_is_over_its_quota_is_told_once_the_cluster_agreed_on_version_2() {
             .troubles
             .iter()
             .filter(|(_, it)| matches!(it, Trouble::NotTaken { .. }));
-        assert_eq!(again.count(), usize::from(told), "not again within a minute");
+        assert_eq!(again.count(), usize::from(told), "at most one notice per minute");
     }
 }

@@ -1,4 +1,4 @@
-//! The rules of single decrees and of chains, and what hostile anchors and relays cannot do.
+//! Tests configuration changes and their chain, including misbehaving anchors and relays.
 
 pub(crate) mod simulation;
 pub(crate) mod wire_version;
@@ -50,7 +50,7 @@ fn hosts(count: u8) -> Vec<Host> {
 }
 
 #[test]
-fn a_decree_needs_the_seals_of_a_majority_under_one_ballot() {
+fn change_needs_quorum_signatures_under_one_ballot() {
     let hosts = hosts(5);
     let [a, b, c, d, new] = &hosts[..] else { panic!() };
     let standing = founded(&[a, b, c]);
@@ -71,9 +71,9 @@ fn a_decree_needs_the_seals_of_a_majority_under_one_ballot() {
     let seal = |host: &Host, ballot: Ballot| Seal::sign(host, ballot, &decree);
     for (seals, why) in [
         (vec![seal(a, one)], "one of three"),
-        (vec![seal(a, one), seal(a, one)], "the same twice"),
-        (vec![seal(a, one), seal(b, ballot(2, a))], "another ballot's"),
-        (vec![seal(a, one), seal(d, one)], "not an anchor's"),
+        (vec![seal(a, one), seal(a, one)], "the same anchor twice"),
+        (vec![seal(a, one), seal(b, ballot(2, a))], "signed for another ballot"),
+        (vec![seal(a, one), seal(d, one)], "signed by a non-anchor"),
         (
             vec![
                 seal(a, one),
@@ -82,7 +82,7 @@ fn a_decree_needs_the_seals_of_a_majority_under_one_ballot() {
                     ..seal(c, one)
                 },
             ],
-            "another one's name over it",
+            "attributed to the wrong anchor",
         ),
     ] {
         assert_eq!(few(seals), Illegal::Seals(1, 2), "{why}");
@@ -95,7 +95,7 @@ fn a_decree_needs_the_seals_of_a_majority_under_one_ballot() {
     assert_eq!(
         standing.accept(&moved),
         Err(Illegal::Seals(0, 2)),
-        "seals of another decree"
+        "signatures over a different change"
     );
     let stranger = Decree {
         cluster: ClusterId::from_random([2; 16]),
@@ -108,7 +108,7 @@ fn a_decree_needs_the_seals_of_a_majority_under_one_ballot() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_with_its_reason() {
+fn invalid_changes_are_refused_with_reason() {
     let hosts = hosts(9);
     let alone = founded(&[&hosts[0]]);
     let after = |standing: &Standing, act: Act| standing.after(&standing.next(act));
@@ -128,7 +128,7 @@ fn what_cannot_be_is_refused_with_its_reason() {
     assert_eq!(
         after(&without, Act::Remove(key_of(&hosts[1], 9))),
         Err(Illegal::Removed(id(1))),
-        "the cut stays"
+        "the cutoff cannot be changed"
     );
     assert_eq!(
         after(&without, Act::AddAnchor(hosts[1].public())),
@@ -152,7 +152,7 @@ fn what_cannot_be_is_refused_with_its_reason() {
     assert_eq!(
         after(&alone, Act::AddRoot(root("root"))),
         Err(Illegal::Roots),
-        "twice the same"
+        "duplicate root"
     );
     assert_eq!(
         after(&alone, Act::AddRoot(Bytes::from(vec![0; ROOT_BYTES_MAX + 1]))),
@@ -161,19 +161,19 @@ fn what_cannot_be_is_refused_with_its_reason() {
     assert_eq!(
         after(&alone, Act::DropRoot(Digest::of(&[b"root"]))),
         Err(Illegal::Roots),
-        "none is left"
+        "the last root cannot be dropped"
     );
     let one = after(&two, Act::DropRoot(Digest::of(&[b"root"]))).unwrap();
     assert_eq!(one.roots(), [root("second")]);
     assert_eq!(
         after(&one, Act::DropRoot(Digest::of(&[b"root"]))),
         Err(Illegal::Roots),
-        "it is gone already"
+        "the root was already dropped"
     );
 }
 
 #[test]
-fn a_removed_anchor_is_no_anchor_and_its_word_on_old_claims_does_not_count() {
+fn removed_anchor_is_excluded_from_current_and_earlier_lists() {
     let hosts = hosts(3);
     let standing = founded(&hosts.iter().collect::<Vec<_>>());
     let after = standing
@@ -186,7 +186,7 @@ fn a_removed_anchor_is_no_anchor_and_its_word_on_old_claims_does_not_count() {
 }
 
 #[test]
-fn a_cluster_grows_to_three_once() {
+fn anchor_list_grows_to_three_only_once() {
     let hosts = hosts(4);
     let mut standing = founded(&[&hosts[0]]);
     for host in &hosts[1..3] {
@@ -197,13 +197,13 @@ fn a_cluster_grows_to_three_once() {
     let fewer = standing
         .after(&standing.next(Act::Remove(key_of(&hosts[1], 1))))
         .unwrap();
-    assert!(!fewer.grows(), "who was there once is the operator's affair");
+    assert!(!fewer.grows(), "a removed anchor is not replaced automatically");
     let two = founded(&[&hosts[0], &hosts[1]]);
     let dropped = two.after(&two.next(Act::DropAnchor(hosts[1].id()))).unwrap();
-    assert!(!dropped.grows(), "somebody wants one");
+    assert!(!dropped.grows(), "dropping an anchor disables growth");
 }
 
-/// A chain of decrees with one anchor.
+/// Builds a single-anchor configuration and `length` changes to it.
 fn chain_of(host: &Host, length: usize) -> (Standing, Vec<Sealed>) {
     let first = founded(&[host]);
     let (mut now, mut steps) = (first.clone(), Vec::new());
@@ -221,7 +221,7 @@ fn chain_of(host: &Host, length: usize) -> (Standing, Vec<Sealed>) {
 }
 
 #[test]
-fn what_is_old_is_folded_and_what_is_missing_is_seen() {
+fn chain_folds_old_changes_and_reports_gaps() {
     let host = Host::new(1);
     let (first, steps) = chain_of(&host, WINDOW + 10);
     let mut chain = Chain::new(first.clone());
@@ -230,7 +230,7 @@ fn what_is_old_is_folded_and_what_is_missing_is_seen() {
     assert_eq!(chain.now().version(), u64::try_from(WINDOW + 11).unwrap());
     let back = Chain::restore(chain.keep());
     assert_eq!((back.now(), back.steps()), (chain.now(), chain.steps()));
-    assert_eq!(chain.take(&steps), Taken::default(), "nothing of it is fresh");
+    assert_eq!(chain.take(&steps), Taken::default(), "no change is new");
     let mut late = Chain::new(first);
     let taken = late.take(&steps[5..]);
     assert_eq!((taken.changed, taken.missing), (false, Some(chain.now().version())));
@@ -239,7 +239,7 @@ fn what_is_old_is_folded_and_what_is_missing_is_seen() {
 }
 
 #[test]
-fn two_decrees_of_one_version_are_seen_and_all_settle_on_one() {
+fn fork_is_detected_and_chains_converge() {
     let host = Host::new(1);
     let first = founded(&[&host]);
     let fork = |root: &'static str| {
@@ -253,7 +253,7 @@ fn two_decrees_of_one_version_are_seen_and_all_settle_on_one() {
     chains[1].take([&right]);
     assert_eq!(chains[1].take([&left]).forked, Some(2));
     assert_eq!(chains[0].now(), chains[1].now());
-    // The longer one counts, whichever it is.
+    // The longer branch wins, whichever digest is higher.
     for (short, long) in [(&left, &right), (&right, &left)] {
         let standing = first.accept(long).unwrap();
         let further = sealed(
@@ -277,7 +277,7 @@ fn two_decrees_of_one_version_are_seen_and_all_settle_on_one() {
 }
 
 #[test]
-fn an_anchor_keeps_its_word() {
+fn acceptor_honours_its_promises() {
     let hosts = hosts(4);
     let [a, b, c, stranger] = &hosts[..] else { panic!() };
     let chain = Chain::new(founded(&[a, b, c]));
@@ -309,13 +309,13 @@ fn an_anchor_keeps_its_word() {
     assert_eq!(
         ledger.answer(&chain, a, b.id(), &accept(5, b, &decree)),
         first,
-        "the reply was lost"
+        "a retry gets the same reply"
     );
     let other = chain.now().next(Act::DropAnchor(c.id()));
     assert_eq!(
         ledger.answer(&chain, a, b.id(), &accept(5, b, &other)),
         Answer::Outbid(ballot(5, b)),
-        "one ballot, one decree"
+        "one change per ballot"
     );
     assert_eq!(
         ledger.answer(&chain, a, c.id(), &prepare(6, c)),
@@ -323,7 +323,7 @@ fn an_anchor_keeps_its_word() {
     );
     for (asker, request, why) in [
         (stranger, prepare(9, stranger), "not an anchor"),
-        (b, prepare(9, c), "another one's ballot"),
+        (b, prepare(9, c), "another node's ballot"),
         (
             c,
             accept(
@@ -334,7 +334,7 @@ fn an_anchor_keeps_its_word() {
                     ..other.clone()
                 },
             ),
-            "not the next",
+            "wrong predecessor",
         ),
     ] {
         let before = ledger.clone();
@@ -360,7 +360,7 @@ fn an_anchor_keeps_its_word() {
 }
 
 #[test]
-fn a_proposer_takes_up_what_may_be_decided() {
+fn proposer_adopts_possibly_decided_change() {
     let hosts = hosts(4);
     let [a, b, c, new] = &hosts[..] else { panic!() };
     let standing = founded(&[a, b, c]);
@@ -374,13 +374,13 @@ fn a_proposer_takes_up_what_may_be_decided() {
         accepted,
     };
     assert_eq!(proposal.hear(a.id(), promise(None)), Step::Wait);
-    assert_eq!(proposal.hear(a.id(), promise(None)), Step::Wait, "the same one twice");
-    assert_eq!(proposal.hear(new.id(), promise(None)), Step::Wait, "no anchor");
+    assert_eq!(proposal.hear(a.id(), promise(None)), Step::Wait, "duplicate promise");
+    assert_eq!(proposal.hear(new.id(), promise(None)), Step::Wait, "not an anchor");
     let accepted = Some((ballot(3, b), theirs.clone()));
     assert_eq!(
         proposal.hear(b.id(), promise(accepted)),
         Step::Wait,
-        "the third may know more"
+        "the third anchor has not replied"
     );
     assert_eq!(
         proposal.settle(),
@@ -393,8 +393,12 @@ fn a_proposer_takes_up_what_may_be_decided() {
         ballot: ballot(round, a),
         seal: Seal::sign(host, ballot(round, a), &theirs),
     };
-    assert_eq!(proposal.hear(a.id(), seal(a, 6)), Step::Wait, "of another try");
-    assert_eq!(proposal.hear(b.id(), seal(a, 7)), Step::Wait, "another one's seal");
+    assert_eq!(proposal.hear(a.id(), seal(a, 6)), Step::Wait, "another ballot");
+    assert_eq!(
+        proposal.hear(b.id(), seal(a, 7)),
+        Step::Wait,
+        "another anchor's signature"
+    );
     assert_eq!(proposal.hear(a.id(), seal(a, 7)), Step::Wait);
     let Step::Decided(decided) = proposal.hear(b.id(), seal(b, 7)) else {
         panic!()
@@ -411,7 +415,7 @@ fn a_proposer_takes_up_what_may_be_decided() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Whatever the order, repeats and forgeries among them: the same chain.
+    /// The resulting chain does not depend on order, duplicates or forgeries.
     #[test]
     fn any_order_gives_the_same_chain(
         length in 1usize..8,
@@ -438,7 +442,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_a_request_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_do_not_panic_or_change_chain(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         let host = Host::new(1);
         let chain = Chain::new(founded(&[&host]));
         if let Ok(request) = postcard::from_bytes::<Request>(&bytes) {
@@ -450,10 +454,10 @@ proptest! {
     }
 }
 
-/// One anchor accepted the removal, the others refused it. Hours later the list changes: what was never decided is not taken up,
-/// or all that the node wrote since would be void. If one of them is silent, it may have been decided.
+/// Only one anchor accepted a removal. A later proposal must not adopt it, since its stale cutoff would invalidate the
+/// node's writes since then. It is adopted only if a second anchor accepted it or does not reply.
 #[test]
-fn what_cannot_have_been_decided_is_not_taken_up() {
+fn proposer_discards_change_that_no_quorum_accepted() {
     let hosts = hosts(5);
     let [a, b, c, gone, new] = &hosts[..] else { panic!() };
     let standing = founded(&[a, b, c]);

@@ -1,6 +1,7 @@
 //! Simulates competing proposers.
 //!
-//! After each step: one decree per version, whoever learned it. At the end: all is done that can be, and all agree.
+//! Checks that at most one change is decided per version, that every feasible change completes, and that all nodes
+//! agree at the end.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ enum Message {
 struct Anchor {
     host: Host,
     chain: Chain,
-    /// What of the chain is on disk.
+    /// The persisted state of the chain.
     kept: Kept,
     ledger: Ledger,
     wants: Vec<Act>,
@@ -33,7 +34,7 @@ impl Anchor {
         self.host.id()
     }
 
-    /// Whether a want is over: done, or impossible from here on.
+    /// Drops the wanted changes that are done or have become impossible.
     fn prune(&mut self) {
         let now = self.chain.now();
         self.wants.retain(|act| now.after(&now.next(act.clone())).is_ok());
@@ -48,7 +49,7 @@ struct World {
     wire: Vec<(NodeId, NodeId, Message)>,
     decided: BTreeMap<u64, Decree>,
     rng: StdRng,
-    /// Messages of 100 that are lost; as many are repeated.
+    /// The percentage of messages lost, and also the percentage duplicated.
     trouble: u32,
 }
 
@@ -90,7 +91,7 @@ impl World {
         }
     }
 
-    /// The process ends: what was not on disk is gone, the ledger was.
+    /// Simulates a crash. Only the ledger and the persisted chain survive.
     fn crash(&mut self, at: usize) {
         let anchor = &mut self.anchors[at];
         anchor.chain = Chain::restore(anchor.kept.clone());
@@ -106,12 +107,12 @@ impl World {
         let Some(act) = anchor.wants.first().cloned() else {
             return;
         };
-        // A try has its time; what is still on the wire then counts for nothing.
+        // Give the current attempt time to finish. Its messages in flight are ignored once a new one starts.
         if anchor.trying.is_some() && self.rng.random_bool(0.95) && !self.wire.is_empty() {
             return;
         }
         let (now, id) = (anchor.chain.now().clone(), anchor.id());
-        // A round that no crash repeats: the world's randomness, far above what was heard.
+        // Use a large random increment, so that a round is not reused after a crash.
         let round = anchor.heard.map_or(0, |ballot| ballot.round) + self.rng.random_range(1..1_000_000);
         let ballot = Ballot { round, by: id };
         let (proposal, request) = Proposal::new(now.clone(), now.next(act), ballot);
@@ -160,7 +161,7 @@ impl World {
         let request = proposal.request();
         match proposal.hear(from, answer) {
             Step::Wait | Step::Refused(_) if self.rng.random_bool(0.1) => {
-                // The others are taken for silent.
+                // Simulate a timeout waiting for the other anchors.
                 if let Some(request) = proposal.settle() {
                     let now = anchor.chain.now().clone();
                     self.ask_all(&now, id, &request);
@@ -189,12 +190,12 @@ impl World {
                 anchor.chain.take([&sealed]);
                 let version = sealed.decree.version;
                 let first = self.decided.entry(version).or_insert_with(|| sealed.decree.clone());
-                assert_eq!(*first, sealed.decree, "two decrees for version {version}");
+                assert_eq!(*first, sealed.decree, "two changes decided for version {version}");
             }
         }
     }
 
-    /// Nothing is lost any more, and what one knows it tells the others.
+    /// Runs without faults, sharing decided changes among all nodes, until no wanted change is left.
     fn settle(&mut self) {
         self.trouble = 0;
         for round in 0..40_000 {
@@ -211,7 +212,7 @@ impl World {
                 }
             }
         }
-        panic!("it does not come to an end");
+        panic!("the proposals did not finish");
     }
 }
 
@@ -230,7 +231,7 @@ fn agree(seed: u64, count: u8) {
             .wants
             .push(Act::Remove(key_of(&strangers[3], 7)));
     }
-    // Those who become anchors are there as well.
+    // Add the nodes that will become anchors.
     for stranger in &strangers {
         let chain = Chain::new(world.anchors[0].chain.now().clone());
         world.anchors.push(Anchor {
@@ -249,14 +250,14 @@ fn agree(seed: u64, count: u8) {
     world.settle();
     let digests: std::collections::BTreeSet<_> =
         world.anchors.iter().map(|anchor| anchor.chain.now().digest()).collect();
-    assert_eq!(digests.len(), 1, "seed {seed}: all hold the same");
+    assert_eq!(digests.len(), 1, "seed {seed}: the chains differ");
     let now = world.anchors[0].chain.now();
     assert!(
         now.version() > 3,
-        "seed {seed}: something was decided: {}",
+        "seed {seed}: too few changes decided: {}",
         now.version()
     );
-    // One who was away all the time checks all of it.
+    // A node that was offline throughout can verify the whole chain.
     let mut outsider = Chain::new(founded(
         &(1..=count)
             .map(Host::new)
@@ -269,7 +270,7 @@ fn agree(seed: u64, count: u8) {
 }
 
 #[test]
-fn proposers_at_once_agree_whatever_is_lost() {
+fn concurrent_proposers_agree_despite_message_loss() {
     for seed in crate::sim::seeds(0, 12, 400) {
         agree(seed, 1 + u8::try_from(seed % 5).unwrap());
     }

@@ -14,7 +14,7 @@ fn sealed(standing: &Standing, act: Act, by: &Host) -> Sealed {
 }
 
 #[test]
-fn the_version_rises_by_one_and_never_falls() {
+fn wire_version_only_rises_by_one() {
     let host = Host::new(1);
     let standing = founded(&[&host]);
     assert_eq!(standing.wire(), 1);
@@ -33,10 +33,10 @@ fn the_version_rises_by_one_and_never_falls() {
     };
     assert_eq!(standing.accept(&unsealed), Err(Illegal::Seals(0, 1)));
     let other = next.after(&next.next(Act::AddAnchor(Host::new(2).public()))).unwrap();
-    assert_eq!(other.wire(), 2, "what does not speak of it leaves it");
+    assert_eq!(other.wire(), 2, "other changes keep the wire version");
 }
 
-/// What software reads and writes that knows no wire version.
+/// The stored chain format of releases that have no wire version.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Former {
     base: Standing,
@@ -47,7 +47,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 12, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_kept_chain_knows_the_version_however_much_was_folded(before in 0_usize..4, behind in 0_usize..WINDOW + 9) {
+    fn stored_chain_keeps_wire_version_after_folding(before in 0_usize..4, behind in 0_usize..WINDOW + 9) {
         let host = Host::new(1);
         let mut chain = Chain::new(founded(&[&host]));
         let acts = |count: usize| (0..count).map(|n| match n % 2 {
@@ -69,7 +69,7 @@ proptest! {
 }
 
 #[test]
-fn chains_are_read_across_releases() {
+fn stored_chain_is_compatible_across_releases() {
     let host = Host::new(1);
     let base = founded(&[&host]);
     let steps = vec![sealed(&base, Act::AddAnchor(Host::new(2).public()), &host)];
@@ -78,7 +78,7 @@ fn chains_are_read_across_releases() {
     let read: Kept = postcard::from_bytes(&bytes).unwrap();
     let chain = Chain::restore(read);
     assert_eq!((chain.now().version(), chain.now().wire()), (2, 1));
-    // The release before goes on with what this one wrote, while nothing but the first version was agreed on.
+    // The previous release can read this release's format while the cluster is at the first version.
     let written = postcard::to_stdvec(&chain.keep()).unwrap();
     assert_eq!(postcard::from_bytes::<Former>(&written).ok(), Some(former));
 }

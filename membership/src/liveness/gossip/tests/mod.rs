@@ -1,4 +1,4 @@
-//! Several gossip tasks in one process, joined by queues in place of a mesh.
+//! Tests several gossip tasks in one process, connected by queues instead of a mesh.
 
 pub(crate) mod simulation;
 
@@ -36,7 +36,7 @@ impl Lab {
         lab
     }
 
-    /// A cluster of these, none of which runs yet.
+    /// A cluster with these members, none of which is started yet.
     fn of(cluster: u8, ids: &[NodeId]) -> Self {
         let inboxes: Inboxes = ids.iter().map(|id| (*id, Arc::new(Queue::new(BOUNDS)))).collect();
         Self {
@@ -79,7 +79,7 @@ impl Lab {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_see_all_and_notice_who_leaves_and_who_returns() {
+async fn nodes_detect_peers_joining_leaving_and_returning() {
     let mut lab = Lab::start(3);
     let ids = ids(3);
     for id in &ids {
@@ -94,7 +94,7 @@ async fn all_see_all_and_notice_who_leaves_and_who_returns() {
         .iter()
         .map(|id| of(*id).value(Counter::GossipUnbelieved))
         .sum::<u64>();
-    assert_eq!(unbelieved, 0, "nobody lied");
+    assert_eq!(unbelieved, 0, "no honest entry is dropped");
     lab.nodes.remove(&ids[2]).unwrap().1.cancel();
     lab.sees(ids[0], &[ids[1]]).await;
     lab.sees(ids[1], &[ids[0]]).await;
@@ -103,7 +103,7 @@ async fn all_see_all_and_notice_who_leaves_and_who_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn junk_and_strangers_change_nothing() {
+async fn garbage_and_non_members_have_no_effect() {
     let lab = Lab::start(2);
     let (ids, stranger) = (ids(2), NodeId::of_key(&[99; 32]));
     lab.sees(ids[0], &[ids[1]]).await;
@@ -128,16 +128,16 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
             tokio::task::yield_now().await;
         }
     };
-    assert!(timeout(DEADLINE, waits).await.is_ok(), "not in time: {what}");
+    assert!(timeout(DEADLINE, waits).await.is_ok(), "timed out waiting until {what}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn poison_is_refused_and_named_and_changes_nothing() {
+async fn malicious_gossip_is_rejected_and_reported() {
     let (lab, ids) = (Lab::start(3), ids(3));
     let (victim, enemy) = (&lab.nodes[&ids[0]].0, ids[2]);
     ids[1..].iter().for_each(|id| victim.connected(*id));
     lab.sees(ids[0], &ids[1..]).await;
-    until("the others spoke for themselves", || {
+    until("each peer has sent its own heartbeat", || {
         ids[1..]
             .iter()
             .all(|id| victim.wire.hearing().generation(*id).is_some())
@@ -158,23 +158,23 @@ async fn poison_is_refused_and_named_and_changes_nothing() {
         victim.wire.inbox.push_newest((enemy, message));
     }
     let named = |offence| victim.offences().contains(&(enemy, offence));
-    until("both are named", || {
+    until("both offences are reported", || {
         named(Offence::Poison(Poison::Keys)) && named(Offence::Forged(ids[1]))
     })
     .await;
     let unbelieved = victim.wire.counters.value(Counter::GossipUnbelieved);
     assert!(
         unbelieved >= 201,
-        "{unbelieved}: what is said of the one who hears it does not count"
+        "{unbelieved} entries dropped; those about the receiver are not counted"
     );
     assert_eq!(victim.wire.counters.value(Counter::GossipRestarts), 0);
     lab.sees(ids[0], &ids[1..]).await;
     lab.sees(ids[1], &[ids[0], enemy]).await;
 }
 
-/// Of two clusters whose gossip all comes to the other one as well: as it is, and as if a member had said it.
+/// Each cluster also receives the other's gossip, both from the real sender and as if from one of its own members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn gossip_of_another_cluster_is_refused_and_counted_and_changes_nothing() {
+async fn gossip_from_another_cluster_is_rejected_and_counted() {
     let members = [ids(3), (50..53).map(|n| NodeId::of_key(&[n; 32])).collect()];
     let mut labs = [Lab::of(1, &members[0]), Lab::of(2, &members[1])];
     let all = [labs[0].inboxes.clone(), labs[1].inboxes.clone()];
@@ -196,7 +196,7 @@ async fn gossip_of_another_cluster_is_refused_and_counted_and_changes_nothing() 
         let mut nodes = lab.nodes.values();
         nodes.all(|(gossip, ..)| gossip.wire.counters.value(counter) > 20)
     };
-    until("it comes to all, and is refused and named", || {
+    until("every node has rejected and reported foreign gossip", || {
         labs.iter().zip(&members).all(|(lab, members)| {
             let offence = Offence::Poison(Poison::OtherCluster);
             let named = |gossip: &Gossip| {
@@ -222,7 +222,7 @@ async fn gossip_of_another_cluster_is_refused_and_counted_and_changes_nothing() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_not_there_is_tried_again_and_again() {
+async fn absent_member_is_retried_periodically() {
     let mut lab = Lab::start(1);
     let (own, absent) = (ids(1)[0], NodeId::of_key(&[7; 32]));
     lab.nodes.remove(&own).unwrap().1.cancel();
@@ -233,24 +233,24 @@ async fn a_member_that_is_not_there_is_tried_again_and_again() {
         count.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     });
     lab.nodes[&own].0.members(BTreeSet::from([absent]));
-    // Nobody else makes chitchat speak to a node that it has not heard of.
-    until("it was tried three times", || {
+    // Only pokes make chitchat contact a node that it does not know.
+    until("the member was tried three times", || {
         tried.load(std::sync::atomic::Ordering::Relaxed) >= 3
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_task_that_dies_is_started_again_and_its_last_peer_is_muted() {
+async fn crashed_task_is_restarted_and_last_sender_muted() {
     let (mut lab, ids) = (Lab::start(3), ids(3));
     lab.nodes.remove(&ids[0]).unwrap().1.cancel();
-    // chitchat's task runs this, so that it panics as it would on a message that contradicts itself.
+    // The send callback runs in chitchat's task, so a panic here simulates a crash on a contradictory message.
     let (inboxes, own, heard) = (lab.inboxes.clone(), ids[0], std::sync::atomic::AtomicUsize::new(0));
     lab.add_sending(own, move |to, bytes| {
         assert_ne!(
             heard.fetch_add(1, std::sync::atomic::Ordering::Relaxed),
             20,
-            "the task dies once"
+            "injected crash of the gossip task"
         );
         inboxes[&to].push_newest((own, bytes));
     });

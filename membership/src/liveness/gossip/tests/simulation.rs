@@ -1,8 +1,8 @@
 //! Simulates gossip on a lossy network.
 //!
-//! Messages get lost at random; nothing else is made up.
+//! Random message loss is the only simulated link fault, apart from explicit partitions.
 //!
-//! The ignored test takes its size from the environment and prints what it measured as one line of JSON.
+//! The ignored benchmark reads its parameters from the environment, and prints its results as one line of JSON.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use crate::liveness::gossip::pace::Pace;
 use crate::liveness::gossip::*;
 use crate::liveness::gossip::{address, config, view};
 
-/// A death must be seen by then, and all must be seen at the start.
+/// Timeout for detecting a dead node, and for discovering all nodes at startup.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How closely time is looked at.
+/// The polling interval.
 const STEP: Duration = Duration::from_millis(50);
 
-/// A lossy wire that opens exchanges at the pace of a cell of this size.
+/// A lossy transport that paces exchanges for a cluster of `members` nodes.
 struct Paced {
     wire: Box<dyn Transport>,
     members: usize,
@@ -68,7 +68,7 @@ struct Fleet {
     handles: Vec<ChitchatHandle>,
     wire: ChannelTransport,
     loss: f64,
-    /// Each start of a node has the next generation.
+    /// Incremented for each restart of a node.
     generation: u64,
 }
 
@@ -84,7 +84,7 @@ async fn begin(own: NodeId, generation: u64, wire: &ChannelTransport, loss: f64,
         members,
     };
     let config = || config::of(own, ClusterId::from_random([1; 16]), generation);
-    // Its former self may hold the address for a moment.
+    // The node's previous instance may still hold the address briefly.
     let begun = async {
         loop {
             match spawn_chitchat(config(), Vec::new(), &paced).await {
@@ -97,14 +97,14 @@ async fn begin(own: NodeId, generation: u64, wire: &ChannelTransport, loss: f64,
 }
 
 impl Fleet {
-    /// Starts so many nodes and waits until each sees all others.
+    /// Starts `peers` nodes and waits until each sees all the others.
     async fn start(peers: usize, loss: f64) -> Self {
         let (wire, ids): (_, Vec<_>) = (ChannelTransport::default(), (0..peers).map(id).collect());
         let mut handles = Vec::new();
         for own in &ids {
             handles.push(begin(*own, 1, &wire, loss, peers).await);
         }
-        // As connections come up: to everybody.
+        // Gossip with every peer, as a node does when its connections come up.
         for (own, handle) in ids.iter().zip(&handles) {
             for other in ids.iter().filter(|other| *other != own) {
                 handle.gossip(address::of(*other)).unwrap();
@@ -129,10 +129,13 @@ impl Fleet {
                 }
             }
         };
-        assert!(timeout(PATIENCE, whole).await.is_ok(), "not all see all");
+        assert!(
+            timeout(PATIENCE, whole).await.is_ok(),
+            "some nodes do not see all peers"
+        );
     }
 
-    /// Ends a node and starts it again at once, as another generation, that connects to all.
+    /// Restarts a node immediately with a new generation, and connects it to all peers.
     async fn restart(&mut self, n: usize) {
         self.handles[n].abort();
         self.generation += 1;
@@ -143,14 +146,14 @@ impl Fleet {
         }
     }
 
-    /// How many incarnations a node remembers, its own and dead ones included.
+    /// The number of generations that a node tracks, including its own and dead ones.
     async fn remembered(&self, n: usize) -> usize {
         self.handles[n]
             .with_chitchat(|chitchat| chitchat.node_states().len())
             .await
     }
 
-    /// Each of these hears nothing of each of those, and they nothing of these, from here on or no more.
+    /// Partitions the first `these` nodes from the rest if `apart` is set, and otherwise heals that partition.
     async fn split(&self, these: usize, apart: bool) {
         for (a, b) in (0..these).flat_map(|a| (these..self.ids.len()).map(move |b| (a, b))) {
             let (a, b) = (address::of(self.ids[a]), address::of(self.ids[b]));
@@ -178,14 +181,18 @@ impl Fleet {
         )
     }
 
-    /// Ends a node and waits until no other one sees it: how long each took.
+    /// Kills a node, and returns how long each other node took to detect that.
     async fn kill(&self, victim: usize) -> Vec<Duration> {
         self.handles[victim].abort();
         let (died, gone) = (Instant::now(), self.ids[victim]);
         let mut waiting: Vec<_> = (0..self.ids.len()).filter(|n| *n != victim).collect();
         let mut took = Vec::new();
         while !waiting.is_empty() {
-            assert!(died.elapsed() < PATIENCE, "{} still see it", waiting.len());
+            assert!(
+                died.elapsed() < PATIENCE,
+                "{} nodes still see the dead one",
+                waiting.len()
+            );
             sleep(STEP).await;
             let mut still = Vec::new();
             for n in waiting {
@@ -200,7 +207,7 @@ impl Fleet {
         took
     }
 
-    /// Lets time pass; how often a living node was taken for dead by another.
+    /// Waits for `long`, and counts how often a live node was considered dead.
     async fn false_alarms(&self, long: Duration) -> u64 {
         let (count, stop) = (Arc::new(AtomicU64::new(0)), CancellationToken::new());
         for handle in &self.handles {
@@ -225,7 +232,7 @@ impl Fleet {
     }
 }
 
-/// What a run found.
+/// The results of a run.
 struct Found {
     peers: usize,
     loss: f64,
@@ -270,7 +277,7 @@ async fn run(peers: usize, loss: f64, quiet: Duration) -> Found {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_death_is_seen_soon_and_loss_is_taken_for_none() {
+async fn failures_are_detected_quickly_without_false_alarms() {
     for (peers, loss) in [(12, 0.0), (16, 0.1)] {
         let found = run(peers, loss, Duration::from_secs(60)).await;
         assert_eq!(found.false_alarms, 0, "{}", found.to_json());
@@ -278,9 +285,9 @@ async fn a_death_is_seen_soon_and_loss_is_taken_for_none() {
     }
 }
 
-/// All within the grace for which the dead are remembered: each node leaves three dead incarnations of itself behind.
+/// All restarts fall within the dead node grace period, so each node leaves three dead generations behind.
 #[tokio::test(start_paused = true)]
-async fn all_are_restarted_three_times_one_after_the_other() {
+async fn rolling_restarts_cause_no_false_alarms() {
     const PEERS: usize = 4;
     let mut fleet = Fleet::start(PEERS, 0.0).await;
     let began = Instant::now();
@@ -292,27 +299,27 @@ async fn all_are_restarted_three_times_one_after_the_other() {
     assert_eq!(
         fleet.false_alarms(Duration::from_secs(30)).await,
         0,
-        "the dead trouble nobody"
+        "dead generations cause no false alarms"
     );
     sleep(Duration::from_secs(180)).await;
     for n in 0..PEERS {
-        assert_eq!(fleet.remembered(n).await, PEERS, "the dead are forgotten");
+        assert_eq!(fleet.remembered(n).await, PEERS, "dead generations are purged");
     }
     fleet.see_all().await;
     let took = fleet.kill(1).await;
     assert!(took.iter().all(|took| *took <= Duration::from_secs(5)), "{took:?}");
 }
 
-/// Five minutes: each half has forgotten the other one. Whoever is a member is poked, as connections come up again.
+/// After five minutes each half has purged the other. Members are then poked, as they are when connections return.
 #[tokio::test(start_paused = true)]
-async fn a_split_longer_than_the_grace_heals() {
+async fn partition_longer_than_grace_period_heals() {
     const HALF: usize = 3;
     let fleet = Fleet::start(2 * HALF, 0.0).await;
     fleet.split(HALF, true).await;
     sleep(Duration::from_secs(300)).await;
     for n in 0..2 * HALF {
         assert_eq!(fleet.sees(n).await.len(), HALF - 1);
-        assert_eq!(fleet.remembered(n).await, HALF, "the other half is forgotten");
+        assert_eq!(fleet.remembered(n).await, HALF, "the other half is purged");
     }
     fleet.split(HALF, false).await;
     for (a, b) in (0..HALF).flat_map(|a| (HALF..2 * HALF).map(move |b| (a, b))) {

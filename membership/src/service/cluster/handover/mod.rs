@@ -1,10 +1,9 @@
 //! Hands the claim ledger over when the anchors change.
 //!
-//! Each list of anchors begins with what the one before gave away: an anchor witnesses claims for a list only once it
-//! has copied the ledgers of so many of the list before that no majority of those could have witnessed anything unseen.
-//! An anchor gives its ledger for a list only when it knows that another list took its place, so that it witnesses
-//! nothing more for it; and it seals no further change of the list before it is seated. So what one list witnessed, all
-//! later ones know.
+//! An anchor acknowledges claims under a new anchor list only after copying enough ledgers of the previous list to
+//! intersect every quorum. It is then called *seated*. An anchor serves its ledger only once it knows that its list was
+//! replaced, so it grants nothing further under that list. It also accepts no further list change before it is seated.
+//! Every claim acknowledged under one list is therefore known to all later lists.
 
 #[cfg(test)]
 mod simulation_tests;
@@ -22,40 +21,39 @@ use crate::service::shared::disk::{Disk, DiskError};
 use crate::service::shared::state::State;
 use crate::store::{ClaimRow, Store, StoreError};
 
-/// The store's table of the seat, and its only key.
+/// Store table and key for the list version of the last completed handover.
 const TABLE: &str = "seat";
 const SINCE: &[u8] = b"since";
-/// The version with which a cluster begins.
+/// The cluster's initial configuration version.
 const FOUNDING: u64 = 1;
-/// Keys in one answer: with the longest keys and scopes less than half of what a call carries.
+/// Rows per response. With the longest keys and scopes, this is less than half the RPC size limit.
 const PAGE: usize = 1_500;
-/// Claims that are copied from one anchor.
+/// Maximum number of claims copied from one anchor.
 const CLAIMS_MAX: usize = 1_000_000;
 
-/// A part of a ledger.
+/// One page of a claim ledger.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Page {
     rows: Vec<ClaimRow>,
-    /// More follow behind the last one.
+    /// Whether more rows follow.
     more: bool,
 }
 
-/// The list of anchors for which the claims of those before were copied, as it is on disk.
+/// Reads the anchor list version of the last completed handover from disk.
 pub(crate) async fn load(disk: &Disk) -> Result<Option<u64>, DiskError> {
     let bytes = disk.run(|store| store.get(TABLE, SINCE)).await?;
     Ok(bytes.and_then(|bytes| postcard::from_bytes(&bytes).ok()))
 }
 
-/// The newest list for which this node has all that was witnessed before it. Those who made the cluster have nobody before
-/// them.
+/// The newest anchor list for which this node has completed the handover. The cluster's initial anchors need none.
 fn seated(own: NodeId, standing: &Standing, copied: Option<u64>) -> Option<u64> {
     let first = standing.lists().first();
     let founding = first.filter(|list| list.version == FOUNDING && list.nodes.contains(&own));
     copied.or(founding.map(|list| list.version))
 }
 
-/// The list for which this node may witness claims; `None` if it is no anchor, or not seated. To be asked on the store's
-/// thread, with the decision: then nobody copies the ledger in between.
+/// The anchor list under which this node may acknowledge claims; `None` if it is not an anchor or the handover is
+/// pending. Call it on the store thread together with the grant, so that the ledger cannot be copied in between.
 pub(crate) fn witnesses_for(state: &State) -> Option<u64> {
     let roster = state.roster();
     let standing = roster.standing();
@@ -64,7 +62,7 @@ pub(crate) fn witnesses_for(state: &State) -> Option<u64> {
     (standing.seat(state.own()).is_some() && seated == Some(current.version)).then_some(current.version)
 }
 
-/// Whether this node may give its ledger as that of a list.
+/// Whether this node may serve its ledger for a list: the list was replaced, and its own handover is complete.
 fn gives_for(state: &State, list: u64) -> bool {
     let roster = state.roster();
     let standing = roster.standing();
@@ -72,7 +70,7 @@ fn gives_for(state: &State, list: u64) -> bool {
     replaced && seated(state.own(), standing, state.seated()) >= Some(list)
 }
 
-/// Gives a part of the ledger to another anchor.
+/// Serves one page of the ledger to another anchor.
 pub(crate) async fn page(
     state: &Arc<State>,
     from: NodeId,
@@ -92,8 +90,8 @@ pub(crate) async fn page(
     Ok(Page { rows, more })
 }
 
-/// Copies what this anchor lacks of the lists before those that it is in. Of several lists the older ones are tried first:
-/// who is not seated for one has nothing to give for it.
+/// Performs the pending handovers for all lists that include this node. The oldest comes first, because an anchor can
+/// serve its ledger for a list only after its own handover for that list.
 pub(crate) async fn take(state: &Arc<State>, mesh: &Mesh) -> Result<(), String> {
     let (lists, seated) = {
         let roster = state.roster();
@@ -121,12 +119,12 @@ async fn take_one(state: &Arc<State>, mesh: &Mesh, before: &List, version: u64) 
     }
     let mut rows = joined(ledgers, before.nodes.len())
         .ok_or_else(|| format!("the claim ledger could not be copied from enough of the previous anchors ({why})"))?;
-    // An anchor may have given its ledger before it freed what those had claimed who are out.
+    // An anchor may have served its ledger before releasing the claims of removed nodes.
     let out = state.roster().banished();
     rows.retain(|row| !out.contains(&row.holder));
     let mark = postcard::to_stdvec(&version).map_err(|error| error.to_string())?;
     let holder = state.clone();
-    // Seated in the same turn of the store's thread in which the ledger is there.
+    // Install the ledger and mark the handover complete in a single job on the store thread.
     let kept = move |store: &Store| -> Result<(), StoreError> {
         store.take_seat(&rows, TABLE, SINCE, &mark)?;
         holder.sit(version);
@@ -158,12 +156,14 @@ async fn ledger_of(state: &Arc<State>, mesh: &Mesh, anchor: NodeId, list: u64) -
     }
 }
 
-/// What one anchor gave away.
+/// The claims that one anchor granted.
 type Ledger = BTreeSet<ClaimRow>;
 
-/// What a list of `anchors` may have given away, ascending, of so many of their ledgers; `None` if there are too few to know it.
-/// Where they differ, all count whom a majority may know. That is one, as long as every anchor says whom it knows. If nobody can
-/// have a majority, the claim was never finished, and nobody has it.
+/// Merges the ledgers of a list with `anchors` members into the sorted claims that it may have granted. Returns `None`
+/// if the ledgers do not intersect every quorum.
+///
+/// Where ledgers conflict, keeps every claimant that could have a quorum, which is at most one if all anchors
+/// responded. If none could, no claim was completed and the key is free.
 fn joined(ledgers: Vec<Ledger>, anchors: usize) -> Option<Vec<ClaimRow>> {
     let majority = anchors / 2 + 1;
     if ledgers.is_empty() || ledgers.len() + majority <= anchors {
@@ -215,30 +215,42 @@ mod tests {
     }
 
     #[test]
-    fn what_a_majority_gave_is_found_and_what_nobody_finished_is_free() {
-        assert_eq!(joined(vec![], 1), None, "nobody answered");
+    fn merge_keeps_possible_quorums_and_frees_incomplete_claims() {
+        assert_eq!(joined(vec![], 1), None, "no anchor responded");
         let one = ledger(&[("a", 7), ("b", 8)]);
         assert_eq!(joined(vec![one.clone()], 1), rows(&[("a", 7), ("b", 8)]));
         assert_eq!(
             joined(vec![one.clone()], 2),
             rows(&[("a", 7), ("b", 8)]),
-            "both of two witness a claim"
+            "with two anchors, a claim needs both"
         );
-        assert_eq!(joined(vec![one.clone()], 3), None, "the two others may have");
+        assert_eq!(joined(vec![one.clone()], 3), None, "the other two form a quorum");
         let two = ledger(&[("a", 7), ("c", 9)]);
         let all = rows(&[("a", 7), ("b", 8), ("c", 9)]);
-        assert_eq!(joined(vec![one.clone(), two], 3), all, "any of them may be finished");
+        assert_eq!(
+            joined(vec![one.clone(), two], 3),
+            all,
+            "any of these claims may have a quorum"
+        );
         let other = ledger(&[("a", 9)]);
         let either = joined(vec![one.clone(), other.clone()], 3);
-        assert_eq!(either, rows(&[("a", 7), ("a", 9), ("b", 8)]), "the third one knew");
+        assert_eq!(
+            either,
+            rows(&[("a", 7), ("a", 9), ("b", 8)]),
+            "the missing ledger could decide for either"
+        );
         assert_eq!(
             joined(vec![ledger(&[("a", 7), ("a", 9)]), ledger(&[("a", 9)])], 2),
             rows(&[("a", 9)]),
-            "what one of them knew later"
+            "the second ledger resolves the conflict"
         );
         let third = joined(vec![one.clone(), other.clone(), ledger(&[("a", 9)])], 3);
         assert_eq!(third, rows(&[("a", 9), ("b", 8)]));
         let split = joined(vec![one, other, ledger(&[("a", 5)])], 3);
-        assert_eq!(split, rows(&[("b", 8)]), "nobody has it");
+        assert_eq!(
+            split,
+            rows(&[("b", 8)]),
+            "no claimant of the contested key has a quorum"
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Simulates claim ledger handovers.
 //!
-//! The chain of lists, what each anchor knows of it, its ledger and its seat are modelled; who gets a key and what is
-//! copied is decided by the real rules.
+//! Anchor lists, each anchor's view of them, its ledger and its handover state are modelled. Granting keys and merging
+//! ledgers use the production code.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,9 +19,9 @@ const KEYS: usize = 2;
 
 #[derive(Debug, Clone, Default)]
 struct Anchor {
-    /// How many lists it knows of.
+    /// Number of anchor lists that it has learned.
     knows: usize,
-    /// The list it is seated for.
+    /// The list for which it has completed the handover.
     seated: Option<usize>,
     ledger: BTreeMap<String, BTreeSet<NodeId>>,
 }
@@ -29,12 +29,12 @@ struct Anchor {
 /// Acknowledgements that a claimant holds: key → (list, anchor).
 type Words = BTreeMap<String, BTreeSet<(usize, usize)>>;
 
-/// A key that its holder gave up.
+/// A key that its holder is releasing.
 #[derive(Debug, Default)]
 struct GivenUp {
-    /// The list whose anchors are asked to free it, as far as the holder knows of lists.
+    /// The newest list known to the holder, whose anchors it asks to free the key.
     list: usize,
-    /// Those that have.
+    /// The anchors that have freed it.
     by: BTreeSet<usize>,
 }
 
@@ -42,11 +42,11 @@ struct World {
     lists: Vec<BTreeSet<usize>>,
     anchors: Vec<Anchor>,
     words: Vec<Words>,
-    /// Who neither uses nor claims which key, until all anchors freed it.
+    /// Releases in progress by (claimant, key). The claimant neither uses nor claims the key until all anchors free it.
     given_up: BTreeMap<(usize, String), GivenUp>,
-    /// Who had a key that all anchors freed, until another one has it.
+    /// The previous holder of each freed key, until the key is claimed again.
     freed: BTreeMap<String, usize>,
-    /// Keys of which an anchor did not learn which of two had it.
+    /// Number of times that a handover left a key with two possible holders.
     contested: usize,
     rng: StdRng,
 }
@@ -90,7 +90,7 @@ impl World {
         }
     }
 
-    /// A majority of the current list seals the next one; who is not seated does not.
+    /// Adds or removes an anchor, if a quorum of the current list has completed its handover.
     fn change(&mut self) {
         let current = self.lists.len() - 1;
         let mut next = self.lists[current].clone();
@@ -108,7 +108,7 @@ impl World {
             return;
         }
         self.lists.push(next);
-        // The proposer knows it at once.
+        // The proposer learns the new list immediately.
         self.anchors[sealing[0]].knows = self.lists.len();
     }
 
@@ -123,7 +123,7 @@ impl World {
             for giver in &before {
                 let theirs = &self.anchors[*giver];
                 let lost = *giver != at && self.rng.random_bool(0.3);
-                // It knows that another list took the place of the one asked for, and was seated for that one.
+                // The source must know that its list was replaced, and must have completed its own handover.
                 if !lost && theirs.knows > list && theirs.seated >= Some(list - 1) {
                     let rows = theirs.ledger.iter().flat_map(|(key, holders)| {
                         holders.iter().map(|holder| ClaimRow {
@@ -168,7 +168,7 @@ impl World {
         }
     }
 
-    /// A claimant without a majority gives up; what it has of words it forgets first.
+    /// A claimant without a quorum abandons its claim, discarding its acknowledgements first.
     fn give_back(&mut self) {
         let who = self.rng.random_range(0..CLAIMANTS);
         let key = self.rng.random_range(0..KEYS).to_string();
@@ -183,7 +183,7 @@ impl World {
         }
     }
 
-    /// A holder uses its key no more, and forgets what proves that it has it.
+    /// A holder stops using its key and discards the proof.
     fn give_up(&mut self) {
         let who = self.rng.random_range(0..CLAIMANTS);
         let key = self.rng.random_range(0..KEYS).to_string();
@@ -193,7 +193,7 @@ impl World {
         }
     }
 
-    /// A former holder asks one more of the anchors that it knows of to free its key. Once all have, it may claim it again.
+    /// A former holder asks the next anchor to free its key. Once all have done so, it may claim the key again.
     fn free(&mut self) {
         let newest = self.lists.len() - 1;
         let one = self.rng.random_range(0..self.given_up.len().max(1));
@@ -201,7 +201,7 @@ impl World {
             return;
         };
         if given_up.list < newest && self.rng.random_bool(0.3) {
-            // Another list: all of its anchors are asked anew.
+            // The list changed, so start over with its anchors.
             (given_up.list, given_up.by) = (newest, BTreeSet::new());
         }
         let anchors = &self.lists[given_up.list];
@@ -220,7 +220,7 @@ impl World {
         }
     }
 
-    /// Words of one list count together, and only those.
+    /// Whether the claimant has acknowledgements from a quorum of a single list.
     fn holds(&self, who: usize, key: &str) -> bool {
         let words = self.words[who].get(key);
         (0..self.lists.len()).any(|list| {
@@ -234,7 +234,7 @@ impl World {
 }
 
 #[test]
-fn no_key_has_two_holders_however_the_list_changes() {
+fn key_never_has_two_holders_across_anchor_changes() {
     let (mut held, mut changes, mut handed_on, mut contested) = (0, 0, 0, 0);
     for seed in 0..400 {
         let mut world = World::new(seed);
@@ -245,7 +245,7 @@ fn no_key_has_two_holders_however_the_list_changes() {
                 let holders: Vec<usize> = (0..CLAIMANTS).filter(|who| world.holds(*who, &key)).collect();
                 assert!(
                     holders.len() <= 1,
-                    "seed {seed}: {holders:?} have it after {} lists",
+                    "seed {seed}: {holders:?} hold the key after {} lists",
                     world.lists.len()
                 );
                 if let (Some(holder), Some(before)) = (holders.first(), world.freed.get(&key)) {
@@ -260,6 +260,6 @@ fn no_key_has_two_holders_however_the_list_changes() {
     }
     assert!(
         held > 100 && changes > 2_000 && handed_on > 150 && contested > 50,
-        "it is no empty world: {held} held, {changes} changes, {handed_on} handed on, {contested} contested"
+        "too little coverage: {held} held, {changes} changes, {handed_on} reassigned, {contested} contested"
     );
 }

@@ -1,8 +1,8 @@
 //! Group commit of local writes.
 //!
-//! One task makes them, has them on disk, and then merges them, in this order. What waits while a commit is under way
-//! is made next and committed together, so that many writers share one sync. A write that has begun is finished even if
-//! its caller has gone, since the next one builds on it.
+//! A single task builds the batches, syncs them to disk and then merges them. Writes that queue during a commit form
+//! the next group and share one sync. A started write completes even if its caller is gone, because the next write
+//! builds on it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use crate::service::cluster::removal;
 use crate::service::shared::state::{Command, State};
 use crate::service::{FactWrite, IntentWrite, Mark, Membership, WriteError};
 
-/// Writes that may wait; more make their callers wait.
+/// Capacity of the write queue. Callers block when it is full.
 pub(crate) const WAITING: usize = 1_024;
-/// Most batches that are committed together. Peers are pushed all of them at once and must find room for them.
+/// Maximum number of batches per group commit. They are pushed to peers in one burst, which must fit in their queues.
 const TURN_MAX: usize = 256;
 
-/// A write that waits for its turn.
+/// A queued write.
 #[derive(Debug)]
 pub(crate) struct Wish {
     what: What,
@@ -34,7 +34,7 @@ type Reply = oneshot::Sender<Result<Option<Mark>, WriteError>>;
 
 #[derive(Debug)]
 enum What {
-    /// Objects, if those that the caller saw are as they were.
+    /// Objects, written only if those in `saw` are unchanged.
     Objects {
         scope: Scope,
         author: String,
@@ -42,28 +42,28 @@ enum What {
         saw: Vec<Saw>,
     },
     Facts(Scope, Vec<Write>),
-    /// Facts, each in place of what this node said with that epoch and number, if it still says that.
+    /// Facts, each written only if the current fact still has the given (epoch, seq).
     Instead(Scope, Vec<(Write, (u64, u64))>),
-    /// All that peers hold of this node and its own disk has lost.
+    /// This node's own facts that peers hold but its disk has lost, to be republished.
     Again(Box<FactBatch>),
-    /// No objects behind what was wished before, as this anchor asks, or some again.
+    /// Suspends object writes after those already queued, at this anchor's request. `None` resumes them.
     Rest(Option<NodeId>),
 }
 
-/// What a caller saw of an object before it decided to write.
+/// Precondition of a conditional write: the state of an object as the caller read it.
 #[derive(Debug, Clone)]
 pub struct Saw {
-    /// Which object.
+    /// The object's key.
     pub key: Key,
-    /// The digest of its versions ([`Siblings::digest`]); `None` if there was none.
+    /// The digest of its versions ([`Siblings::digest`]); `None` if it did not exist.
     ///
     /// [`Siblings::digest`]: crate::replica::Siblings::digest
     pub versions: Option<Digest>,
 }
 
 impl Membership {
-    /// As [`Self::write_intent`], if each of these objects is still what the caller saw of it: a version that came in between, from
-    /// whichever node, is not replaced unseen.
+    /// Like [`Self::write_intent`], but fails if an object in `saw` has changed. This avoids overwriting a version that
+    /// arrived, from any node, after the caller's read.
     pub async fn write_intent_if(
         &self,
         scope: Scope,
@@ -74,13 +74,13 @@ impl Membership {
         intent(&self.0.state, scope, author.to_owned(), writes, saw).await
     }
 
-    /// Whether others will hear what this node says: not if it knows that it was removed.
+    /// Fails if this node knows that it was removed, since its writes would not replicate.
     pub fn check_member(&self) -> Result<(), WriteError> {
         check_member(&self.0.state)
     }
 
-    /// Writes each of these facts if what it replaces is still what this node said with that epoch and number. `None` if
-    /// none is.
+    /// Compare-and-swap for facts: writes each one only if the current fact still has the given (epoch, seq). Returns
+    /// `None` if none matches.
     pub async fn write_facts_instead(
         &self,
         scope: Scope,
@@ -95,7 +95,7 @@ impl Membership {
     }
 }
 
-/// Writes objects of one scope, if these are still what the caller saw.
+/// Writes objects of one scope, provided that those in `saw` are unchanged.
 pub(crate) async fn intent(
     state: &Arc<State>,
     scope: Scope,
@@ -111,13 +111,13 @@ pub(crate) async fn intent(
         saw,
     };
     check_place(state)?;
-    // An old disk may hold what was deleted.
+    // A restored disk may hold deleted objects.
     state.settled().await;
     state.check_clock()?;
     wish(state, what).await?.ok_or(WriteError::Closed)
 }
 
-/// Refuses what only this node would ever know.
+/// Fails on a removed node, whose writes would not replicate.
 fn check_member(state: &State) -> Result<(), WriteError> {
     if state.is_out() {
         return Err(WriteError::Removed);
@@ -125,7 +125,7 @@ fn check_member(state: &State) -> Result<(), WriteError> {
     Ok(())
 }
 
-/// Refuses objects on a node that takes none, and names one that does.
+/// Fails on a node that does not accept object writes, naming one that does.
 fn check_place(state: &State) -> Result<(), WriteError> {
     check_member(state)?;
     if state.intent {
@@ -140,13 +140,13 @@ fn check_place(state: &State) -> Result<(), WriteError> {
     }))
 }
 
-/// Writes facts of this host in one scope, once it is known what peers hold of it or nobody tells.
+/// Writes this node's facts in one scope, after the initial comparison with a peer has finished or timed out.
 pub(crate) async fn facts(state: &Arc<State>, scope: Scope, writes: Vec<FactWrite>) -> Result<Mark, WriteError> {
     state.settled().await;
     facts_at_once(state, scope, writes).await
 }
 
-/// The same without waiting: for what peers must know before they are met.
+/// Writes facts without waiting for the initial comparison. Used for facts that peers need before it can happen.
 pub(crate) async fn facts_at_once(
     state: &Arc<State>,
     scope: Scope,
@@ -157,13 +157,13 @@ pub(crate) async fn facts_at_once(
     wish(state, what).await?.ok_or(WriteError::Closed)
 }
 
-/// Takes no changes of objects from here on, or takes them again; the highest counter of those that were taken.
+/// Suspends (`Some`) or resumes (`None`) object writes. Returns the highest counter of the writes accepted so far.
 pub(crate) async fn rest(state: &State, by: Option<NodeId>) -> Result<u64, WriteError> {
     wish(state, What::Rest(by)).await?;
     Ok(removal::seen(state, state.own()))
 }
 
-/// Says again what peers hold of this node and its own disk has lost.
+/// Republishes this node's facts that peers hold but its own disk has lost.
 pub(crate) async fn reclaim(state: &Arc<State>, theirs: FactBatch) {
     let scope = theirs.head().value().scope.clone();
     match wish(state, What::Again(Box::new(theirs))).await {
@@ -179,7 +179,7 @@ pub(crate) async fn reclaim(state: &Arc<State>, theirs: FactBatch) {
     }
 }
 
-/// Tells others what this node has seen of the objects of a scope.
+/// Publishes this node's confirmation of a scope's objects, for tombstone collection.
 pub(crate) async fn confirm(state: &Arc<State>, scope: Scope, body: Body) {
     let write = FactWrite {
         key: gc::key(),
@@ -191,7 +191,7 @@ pub(crate) async fn confirm(state: &Arc<State>, scope: Scope, body: Body) {
     }
 }
 
-/// Waits until it is done; `None` if there was nothing to write.
+/// Queues a write and waits for the result; `None` if there was nothing to write.
 async fn wish(state: &State, what: What) -> Result<Option<Mark>, WriteError> {
     let (reply, done) = oneshot::channel();
     let waits = state.wishes.send(Wish { what, reply }).await;
@@ -199,7 +199,7 @@ async fn wish(state: &State, what: What) -> Result<Option<Mark>, WriteError> {
     done.await.unwrap_or(Err(WriteError::Closed))
 }
 
-/// Does what is wished, until the peer stops; which it does with this task, however that ends.
+/// Processes queued writes until the peer stops. If this task ends for any other reason, it stops the peer.
 pub(crate) async fn run(state: Arc<State>, mut wishes: mpsc::Receiver<Wish>) {
     let _stop = state.stop.clone().drop_guard();
     let mut waiting = VecDeque::new();
@@ -225,7 +225,7 @@ pub(crate) async fn run(state: Arc<State>, mut wishes: mpsc::Receiver<Wish>) {
     }
 }
 
-/// Makes the batches of one turn: of what waits as much as can be committed together, and at least the first.
+/// Builds the batches of one group commit from as many queued writes as can share it, and at least the first.
 fn make(state: &State, waiting: &mut VecDeque<Wish>) -> Vec<(Authored, Reply)> {
     let (mut turn, mut made, mut bytes) = (Turn::default(), Vec::new(), 0);
     while bytes < BATCH_BYTES_MAX
@@ -241,7 +241,7 @@ fn make(state: &State, waiting: &mut VecDeque<Wish>) -> Vec<(Authored, Reply)> {
                 waiting.push_front(Wish { what, reply });
                 break;
             }
-            // Whoever asked may have gone.
+            // The caller may have stopped waiting.
             Ok(Made::Nothing) => drop(reply.send(Ok(None))),
             Err(error) => drop(reply.send(Err(error))),
         }
@@ -252,8 +252,8 @@ fn make(state: &State, waiting: &mut VecDeque<Wish>) -> Vec<(Authored, Reply)> {
     made
 }
 
-/// Has the batches on disk, all or none of them, then merged and told. Where nobody merges them, the peer stops: what is made
-/// next would have the same numbers. They are told after its next start.
+/// Commits the batches atomically, then merges and publishes them. If the engine cannot merge them, stops the peer,
+/// because later batches would reuse their numbers. They are then published after the restart.
 async fn finish(state: &State, made: Vec<(Authored, Reply)>) {
     let changes = made.iter().map(|(authored, _)| authored.change.clone()).collect();
     state.count("own_commits", 1);
@@ -274,18 +274,18 @@ async fn finish(state: &State, made: Vec<(Authored, Reply)>) {
     }
 }
 
-/// What became of a wish.
+/// The result of building a batch for a queued write.
 enum Made {
     Batch(Authored),
     /// There was nothing to write.
     Nothing,
-    /// It can be made when what is in the turn is merged, and not before.
+    /// The write must wait until the current group is merged.
     Later,
 }
 
 impl What {
-    /// Whether it has to see first what is in the turn: if it is about an object that was written there, or about what this
-    /// node says.
+    /// Whether this write depends on the current group: it involves an object written in it, or needs this node's
+    /// latest state.
     fn rests_on(&self, turn: &Turn) -> bool {
         match self {
             Self::Objects { scope, writes, saw, .. } => {
@@ -351,7 +351,7 @@ impl What {
     }
 }
 
-/// Whether each of these objects is what the caller saw.
+/// Checks the preconditions of a conditional write.
 fn unchanged(replica: &Replica, scope: &Scope, saw: &[Saw]) -> Result<(), WriteError> {
     let held = |key: &Key| replica.intent(scope, key).map(Siblings::digest);
     match saw.iter().find(|saw| held(&saw.key) != saw.versions) {

@@ -1,4 +1,4 @@
-//! Turns of one running peer. Its disk is kept busy until all that shall be in a turn waits.
+//! Tests group commits on a running peer. The store thread is blocked until all writes of a group are queued.
 
 use std::time::Duration;
 
@@ -31,8 +31,8 @@ async fn want(peer: &Membership, names: std::ops::Range<u32>, text: Option<&str>
     peer.write_intent(red(), "tester", writes).await
 }
 
-/// What becomes of writes that are made in one turn, behind one that is there before them. `meanwhile` is done to the store
-/// before either is committed.
+/// Runs `writes` as one group commit, queued behind an initial write, and returns their results. `meanwhile` runs on
+/// the store before either is committed.
 async fn in_one_turn<F: Future>(
     peer: &Membership,
     writes: Vec<F>,
@@ -41,16 +41,19 @@ async fn in_one_turn<F: Future>(
     let (open, gate) = std::sync::mpsc::channel();
     let (commits, wishes) = (counter(peer, "own_commits"), &peer.0.state.wishes);
     let busy = peer.0.state.disk.run(move |store| {
-        gate.recv().expect("it is opened");
+        gate.recv().expect("the gate is opened");
         meanwhile(store)
     });
     let (all, is_made) = (writes.len(), || counter(peer, "own_commits") > commits);
     let behind = async {
-        until("the first is made", is_made).await;
+        until("the first commit has started", is_made).await;
         join_all(writes).await
     };
     let opens = async {
-        until("the others wait", || is_made() && wishes.capacity() + all <= WAITING).await;
+        until("the other writes are queued", || {
+            is_made() && wishes.capacity() + all <= WAITING
+        })
+        .await;
         open.send(()).unwrap();
     };
     let (busy, _first, made, ()) = tokio::join!(busy, say(peer, "first"), behind, opens);
@@ -61,12 +64,12 @@ async fn in_one_turn<F: Future>(
 fn seq(mark: &Mark) -> u64 {
     match mark {
         Mark::Facts { seq, .. } => *seq,
-        Mark::Intents { .. } => panic!("facts were written"),
+        Mark::Intents { .. } => panic!("expected a mark for facts"),
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_commit_that_fails_fails_all_of_its_turn_and_nothing_after_it() {
+async fn failed_commit_fails_only_its_own_group() {
     let (host, peer) = founded().await;
     let before = say(&peer, "before").await.unwrap();
     let writes = ["a", "b", "c"].map(|name| say(&peer, name)).into();
@@ -77,7 +80,11 @@ async fn a_commit_that_fails_fails_all_of_its_turn_and_nothing_after_it() {
     );
     peer.0.state.disk.run(Store::take_facts).await.unwrap();
     let after = say(&peer, "after").await.unwrap();
-    assert_eq!(seq(&after), seq(&before) + 1, "none of them was ever made");
+    assert_eq!(
+        seq(&after),
+        seq(&before) + 1,
+        "failed writes consume no sequence numbers"
+    );
     let facts = |peer: &Membership| {
         let names = |replica: &Replica| replica.facts(&red()).map(|fact| fact.key.name.to_string()).collect();
         let names: Vec<String> = peer.read(names);
@@ -89,12 +96,12 @@ async fn a_commit_that_fails_fails_all_of_its_turn_and_nothing_after_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_word_is_replaced_only_while_it_stands() {
+async fn conditional_fact_write_requires_current_version() {
     let (_host, peer) = founded().await;
     let (stale, stands) = (say(&peer, "a").await.unwrap(), say(&peer, "a").await.unwrap());
     let instead = async |over: &Mark| {
         let Mark::Facts { epoch, seq, .. } = over else {
-            panic!("facts were written")
+            panic!("expected a mark for facts")
         };
         let Write { key, body } = write("a", None);
         let writes = vec![(FactWrite { key, body }, (*epoch, *seq))];
@@ -106,7 +113,7 @@ async fn a_word_is_replaced_only_while_it_stands() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_turn_deletes_leaves_no_less_room_for_others() {
+async fn deletions_do_not_reduce_quota_for_rest_of_group() {
     let (_host, peer) = founded().await;
     let limits = Limits {
         versions: 32,
@@ -122,30 +129,30 @@ async fn what_a_turn_deletes_leaves_no_less_room_for_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn readers_hear_of_a_turn_once_for_each_scope() {
+async fn readers_are_notified_once_per_scope_and_group() {
     let (_host, peer) = founded().await;
     let changes = peer.changes();
     let names: Vec<String> = (0..TURN_MAX).map(|name| name.to_string()).collect();
     let writes = names.iter().map(|name| say(&peer, name)).collect();
     let made = in_one_turn(&peer, writes, |_| Ok(())).await;
     assert!(made.iter().all(Result::is_ok));
-    assert!(changes.len() <= 4, "{} for two turns", changes.len());
+    assert!(changes.len() <= 4, "{} notifications for two groups", changes.len());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_an_engine_the_peer_stops_and_what_was_begun_is_told_after_the_next_start() {
+async fn engine_failure_stops_peer_and_keeps_committed_write() {
     let (host, peer) = founded().await;
     let engine = state::lock(&peer.0.engine).take().unwrap();
     engine.abort();
     timeout(Duration::from_secs(10), peer.stopped()).await.unwrap();
-    // One whose turn had begun.
+    // Simulate a write whose group commit had already started.
     let (reply, done) = oneshot::channel();
     let what = What::Facts(red(), vec![write("late", Some("said"))]);
     let made = make(&peer.0.state, &mut [Wish { what, reply }].into());
     finish(&peer.0.state, made).await;
-    assert!(matches!(done.await, Ok(Ok(Some(_)))), "it is on disk");
+    assert!(matches!(done.await, Ok(Ok(Some(_)))), "the write is on disk");
     assert!(matches!(say(&peer, "later").await, Err(WriteError::Closed)));
     peer.shutdown().await;
     let told = host.start().await.read(|replica| replica.facts(&red()).count());
-    assert_eq!(told, 1, "only what was acknowledged");
+    assert_eq!(told, 1, "only the acknowledged write survives");
 }

@@ -1,11 +1,11 @@
-//! Bytes that break the protocol, and connections that say nothing.
+//! Tests protocol violations and idle connections.
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_breaks_the_protocol_ends_what_it_came_in() {
+async fn protocol_violation_closes_stream_or_connection() {
     let stage = Stage::new().await;
-    // Or it would dial again whenever another connection takes its place.
+    // Otherwise the attacker's mesh would redial whenever a test connection replaces its own.
     stage.mesh.close().await;
     let before = counter(&stage.b, "links_down");
     let protocol = VarInt::from_u32(Close::Protocol as u32);
@@ -17,13 +17,13 @@ async fn what_breaks_the_protocol_ends_what_it_came_in() {
     let oversized = stage.ended(&[&[RECORDS][..], &large].concat()).await;
     assert_eq!([junk, other, oversized], [protocol; 3]);
     assert_eq!(older, VarInt::from_u32(Close::WireVersion as u32));
-    until("they are counted", || {
+    until("the refusals are counted", || {
         counter(&stage.a, "refused_protocol") == 3 && counter(&stage.a, "refused_wire_version") == 1
     })
     .await;
 
-    // After a good hello, gossip larger than any and a stream of no kind end their streams, and a frame larger than any
-    // the connection.
+    // After a valid hello, oversized gossip and an unknown stream type close only their streams. An oversized frame
+    // closes the connection.
     let good = hello(Versions::OWN.pair());
     let gossip = [&[GOSSIP][..], &vec![0; crate::mesh::frame::GOSSIP_MAX + 1]].concat();
     let (_endpoint, connection) = stage.connect().await;
@@ -31,12 +31,15 @@ async fn what_breaks_the_protocol_ends_what_it_came_in() {
     records.write_all(&good).await.unwrap();
     for stream in [gossip, vec![0x77]] {
         let mut uni = connection.open_uni().await.unwrap();
-        // The peer may end it before all is said.
+        // The peer may stop the stream before everything is written.
         let _said = uni.write_all(&stream).await;
         let _ended = uni.finish();
     }
-    until("they are counted", || counter(&stage.a, "gossip_invalid") == 2).await;
-    assert_eq!(connection.close_reason(), None, "only the streams are over");
+    until("both invalid streams are counted", || {
+        counter(&stage.a, "gossip_invalid") == 2
+    })
+    .await;
+    assert_eq!(connection.close_reason(), None, "the connection stays open");
     assert_eq!(counter(&stage.a, "links_broken"), 0);
     records.write_all(&large).await.unwrap();
     let ended = timeout(DEADLINE, connection.closed()).await.unwrap();
@@ -44,7 +47,7 @@ async fn what_breaks_the_protocol_ends_what_it_came_in() {
         matches!(&ended, ConnectionError::ApplicationClosed(close) if close.error_code == protocol),
         "{ended}"
     );
-    until("it is counted", || counter(&stage.a, "links_broken") == 1).await;
+    until("the broken link is counted", || counter(&stage.a, "links_broken") == 1).await;
     assert!(
         shows(&stage.a, "peer-refused", &["links_broken", &stage.name()]),
         "{:?}",
@@ -55,7 +58,7 @@ async fn what_breaks_the_protocol_ends_what_it_came_in() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_without_end_are_closed_but_for_a_few() {
+async fn excess_idle_connections_are_closed() {
     let stage = Stage::new().await;
     stage.mesh.close().await;
     let mut silent = Vec::new();
@@ -77,7 +80,7 @@ async fn connections_without_end_are_closed_but_for_a_few() {
     };
     let (busy, slow) = (count(Close::Busy), count(Close::Slow));
     assert!(busy > 0 && slow >= 4 && busy + slow == 20, "{busy} {slow}");
-    until("it is named", || {
+    until("an alarm names the attacker", || {
         shows(&stage.a, "peer-refused", &["refused_busy", &stage.name()])
     })
     .await;

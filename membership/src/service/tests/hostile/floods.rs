@@ -1,9 +1,9 @@
-//! More of everything than anybody takes in.
+//! Tests floods of gossip, frames and RPCs.
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn floods_are_bounded_and_named_and_silence_nobody() {
+async fn floods_are_limited_and_reported_without_affecting_others() {
     let mut stage = Stage::new().await;
     stage.introduce().await;
     let (to, cluster) = (stage.a.id(), stage.enemy.manifest.cluster);
@@ -15,7 +15,7 @@ async fn floods_are_bounded_and_named_and_silence_nobody() {
         while !stopped.is_cancelled() {
             mesh.gossip(to, poison.clone());
             mesh.gossip(to, Bytes::from_static(b"junk"));
-            // Where its own queue is full, it waits for room.
+            // If the attacker's own queue is full, the RPC below lets it drain.
             let _room = mesh.send(to, Bytes::from_static(b"junk"));
             let _answer = mesh
                 .call(
@@ -27,14 +27,14 @@ async fn floods_are_bounded_and_named_and_silence_nobody() {
                 .await;
         }
     });
-    until("the flood is cut and named", || {
+    until("the flood is limited and reported", || {
         counter(&stage.a, "gossip_flood") > 100
             && shows(&stage.a, "peer-refused", &["gossip_flood", &stage.name()])
             && shows(&stage.a, "bad-gossip", &[&stage.name()])
             && shows(&stage.a, "bad-frame", &[&stage.name()])
     })
     .await;
-    // While it goes on, what others write goes on.
+    // Honest writes keep replicating during the flood.
     for n in 0..20 {
         let name = format!("net-{n}");
         let write = IntentWrite {
@@ -42,14 +42,14 @@ async fn floods_are_bounded_and_named_and_silence_nobody() {
             body: write(&name, Some("x")).body,
         };
         let mark = stage.b.write_intent(red(), "tester", vec![write]).await.unwrap();
-        until("it arrives", || stage.a.holds(&mark)).await;
+        until("the write replicates", || stage.a.holds(&mark)).await;
         assert_eq!(liveness(&stage.a, stage.b.id()), Some(Liveness::Live));
         assert_eq!(liveness(&stage.b, stage.a.id()), Some(Liveness::Live));
     }
     stop.cancel();
     flood.await.unwrap();
     stage.settled().await;
-    assert_eq!(stage.a.members().len(), 3, "none of the invented nodes is one");
+    assert_eq!(stage.a.members().len(), 3, "no fake node became a member");
     assert_eq!(
         counter(&stage.a, "gossip_restarts") + counter(&stage.b, "gossip_restarts"),
         0

@@ -1,4 +1,4 @@
-//! Good records without end: a gigabyte with `FABRIC_LONG`, else less of it against limits that are smaller.
+//! Tests a flood of valid records: a gigabyte with `FABRIC_LONG`, otherwise less data against lower limits.
 
 use std::path::Path;
 
@@ -9,11 +9,11 @@ use crate::store::HISTORY_BYTES_MAX;
 use crate::wire;
 
 const BODY: usize = 15_900;
-/// Records of one frame.
+/// Records per frame.
 const FRAME: u64 = 60;
 const LONG: Duration = Duration::from_secs(600);
 
-/// As many objects, none of which was ever there.
+/// One frame of new objects, with counters starting at `first`.
 fn objects(enemy: &NodeFiles, first: u64) -> RawBatch {
     let text = "x".repeat(BODY);
     let version = |counter: u64| {
@@ -39,14 +39,14 @@ fn objects(enemy: &NodeFiles, first: u64) -> RawBatch {
     }
 }
 
-/// What this process has in memory.
+/// Resident memory of this process, in bytes.
 fn resident() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
     line.trim().trim_end_matches("kB").trim().parse::<usize>().unwrap() * 1_024
 }
 
-/// What lies on disk below a directory.
+/// Total size of the files under a directory.
 fn on_disk(directory: &Path) -> usize {
     let files = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     files
@@ -61,10 +61,10 @@ fn on_disk(directory: &Path) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn good_records_without_end_are_bounded_and_named_and_others_go_on() {
+async fn flood_of_valid_records_is_bounded_and_reported() {
     let mut stage = Stage::new().await;
     let long = std::env::var_os("FABRIC_LONG").is_some();
-    // What is not long comes fast enough to be taken in at once, so that only its size is in the way.
+    // The short run stays within the rate limit's burst, so only the storage limit applies.
     let (wanted, most, why) = match long {
         true => (1 << 30, VERSION_BYTES_MAX, ""),
         false => (24 << 20, VERSION_BYTES_MAX / 64, "too many objects"),
@@ -82,11 +82,11 @@ async fn good_records_without_end_are_bounded_and_named_and_others_go_on() {
         let frame = wire::encode(&Message::Push(objects(&stage.enemy, next))).unwrap();
         pushed += frame.len();
         next += FRAME;
-        until("its own queue has room", || {
+        until("the attacker's send queue has room", || {
             stage.mesh.send(stage.a.id(), frame.clone())
         })
         .await;
-        // Now and then the others write, in the same scope, and hear each other.
+        // Periodically check that honest writes in the same scope still replicate.
         if (next / FRAME).is_multiple_of(8) {
             others += 1;
             for (by, at) in [(&stage.a, &stage.b), (&stage.b, &stage.a)] {
@@ -96,17 +96,17 @@ async fn good_records_without_end_are_bounded_and_named_and_others_go_on() {
                     body: write(&name, Some("ours")).body,
                 };
                 let mark = by.write_intent(red(), "tester", vec![ours]).await.unwrap();
-                until("it arrives", || at.holds(&mark)).await;
+                until("the write replicates", || at.holds(&mark)).await;
             }
         }
     }
     let usage = |peer: &Membership| peer.read(|replica| replica.usage(stage.enemy.key.id()));
-    within(LONG, "it is said why not all of it is there", || {
+    within(LONG, "the exceeded quota is reported", || {
         counter(&stage.a, "batches_over_quota") > 0 && shows(&stage.a, "origin-over-quota", &[&stage.name(), why])
     })
     .await;
     let equal = || stage.a.read(Replica::root_of_roots) == stage.b.read(Replica::root_of_roots);
-    within(LONG, "the two hold the same", || {
+    within(LONG, "the honest peers converge", || {
         equal() && usage(&stage.a) == usage(&stage.b)
     })
     .await;
@@ -116,12 +116,12 @@ async fn good_records_without_end_are_bounded_and_named_and_others_go_on() {
     let history = usize::try_from(HISTORY_BYTES_MAX).unwrap();
     for host in &stage.hosts[..2] {
         let bytes = on_disk(&host.config.data);
-        // Pages that are free for the next commits are in the file too.
+        // The file also contains free pages.
         assert!(bytes < 3 * (version_bytes + history) + (64 << 20), "{bytes} on disk");
     }
     let grown = resident().saturating_sub(before);
-    // Other tests run in this process, too: what is less than a gigabyte does not show.
-    assert!(!long || grown < 2 * version_bytes + (1 << 30), "{grown} more in memory");
+    // Other tests share this process, so growth below a gigabyte is noise.
+    assert!(!long || grown < 2 * version_bytes + (1 << 30), "memory grew by {grown}");
     assert!(others >= 3 && liveness(&stage.a, stage.b.id()) == Some(Liveness::Live));
     assert!(stage.a.alarms().len() < 64 && stage.b.alarms().len() < 64);
     stage.settled().await;

@@ -44,7 +44,7 @@ async fn within(deadline: Duration, what: &str, mut holds: impl FnMut() -> bool)
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    assert!(timeout(deadline, waits).await.is_ok(), "not in time: {what}");
+    assert!(timeout(deadline, waits).await.is_ok(), "timed out: {what}");
 }
 
 pub(crate) fn label(text: &str) -> Label {
@@ -55,7 +55,7 @@ pub(crate) fn red() -> Scope {
     Scope::Domain(label("red"))
 }
 
-/// A directory for a node.
+/// A node's configuration and temporary data directory.
 pub(crate) struct Host {
     pub(crate) config: Config,
     _dir: tempfile::TempDir,
@@ -99,7 +99,7 @@ pub(crate) fn counter(peer: &Membership, name: &str) -> u64 {
     found.map_or(0, |(_, n)| n)
 }
 
-/// Whether a peer shows an alarm of this name that has all these words.
+/// Whether the peer has an alarm with this name whose message contains all these words.
 fn shows(peer: &Membership, name: &str, words: &[&str]) -> bool {
     let fits = |alarm: &Alarm| alarm.name == name && words.iter().all(|word| alarm.message.contains(word));
     peer.alarms().iter().any(fits)
@@ -113,12 +113,12 @@ fn liveness(peer: &Membership, of: NodeId) -> Option<Liveness> {
         .map(|member| member.liveness)
 }
 
-/// Two honest peers, and a third node that runs no peer but only holds a good certificate.
+/// Two honest peers and an attacker, which has a valid certificate but runs only a mesh endpoint.
 struct Stage {
     a: Membership,
     b: Membership,
     enemy: NodeFiles,
-    /// What it holds of its own.
+    /// The attacker's replica of its own facts.
     book: Replica,
     mesh: Mesh,
     hosts: [Host; 3],
@@ -162,19 +162,19 @@ impl Stage {
             hosts: [one, two, three],
             _events: receiver,
         };
-        until("the enemy is connected", || stage.mesh.has(stage.a.id())).await;
+        until("the attacker is connected", || stage.mesh.has(stage.a.id())).await;
         stage.settled().await;
         stage
     }
 
-    /// The two others are well and agree.
+    /// Waits until the honest peers see each other as live and have converged.
     async fn settled(&self) {
-        until("the two see each other", || {
+        until("the honest peers see each other as live", || {
             liveness(&self.a, self.b.id()) == Some(Liveness::Live)
                 && liveness(&self.b, self.a.id()) == Some(Liveness::Live)
         })
         .await;
-        until("they hold the same", || {
+        until("the honest peers converge", || {
             self.a.read(Replica::root_of_roots) == self.b.read(Replica::root_of_roots)
         })
         .await;
@@ -190,10 +190,10 @@ impl Stage {
     }
 
     fn send(&self, frame: Bytes) {
-        assert!(self.mesh.send(self.a.id(), frame), "there is room");
+        assert!(self.mesh.send(self.a.id(), frame), "the send queue is full");
     }
 
-    /// Says something of itself, as an honest node would.
+    /// Builds a valid batch of the attacker's own facts.
     fn says(&mut self, scope: &Scope, writes: Vec<Write>) -> RawFacts {
         let made = writer::facts(&self.book, &self.enemy.key, scope, writes, stamp(1)).unwrap();
         self.book.merge(&made.batch).unwrap();
@@ -203,7 +203,7 @@ impl Stage {
         batch.to_raw()
     }
 
-    /// Says who it is, so that its records count.
+    /// Publishes the attacker's node record, so that peers accept its records.
     async fn introduce(&mut self) {
         let record = NodeRecord {
             name: label("three"),
@@ -223,18 +223,21 @@ impl Stage {
         let batch = self.says(&Scope::System, vec![write]);
         self.push(RawBatch::Facts(batch));
         let id = self.enemy.key.id();
-        until("both know it", || {
+        until("both peers list the attacker as a member", || {
             [&self.a, &self.b].iter().all(|peer| liveness(peer, id).is_some())
         })
         .await;
     }
 
     async fn refused(&self, before: u64) {
-        until("it is refused and counted", || counter(&self.a, "bad_frames") > before).await;
+        until("the frame is rejected and counted", || {
+            counter(&self.a, "bad_frames") > before
+        })
+        .await;
         assert!(shows(&self.a, "bad-frame", &[&self.name()]), "{:?}", self.a.alarms());
     }
 
-    /// A connection of its own, over which it can say anything.
+    /// Opens a raw QUIC connection from the attacker to the first peer.
     async fn connect(&self) -> (Endpoint, Connection) {
         let roots = Roots::new(self.enemy.manifest.cluster, &self.enemy.bootstrap.cluster.roots).unwrap();
         let client = tls::member(&self.enemy.key, &self.enemy.certificate, &roots).unwrap();
@@ -245,7 +248,7 @@ impl Stage {
         (endpoint, connection)
     }
 
-    /// Says bytes on the first stream of a connection of its own; how the peer ended it.
+    /// Sends bytes on the first stream of a new connection, and returns the peer's close code.
     async fn ended(&self, first: &[u8]) -> VarInt {
         let (_endpoint, connection) = self.connect().await;
         let mut stream = connection.open_uni().await.unwrap();
@@ -257,7 +260,7 @@ impl Stage {
     }
 }
 
-/// The stream of records with this as its first frame.
+/// Encodes the start of a record stream with this first frame.
 fn opening(frame: &[u8]) -> Vec<u8> {
     let length = u32::try_from(frame.len()).unwrap().to_be_bytes();
     [&[RECORDS][..], &length, frame].concat()
@@ -267,9 +270,9 @@ fn hello(wire: (u16, u16)) -> Vec<u8> {
     opening(&postcard::to_stdvec(&Hello { wire }).unwrap())
 }
 
-/// What little takes much memory while the answer waits is not waited for.
+/// A pending request stays in memory, where it is much larger than on the wire.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn empty_and_endless_questions_for_writes_are_refused() {
+async fn empty_and_oversized_confirmation_requests_are_refused() {
     let stage = Stage::new().await;
     let versions = |names: std::ops::Range<u64>| {
         let writer = stage.enemy.key.id();
@@ -285,7 +288,7 @@ async fn empty_and_endless_questions_for_writes_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_a_seated_anchor_says_that_a_key_is_free() {
+async fn only_anchor_with_completed_handover_frees_keys() {
     let stage = Stage::new().await;
     let freed = |by: &Membership| {
         let state = by.0.state.clone();

@@ -1,14 +1,14 @@
-//! Records that are forged, replayed or stamped far ahead.
+//! Tests forged, replayed and future-dated records.
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_it_says_in_the_name_of_others_is_refused() {
+async fn records_with_forged_origin_are_rejected() {
     let mut stage = Stage::new().await;
     stage.introduce().await;
     let root = stage.a.read(|replica| replica.root(&red()));
     let good = stage.says(&red(), vec![write("a", Some("1"))]);
-    // Facts and a head that claim to be the other peer's.
+    // A fact, a head or both name the other peer as their origin.
     let fact = Signed::<Fact>::trust(good.facts[0].clone()).unwrap().value().clone();
     let head = Signed::<crate::record::Head>::trust(good.head.clone())
         .unwrap()
@@ -45,14 +45,14 @@ async fn what_it_says_in_the_name_of_others_is_refused() {
     assert_eq!(
         stage.a.read(|replica| replica.root(&red())),
         root,
-        "nothing of it is there"
+        "the replica is unchanged"
     );
     stage.settled().await;
-    assert_eq!(counter(&stage.b, "bad_frames"), 0, "none of it was passed on");
+    assert_eq!(counter(&stage.b, "bad_frames"), 0, "no bad frame was relayed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replays_change_nothing_and_stamps_far_ahead_rule_nothing() {
+async fn replays_and_future_timestamps_have_no_lasting_effect() {
     let mut stage = Stage::new().await;
     stage.introduce().await;
     let first = stage.says(&red(), vec![write("a", Some("1"))]);
@@ -72,7 +72,7 @@ async fn replays_change_nothing_and_stamps_far_ahead_rule_nothing() {
         };
         peer.read(shown)
     };
-    until("both have it", || {
+    until("both peers have the second fact", || {
         [&stage.a, &stage.b]
             .iter()
             .all(|peer| fact(peer).as_deref() == Some(&b"2"[..]))
@@ -107,26 +107,26 @@ async fn replays_change_nothing_and_stamps_far_ahead_rule_nothing() {
             Some((siblings.all().count(), siblings.shown().body.clone()?.bytes))
         })
     };
-    until("its object is there, as any member's", || shown(&stage.b).is_some()).await;
+    until("the future-dated object replicates", || shown(&stage.b).is_some()).await;
     let name = stage.name();
     for peer in [&stage.a, &stage.b] {
-        until("its stamp is counted and it is named", || {
+        until("the future timestamp is counted and reported", || {
             counter(peer, "stamps_ahead") == 1 && shows(peer, "stamps-ahead", &[&name])
         })
         .await;
     }
-    // Frames come in order: the replays were before it, and changed nothing but by the object.
+    // Frames arrive in order, so the replays have been processed. Only the object changed the root hash.
     assert_ne!(stage.a.read(Replica::root_of_roots), root);
     assert_eq!(
         fact(&stage.a).as_deref(),
         Some(&b"2"[..]),
-        "a replay takes nothing back"
+        "a replay does not roll the fact back"
     );
-    assert_eq!(counter(&stage.a, "bad_frames"), 0, "a replay is no offence");
+    assert_eq!(counter(&stage.a, "bad_frames"), 0, "a replay is not a bad frame");
     let ahead = Duration::from_millis(stage.a.stamp().millis).saturating_sub(crate::wallclock::since_epoch());
     assert!(
         ahead < Duration::from_secs(60),
-        "the clock was not carried along: {ahead:?}"
+        "the clock must not follow the future timestamp: {ahead:?}"
     );
 
     let ours = IntentWrite {
@@ -135,7 +135,7 @@ async fn replays_change_nothing_and_stamps_far_ahead_rule_nothing() {
     };
     stage.b.write_intent(red(), "tester", vec![ours]).await.unwrap();
     let wanted = Some((1, Bytes::from_static(b"ours")));
-    until("who saw it overwrites it", || {
+    until("a causally later write replaces the object", || {
         shown(&stage.a) == wanted && shown(&stage.b) == wanted
     })
     .await;

@@ -1,5 +1,5 @@
-//! A peer that has nothing pulls all from two. What it hears is kept, and heard again by the same peer in a process of its
-//! own, with a store on a disk: nobody else's memory and work are in what that takes.
+//! Benchmarks an empty node that pulls everything from two peers. Its events are recorded, then replayed in a separate
+//! process with an on-disk store, so that the measured memory and CPU time are its own.
 
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Read, Write};
@@ -26,11 +26,11 @@ enum Heard {
     Up(NodeId),
     Frame(NodeId, Bytes),
     Tick,
-    /// All that there is, once that is held.
+    /// End of the recording, with the expected root of roots.
     Whole(Digest),
 }
 
-/// What one node heard, and when.
+/// A recording of one node's events with their times.
 pub(super) struct Diary(BufWriter<File>);
 
 impl Diary {
@@ -39,7 +39,7 @@ impl Diary {
             Event::PeerUp(peer) => Heard::Up(*peer),
             Event::Frame(from, frame) => Heard::Frame(*from, frame.clone()),
             Event::Tick => Heard::Tick,
-            Event::PeerDown(_) | Event::LocalBatch(_) => unreachable!("it stays connected and writes nothing"),
+            Event::PeerDown(_) | Event::LocalBatch(_) => unreachable!("the joiner stays connected and writes nothing"),
         };
         self.add(now, &heard);
     }
@@ -60,7 +60,7 @@ fn next(diary: &mut impl Read) -> (Duration, Heard) {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "benchmark"]
 fn full() {
     match std::env::var_os(HEARD) {
         Some(diary) => hear(Path::new(&diary)),
@@ -90,7 +90,7 @@ fn simulate(diary: &Path) {
     }
     while !world.agree() {
         world.run(world.now + Duration::from_millis(50));
-        assert!(world.now < Duration::from_secs(600), "it never has all");
+        assert!(world.now < Duration::from_secs(600), "the joiner did not converge");
     }
     let mut diary = world.heard.take().unwrap();
     diary.add(world.now, &Heard::Whole(world.root()));
@@ -122,7 +122,7 @@ fn hear(diary: &Path) {
     assert_eq!(
         joiner.replica().root_of_roots(),
         root,
-        "it heard the same and holds something else"
+        "the replay produced a different state"
     );
     runtime.block_on(disk.run(|store| store.flush())).unwrap();
     println!(
@@ -141,17 +141,17 @@ fn hear(diary: &Path) {
     runtime.block_on(disk.close());
 }
 
-#[expect(clippy::disallowed_methods, reason = "it measures")]
+#[expect(clippy::disallowed_methods, reason = "the benchmark measures real time")]
 fn clock() -> std::time::Instant {
     std::time::Instant::now()
 }
 
-/// What all threads of this process worked.
+/// CPU time of all threads of this process.
 fn processor() -> Duration {
     clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).unwrap().into()
 }
 
-/// Memory of this process: what it has, or the most that it had.
+/// A memory figure from `/proc/self/status`, in bytes.
 fn resident(line: &str) -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let value = status.lines().find_map(|found| found.strip_prefix(line)).unwrap();

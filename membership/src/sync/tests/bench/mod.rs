@@ -1,6 +1,7 @@
 //! Replication benchmarks.
 //!
-//! Prints lines of JSON. Run it with `cargo test --release -p membership --lib -- --ignored --nocapture sync::tests::bench`.
+//! Prints JSON lines. Run with
+//! `cargo test --release -p membership --lib -- --ignored --nocapture sync::tests::bench`.
 
 mod joiner;
 mod world;
@@ -11,12 +12,12 @@ use rand::Rng as _;
 
 use self::world::World;
 
-/// Of so many the 99th percentile is not the worst one.
+/// Enough samples for the 99th percentile to differ from the maximum.
 const WRITES: usize = 300;
 
-/// Without repair, which would bring what spreading misses.
+/// Repair is disabled, because it would hide nodes that the push misses.
 #[test]
-fn a_write_reaches_each_of_many_by_spreading_alone() {
+fn push_alone_reaches_all_nodes_of_large_cluster() {
     let mut world = World::new(60, 0);
     world.connect();
     for number in 0..std::env::var_os("FABRIC_LONG").map_or(25, |_| 100) {
@@ -29,7 +30,7 @@ fn a_write_reaches_each_of_many_by_spreading_alone() {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "benchmark"]
 fn state() {
     let sizes = std::env::var("FABRIC_PEERS").unwrap_or_else(|_| "100 200 800".to_owned());
     for nodes in sizes.split(' ').map(|size| size.parse::<usize>().unwrap()) {
@@ -57,7 +58,7 @@ fn state() {
     }
 }
 
-/// What an equal peer sends in a second, and the size of a frame of it.
+/// Bytes per second that each peer sends in a converged cluster, and the average frame size.
 fn idle(world: &mut World) -> (f64, f64) {
     (world.frames, world.bytes) = (0, 0);
     world.run(world.now + Duration::from_secs(30));
@@ -65,7 +66,7 @@ fn idle(world: &mut World) -> (f64, f64) {
     (bytes / 30.0 / world.peers() as f64, bytes / world.frames as f64)
 }
 
-/// How long it takes after a split, in which both sides wrote, until all are equal.
+/// Time to converge after a partition during which both sides wrote.
 fn heal(world: &mut World) -> Duration {
     world.split = true;
     for number in 0..20 {
@@ -77,7 +78,10 @@ fn heal(world: &mut World) -> Duration {
     let healed = world.now;
     while !world.agree() {
         world.run(world.now + Duration::from_millis(50));
-        assert!(world.now < healed + Duration::from_secs(120), "they never agree");
+        assert!(
+            world.now < healed + Duration::from_secs(120),
+            "the nodes did not converge"
+        );
     }
     world.now - healed
 }

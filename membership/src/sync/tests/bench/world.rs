@@ -1,4 +1,4 @@
-//! Many cores in one event queue, on links that lose nothing.
+//! A discrete-event simulation of many replicas on lossless links.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -16,9 +16,9 @@ use crate::sim::fixture::{Host, Trusting, domain, stamp, write};
 use crate::sync::*;
 use crate::wire::{self, RawBatch};
 
-/// One way over a link: at least this, at most ten times as much.
+/// Minimum one-way link delay. The maximum is ten times as long.
 const DELAY: Duration = Duration::from_micros(200);
-/// Until a write is there.
+/// Timeout for a write to reach all nodes.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 enum Happening {
@@ -26,11 +26,11 @@ enum Happening {
     Tick(usize),
 }
 
-/// A write that is under way.
+/// A write that is propagating.
 struct Written {
     key: Key,
     dot: Dot,
-    /// Who does not have it yet.
+    /// The nodes that have not received it yet.
     without: BTreeSet<usize>,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct World {
     hosts: Vec<Host>,
     index: BTreeMap<NodeId, usize>,
     syncs: Vec<Sync>,
-    /// Each node has its own, so that it does the same again when it hears the same again.
+    /// One RNG per node, so that replaying a node's events reproduces its behaviour.
     dice: Vec<StdRng>,
     written: Option<Written>,
     writes: u64,
@@ -49,17 +49,17 @@ pub(super) struct World {
     pub(super) rng: StdRng,
     pub(super) frames: u64,
     pub(super) bytes: u64,
-    /// Records of objects in frames.
+    /// Number of object versions sent in frames.
     copies: u64,
     /// Links between odd and even nodes are cut.
     pub(super) split: bool,
-    /// When the last frame of each link arrives: a stream keeps their order.
+    /// Arrival time of each link's last frame, to keep frames in order as a stream does.
     last: BTreeMap<(usize, usize), Duration>,
-    /// Keeps what the last node hears.
+    /// Records the events of the last node.
     pub(super) heard: Option<Diary>,
 }
 
-/// What all know of each other from the start.
+/// The node records of all hosts.
 fn records(hosts: &[Host]) -> Vec<Batch> {
     let record = |host: &Host| {
         let made = writer::facts(&Replica::default(), host, &Scope::System, vec![host.record()], stamp(1));
@@ -68,7 +68,7 @@ fn records(hosts: &[Host]) -> Vec<Batch> {
     hosts.iter().map(record).collect()
 }
 
-/// A node that knows these and holds that.
+/// Starts a node with these node records and contents.
 fn start(host: &Host, known: &[Batch], contents: &[Batch]) -> Sync {
     let mut replica = Replica::default();
     for batch in known.iter().chain(contents) {
@@ -77,19 +77,20 @@ fn start(host: &Host, known: &[Batch], contents: &[Batch]) -> Sync {
     Sync::new(&host.public(), replica, Box::new(Trusting))
 }
 
-/// The dice of a node.
+/// A node's seeded RNG.
 pub(super) fn dice(node: usize) -> StdRng {
     StdRng::seed_from_u64(100 + node as u64)
 }
 
-/// The last of so many nodes, as it is before it heard anybody.
+/// The initial state of the last node in a cluster of this size.
 pub(super) fn newcomer(nodes: usize) -> Sync {
     let hosts: Vec<Host> = (0..nodes).map(Host::numbered).collect();
     start(&hosts[nodes - 1], &records(&hosts), &[])
 }
 
 impl World {
-    /// All know each other, and all but the last one hold so many objects. Nobody repairs anything before [`Self::start_ticks`].
+    /// Creates nodes that know each other. All but the last hold `objects` objects. Repair begins with
+    /// [`Self::start_ticks`].
     pub(super) fn new(nodes: usize, objects: usize) -> Self {
         let hosts: Vec<Host> = (0..nodes).map(Host::numbered).collect();
         let (known, contents) = (records(&hosts), contents(&hosts, objects));
@@ -118,7 +119,7 @@ impl World {
         }
     }
 
-    /// Connects all. What they greet each other with is equal and of no interest.
+    /// Connects all nodes and discards their hellos, which are not measured.
     pub(super) fn connect(&mut self) {
         for node in 0..self.peers() {
             for other in (0..self.peers()).filter(|other| *other != node) {
@@ -128,7 +129,7 @@ impl World {
         }
     }
 
-    /// Connects two nodes, which greet each other.
+    /// Connects two nodes and delivers their hellos.
     pub(super) fn introduce(&mut self, node: usize, other: usize) {
         let ids = [node, other].map(|node| self.hosts[node].id());
         self.event(node, Event::PeerUp(ids[1]));
@@ -179,7 +180,7 @@ impl World {
         }
     }
 
-    /// What happens next, if that is before then.
+    /// Processes the next event, unless it is later than `until`.
     fn step(&mut self, until: Duration) -> bool {
         let Some(&Reverse((at, order))) = self.queue.peek().filter(|Reverse((at, _))| *at <= until) else {
             return false;
@@ -226,7 +227,7 @@ impl World {
         self.event(node, Event::LocalBatch(made.batch));
     }
 
-    /// Writes, and waits until the last one has it: how long that took. Copies are counted until it is passed on no more.
+    /// Writes an object and returns the time until all nodes have it. Counts copies until forwarding stops.
     pub(super) fn spread(&mut self, node: usize, name: &str) -> Duration {
         let (began, made) = (self.now, self.author(node, name));
         let (key, dot) = made.dots[0].clone();
@@ -236,7 +237,7 @@ impl World {
         self.event(node, Event::LocalBatch(made.batch));
         while let Some(Written { without, .. }) = self.written.as_ref().filter(|written| !written.without.is_empty()) {
             let missing = without.len();
-            assert!(self.step(began + PATIENCE), "{missing} never have {name}");
+            assert!(self.step(began + PATIENCE), "{missing} nodes never received {name}");
         }
         let took = self.now - began;
         self.run(self.now + DELAY * 20);
@@ -258,7 +259,7 @@ impl World {
     }
 }
 
-/// How many versions of objects a frame carries, whether they are pushed or pulled.
+/// Number of object versions in a push or pull response frame.
 fn copies(frame: &Bytes) -> u64 {
     let count = match wire::decode(frame).unwrap() {
         Message::Push(RawBatch::Intents { versions, .. }) => versions.len(),
@@ -272,7 +273,7 @@ fn copies(frame: &Bytes) -> u64 {
     count as u64
 }
 
-/// Objects as endpoints are: about 250 bytes each, all of one domain, written by the first host.
+/// Objects the size of endpoints, about 250 bytes each, written by the first host in one domain.
 fn contents(hosts: &[Host], objects: usize) -> Vec<Batch> {
     let (mut book, text) = (Replica::default(), "x".repeat(250));
     let batches = (0..objects).step_by(250).map(|from| {

@@ -1,4 +1,4 @@
-//! What must hold: at any moment of each node, at the end of all of them.
+//! The invariants: those checked on each node throughout a run, and those checked across all nodes at the end.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::record::hlc::Stamp;
 use crate::record::{Digest, Dot, Intent, Key};
 use crate::sync::*;
 
-/// Whether this version is that write, or saw it.
+/// Whether this version is the write `dot`, or has it in its context.
 pub(super) fn knows(version: &Intent, dot: Dot) -> bool {
     version.dot == dot || version.context.contains(dot)
 }
@@ -18,16 +18,17 @@ pub(super) fn holds(replica: &Replica, scope: &Scope, key: &Key, dot: Dot) -> bo
 }
 
 impl World {
-    /// Whether somebody deleted this version. It may be collected.
+    /// Whether a deletion superseded this version, so that it may have been collected.
     pub(super) fn is_deleted(&self, scope: &Scope, key: &Key, dot: Dot) -> bool {
         let made = self.made.get(&(scope.clone(), key.clone()));
         made.is_some_and(|made| made.iter().any(|version| version.body.is_none() && knows(version, dot)))
     }
 
-    /// Of each batch of objects, a node sees all or nothing, also one whose disk is old. Of one that is void, or of which void
-    /// versions replaced a part somewhere, it may see a part until all agree; so does one to which a relay lies, for no
-    /// signature holds a batch of objects together. Who goes on from an old disk covers what it wrote itself and forgot, object
-    /// by object.
+    /// Checks that a node sees each batch of objects entirely or not at all, even with a restored disk.
+    ///
+    /// Exempt are batches that were invalidated or partly replaced by invalidated versions, until convergence; all
+    /// batches while a relay is malicious, since a batch has no common signature; and the batches of a cloned or
+    /// restored writer, which supersedes its own forgotten writes object by object.
     pub(super) fn check_wholeness(&self, node: usize) {
         if self.liar.is_some() {
             return;
@@ -63,7 +64,7 @@ impl World {
         self.members().map(|node| node.sync.replica().root_of_roots()).collect()
     }
 
-    /// All nodes but one that was removed.
+    /// All nodes that have not been removed or stopped permanently.
     pub(super) fn members(&self) -> impl Iterator<Item = &Node> {
         let here = |at: &(usize, &Node)| !self.is_gone(at.0);
         self.nodes.iter().enumerate().filter(here).map(|(_, node)| node)
@@ -74,7 +75,7 @@ impl World {
         roots.iter().all(|root| *root == roots[0]) && self.members().all(|node| !node.writing)
     }
 
-    /// Whether no tombstones are left, but where a conflict is open.
+    /// Whether all tombstones are collected, except in scopes with an unresolved conflict.
     pub(super) fn has_collected(&self) -> bool {
         self.members().all(|node| {
             let replica = node.sync.replica();
@@ -86,7 +87,7 @@ impl World {
         })
     }
 
-    /// For who looks why they differ.
+    /// Dumps the state of all nodes for a failure message.
     pub(super) fn differences(&self) -> String {
         let mut words = String::new();
         for node in &self.nodes {
@@ -104,7 +105,7 @@ impl World {
         words
     }
 
-    /// Nothing that was acknowledged is lost, and nothing that it deleted is there.
+    /// Checks that no acknowledged write is lost, and that no version it replaced has returned.
     pub(super) fn check_acknowledged(&self) {
         for node in self.members() {
             let replica = node.sync.replica();
@@ -133,7 +134,7 @@ impl World {
                     .fact(&of.0, of.1, &of.2)
                     .and_then(|fact| fact.body.as_ref())
                     .map(|body| body.bytes.clone());
-                // What was said later may be there instead, though it was not acknowledged, or no disk seemed to hold it.
+                // A later fact may have replaced it, even one that was unacknowledged or presumed lost.
                 let later = self.said[&of].iter().filter(|(at, _)| *at > stamp);
                 let fine = held == body || later.into_iter().any(|(_, body)| held == *body);
                 assert!(fine, "{of:?} is {held:?}, not {body:?}");
@@ -158,7 +159,7 @@ impl World {
                 .into_iter()
                 .flat_map(|siblings| siblings.all())
                 .find(|held| written.dominates(held));
-            assert_eq!(back, None, "{scope} {key} {dot:?} replaced it: it is there again");
+            assert_eq!(back, None, "{scope} {key}: a version replaced by {dot:?} has returned");
         }
     }
 }

@@ -1,6 +1,8 @@
-//! Clients that each own a key and write it through random peers. Most write through a peer once it has their last write, and
-//! end with that one or a later one. Hasty ones do not wait. A peer that has not heard of their last write cannot replace it,
-//! and its clock may be behind: what is shown then may be an earlier one, but the last one stands beside it.
+//! Simulated clients, each of which owns one key and writes it through random peers.
+//!
+//! A patient client uses a peer only once it has the client's previous write, and must end with its last write or a
+//! later one. A hasty client does not wait, so its writes can become siblings. If the peer's clock is behind, the
+//! earlier write is then the visible one, but the last write is kept.
 
 use std::time::Duration;
 
@@ -17,19 +19,19 @@ use crate::sim::fixture::{domain, write};
 const PATIENT: usize = 3;
 const HASTY: usize = 2;
 
-/// What a client wrote.
+/// A client's write history.
 #[derive(Debug, Default)]
 pub(super) struct Client {
-    /// Node and version of each write that it builds on, whether or not it was acknowledged.
+    /// The node and dot of each write that later writes depend on, acknowledged or not.
     writes: Vec<(usize, Dot)>,
     /// The versions of all writes.
     all: Vec<Dot>,
-    /// It wrote without having seen all that it wrote before, since a node lost its disk.
+    /// Whether it stopped waiting for some earlier writes because a node lost its disk.
     forgot: bool,
 }
 
 impl Client {
-    /// A node lost its disk: what it took may be lost, and is not waited for.
+    /// Stops waiting for the writes made through a node that lost its disk, since they may be lost.
     pub(super) fn forget(&mut self, node: usize) {
         let before = self.writes.len();
         self.writes.retain(|(through, _)| *through != node);
@@ -41,7 +43,7 @@ fn name(client: usize) -> String {
     format!("client-{client}")
 }
 
-/// Conflicts that are open keep the tombstones of their scope.
+/// Hasty clients use a separate scope, because their unresolved conflicts block tombstone collection.
 fn scope(client: usize) -> Scope {
     domain(if client < PATIENT { "red" } else { "green" })
 }
@@ -80,9 +82,9 @@ impl World {
         }
     }
 
-    /// The final value is the last acknowledged write of the client that a disk kept, or a later one. There is none only if
-    /// that one or a later one deletes. Of what hasty clients wrote as much is asked as of all that was acknowledged: it is
-    /// there, shown or beside what is, or who knew it replaced it.
+    /// Checks that each patient client's key ends with its last acknowledged write that survived on a disk, or a later
+    /// one. The key may be absent only if such a write deleted it. Hasty clients get only the general check that an
+    /// acknowledged write is stored or superseded.
     pub(super) fn check_clients(&self) {
         for (number, client) in self.clients.iter().enumerate().take(PATIENT) {
             let key = Key::new("K", &name(number));
@@ -113,13 +115,13 @@ impl World {
             return made.clone().filter(deletes).any(|version| knows(version, written));
         };
         let shown = held.shown();
-        // A client that had to forget wrote beside what it had written.
+        // After a disk loss, the client's later writes may be siblings of its earlier ones.
         let beside = || client.forgot && client.all.contains(&shown.dot);
         later.contains(&shown.dot) || knows(shown, written) || beside()
     }
 }
 
-/// What a node holds of an object, the shown version first.
+/// The bodies of the test object's siblings on a node, the visible one first.
 fn texts(world: &World, node: usize) -> Vec<Vec<u8>> {
     let held = world.nodes[node]
         .sync
@@ -133,14 +135,14 @@ fn texts(world: &World, node: usize) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn the_last_write_through_a_peer_whose_clock_is_behind_stands_beside_the_one_before() {
+fn concurrent_write_through_lagging_clock_is_kept_as_sibling() {
     let mut world = quiet(3);
     world.quiet = true;
     (world.nodes[0].skew, world.nodes[1].skew) = (HOUR + Duration::from_secs(5), HOUR);
     world.go_on(Duration::from_secs(5));
     let writes = |world: &mut World, node, text| {
         let made = world.want(node, domain("red"), vec![write("own", Some(text))]);
-        assert!(made.is_some(), "it is not busy");
+        assert!(made.is_some(), "the node must not be busy");
     };
     writes(&mut world, 0, "first");
     writes(&mut world, 1, "last");
@@ -148,7 +150,7 @@ fn the_last_write_through_a_peer_whose_clock_is_behind_stands_beside_the_one_bef
     for node in 0..3 {
         assert_eq!(texts(&world, node), [&b"first"[..], b"last"]);
     }
-    // Any further one settles it, whatever its peer's clock says.
+    // The next write resolves the conflict, regardless of clock skew.
     writes(&mut world, 1, "settled");
     world.go_on(Duration::from_secs(5));
     for node in 0..3 {

@@ -1,4 +1,4 @@
-//! Nodes that are not connected as soon as they run, but dial each other by the mesh's own policy: whom, when, and when again.
+//! Simulates connection setup with the mesh's real dialling policy, instead of connecting nodes directly.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -12,22 +12,22 @@ use crate::id::NodeId;
 use crate::mesh::dialer::Dialer;
 use crate::replica::gc;
 
-/// Milliseconds after which the policy is asked again, and after which a dial that nobody answers has failed.
+/// The policy's poll interval and the timeout of an unanswered dial, in milliseconds.
 const PACE: u64 = 100;
 const DEADLINE: u64 = 5_000;
 
-/// One for each node.
+/// The dialling state of all nodes.
 pub(super) struct Dialers {
     start: Instant,
     dialers: Vec<Dialer>,
-    /// Whom each node was told of, when it started or by what it holds.
+    /// The members that each node knows, from startup or from its replica.
     known: Vec<BTreeSet<NodeId>>,
     /// The pairs that are connected.
     links: BTreeSet<[usize; 2]>,
 }
 
 impl Dialers {
-    #[expect(clippy::disallowed_methods, reason = "some point in time to count from")]
+    #[expect(clippy::disallowed_methods, reason = "the simulation needs a base time")]
     pub(super) fn new() -> Self {
         Self {
             start: Instant::now(),
@@ -43,7 +43,7 @@ fn pair(node: usize, other: usize) -> [usize; 2] {
 }
 
 impl World {
-    /// A node starts, and was told of all that there are.
+    /// Creates the dialer of a starting node, which knows all current nodes.
     pub(super) fn open_dialer(&mut self, node: usize) {
         let Some(mesh) = &mut self.dialers else { return };
         let id = self.nodes[node].id;
@@ -58,7 +58,7 @@ impl World {
         self.after(0, Happening::Dial { node, life });
     }
 
-    /// What a node holds tells it of members.
+    /// Adds the members in a node's replica to its dialer.
     pub(super) fn meet(&mut self, node: usize) {
         let Some(mesh) = self.dialers.as_mut().filter(|mesh| node < mesh.dialers.len()) else {
             return;
@@ -69,7 +69,7 @@ impl World {
         mesh.dialers[node].members(members, mesh.start + self.now);
     }
 
-    /// A node dials whom the policy says.
+    /// Starts the dials that are due on a node.
     pub(super) fn dial(&mut self, node: usize) {
         let Some(mesh) = &mut self.dialers else { return };
         for (peer, _) in mesh.dialers[node].due(mesh.start + self.now) {
@@ -101,7 +101,7 @@ impl World {
         self.nodes[to].up && !cut && !self.stalled.contains_key(&to) && !self.are_parted(from, to)
     }
 
-    /// A dial ended, with a connection or without.
+    /// Completes a dial. `stands` is whether it succeeded.
     pub(super) fn dialled(&mut self, from: usize, to: usize, stands: bool) {
         let ids = [from, to].map(|node| self.nodes[node].id);
         let Some(mesh) = &mut self.dialers else { return };
@@ -116,7 +116,7 @@ impl World {
         }
     }
 
-    /// A node went down. Whether another one was connected to it, and sees that.
+    /// Drops the link from `other` to a crashed node. Returns whether there was one.
     pub(super) fn hangs_up(&mut self, node: usize, other: usize) -> bool {
         let id = self.nodes[node].id;
         let Some(mesh) = &mut self.dialers else { return true };
@@ -133,7 +133,7 @@ impl World {
 }
 
 #[test]
-fn nodes_find_each_other_again_whoever_was_lost() {
+fn mesh_reconnects_after_crash_and_partition() {
     const ALL: usize = 5 * 4 / 2;
     let mut world = World::new(7, Weather { dials: true, ..calm(5) });
     world.quiet = true;
@@ -145,8 +145,12 @@ fn nodes_find_each_other_again_whoever_was_lost() {
     assert_eq!(world.links(), ALL - 4);
     world.restart(0);
     wait(&mut world, 2);
-    assert_eq!(world.links(), ALL, "who starts dials, whatever others wait for");
-    // The two sides started apart: no attempt between them succeeded yet, and they are seconds apart.
+    assert_eq!(
+        world.links(),
+        ALL,
+        "a restarted node dials regardless of its peers' backoff"
+    );
+    // Both sides restart while partitioned, so all dials between them fail and back off to several seconds.
     world.black_out();
     world.split_in(2);
     wait(&mut world, 60);
@@ -157,5 +161,5 @@ fn nodes_find_each_other_again_whoever_was_lost() {
     let dials = world.counts["dials"];
     assert!(dials < 300, "{dials} dials");
     wait(&mut world, 60);
-    assert_eq!(world.counts["dials"], dials, "who is connected dials nobody");
+    assert_eq!(world.counts["dials"], dials, "connected nodes do not dial");
 }

@@ -1,6 +1,6 @@
-//! A relay that leaves records out, puts them out of order, and tells what was true once. Nobody else takes any state for a
-//! host's that this host did not sign, no other node is suspected, and all agree over the paths that are honest. Of a batch
-//! of objects a part may be seen until then.
+//! Simulates a malicious relay that omits, reorders and replays records. No node may accept facts that their origin did
+//! not sign, only the relay may be blamed, and the nodes must converge over honest paths. Until then, object batches
+//! may be partly visible.
 
 use rand::Rng;
 use rand::seq::SliceRandom;
@@ -14,18 +14,18 @@ use crate::sim::fixture::{domain, write};
 use crate::sim::seeds;
 use crate::wire::{self, Item, Message, Part, RawBatch};
 
-/// Frames of its own that it keeps, to say them again.
+/// Number of sent frames kept for replay.
 const KEPT: usize = 64;
 
-/// Who lies.
+/// The malicious relay.
 #[derive(Debug)]
 pub(super) struct Liar {
     pub(super) node: usize,
-    /// What it said before, to whom.
+    /// Earlier frames with their destinations.
     former: Vec<(NodeId, Bytes)>,
-    /// Frames that it did not send as they were.
+    /// Number of frames that it dropped, altered or replayed.
     lies: usize,
-    /// It only leaves out the first of what this node says.
+    /// If set, the relay only omits this origin's first fact from each frame.
     keeps_back: Option<NodeId>,
 }
 
@@ -39,7 +39,7 @@ impl Liar {
         }
     }
 
-    /// What it sends instead of a frame.
+    /// The frames that the relay sends in place of this one.
     pub(super) fn twist(&mut self, to: NodeId, frame: &Bytes, rng: &mut StdRng) -> Vec<Bytes> {
         if let Some(of) = self.keeps_back {
             return vec![without_first_of(frame, of)];
@@ -107,7 +107,7 @@ fn without_first_of(frame: &Bytes, of: NodeId) -> Bytes {
     wire::encode(&message).unwrap_or_else(|_| frame.clone())
 }
 
-/// One less, or in another order.
+/// Removes one element or shuffles them all.
 fn some<T>(records: &mut Vec<T>, rng: &mut StdRng) {
     match records.len() {
         0 => {}
@@ -117,7 +117,7 @@ fn some<T>(records: &mut Vec<T>, rng: &mut StdRng) {
 }
 
 impl World {
-    /// Of each origin, each node holds what one head that this origin signed says.
+    /// Checks that each node's facts from each origin match one head signed by that origin.
     fn check_facts_are_whole(&self) {
         for node in &self.nodes {
             let replica = node.sync.replica();
@@ -130,9 +130,9 @@ impl World {
     }
 }
 
-/// In every other world, it is for a while the only path between two halves.
+/// With even seeds, the relay is temporarily the only path between two halves of the cluster.
 #[test]
-fn a_relay_that_lies_changes_nothing_that_a_host_said() {
+fn malicious_relay_cannot_alter_facts() {
     let mut lies = 0;
     for seed in seeds(0, 24, 960) {
         let weather = Weather {
@@ -170,14 +170,13 @@ fn a_relay_that_lies_changes_nothing_that_a_host_said() {
         assert!(world.troubles.iter().all(is_it), "seed {seed}: {:?}", world.troubles);
         lies += world.liar.map_or(0, |liar| liar.lies);
     }
-    assert!(lies > 1_000, "{lies} lies");
+    assert!(lies > 1_000, "only {lies} frames were tampered with");
 }
 
-/// The only path between two nodes keeps back the first of what one of them says, as long as it is the only one: the other one
-/// shows what that node once signed and no part of anything later, names the relay, and has all as soon as there is
-/// another path.
+/// The only relay between two nodes omits one origin's first fact from each frame. The receiver must keep the last
+/// complete signed state, report the relay, and catch up as soon as another path exists.
 #[test]
-fn what_the_only_path_keeps_back_is_seen_and_comes_over_another_one() {
+fn withheld_facts_are_detected_and_arrive_over_another_path() {
     let weather = Weather {
         nodes: 4,
         cuts: false,
@@ -195,7 +194,7 @@ fn what_the_only_path_keeps_back_is_seen_and_comes_over_another_one() {
         Some(replica.fact(&red, ids[far], &key(name))?.body.clone()?.bytes)
     };
     world.say_these(far, red.clone(), vec![write("a", Some("1")), write("b", Some("1"))]);
-    world.until("still different", |world| world.agree() && shown(world, "b").is_some());
+    world.until("no convergence", |world| world.agree() && shown(world, "b").is_some());
 
     for other in [1, 2] {
         world.cut.extend([(far, other), (other, far)]);
@@ -214,7 +213,7 @@ fn what_the_only_path_keeps_back_is_seen_and_comes_over_another_one() {
     assert_eq!(
         (of("a").as_deref(), of("c")),
         (Some(&b"1"[..]), None),
-        "what it signed once"
+        "the last complete state stays visible"
     );
     let withheld = Trouble::Withheld {
         from: ids[relay],
@@ -230,11 +229,11 @@ fn what_the_only_path_keeps_back_is_seen_and_comes_over_another_one() {
 
     world.cut.remove(&(far, near));
     world.cut.remove(&(near, far));
-    // Also the third one, which hears the relay and the honest one.
+    // Node 2 must catch up too. It is connected to both the relay and the honest receiver.
     let has_all = |world: &World| {
         let texts = [shown(world, "a"), shown(world, "c")];
         let roots = [2, near].map(|node| world.nodes[node].sync.replica().root(&red));
         texts.iter().all(|text| text.as_deref() == Some(&b"3"[..])) && roots[0] == roots[1]
     };
-    world.until("the honest path does not bring it", has_all);
+    world.until("the facts did not arrive over the honest path", has_all);
 }

@@ -1,5 +1,5 @@
-//! What may be lost when an old disk is put back, or a store is wiped: what no disk holds then. Whatever one disk holds
-//! is to be on all of them at the end.
+//! Determines which acknowledged writes may be lost when a disk is restored or wiped: only those on no remaining disk.
+//! All others must end up on every node.
 
 use super::agreement::holds;
 use super::{Ack, Mark, Node, World};
@@ -9,19 +9,19 @@ use crate::replica::gc;
 use crate::sync::*;
 
 impl World {
-    /// What each member would find if the power went.
+    /// The replica that each member would load after a power failure.
     fn disks(&self, of: impl Fn(&&Node) -> bool) -> Vec<Replica> {
         let load = |node: &Node| node.disk.backup().open().load(node.host.id()).unwrap().replica;
         self.members().filter(of).map(load).collect()
     }
 
-    /// Asks no more for what no disk holds.
+    /// Stops expecting the acknowledged writes that no disk holds.
     pub(super) fn forget_lost(&mut self) {
         let disks = self.disks(|_| true);
         self.keep_what(&disks.iter().collect::<Vec<_>>());
     }
 
-    /// Of two copies of a node only this one is left: what it does not hold of itself may be gone, whoever heard it.
+    /// Stops expecting a cloned node's facts that the surviving copy lacks, even if other nodes received them.
     pub(super) fn forget_facts_but_of(&mut self, node: usize) {
         self.forget_facts_in(node, |_| true);
     }
@@ -41,14 +41,14 @@ impl World {
         self.acknowledged = acknowledged;
     }
 
-    /// Whether a disk says that all had seen what deleted this version. That it was deleted alone does not count: the delete
-    /// may be lost as well, and what the version replaced be there again.
+    /// Whether a replica has a floor that covers this version, so that it may have been collected. A deletion alone is
+    /// not enough: it may be lost too, and the replaced version may then return.
     fn was_collected(&self, replica: &Replica, scope: &Scope, dot: Dot) -> bool {
         let mut said = self.nodes.iter().filter_map(|node| gc::seen(replica, scope, node.id));
         said.any(|seen| seen.floor().contains(dot))
     }
 
-    /// Leaves of an acknowledged write what is there. Says whether anything is.
+    /// Reduces an acknowledged write to the parts that these replicas hold. Returns whether any remain.
     fn survives(&self, ack: &mut Ack, held: &[&Replica]) -> bool {
         match &mut ack.mark {
             Mark::Intents { scope, dots } => {

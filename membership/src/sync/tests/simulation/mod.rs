@@ -1,6 +1,7 @@
 //! The deterministic replication simulator.
 //!
-//! Then all heals, and all must agree on all that was ever acknowledged, and on nothing that was deleted.
+//! A run injects faults during random writes, then heals them all. The nodes must converge, keep every acknowledged
+//! write, and bring back no deleted object.
 
 mod agreement;
 mod clients;
@@ -32,34 +33,34 @@ use crate::sim::fixture::{Host, Trusting, stamp};
 use crate::store::{Durable, Store};
 use crate::sync::*;
 
-/// How rough it gets, and for how long.
+/// The fault profile of a run.
 #[derive(Debug, Clone, Copy)]
 struct Weather {
     nodes: u8,
     rough: Duration,
-    /// Most milliseconds between two things that happen.
+    /// Maximum milliseconds between two random writes or faults.
     pause: u64,
     loss: f64,
     cuts: bool,
     crashes: bool,
-    /// Disks are copied, and the copies are put back later.
+    /// Back up disks and restore them later.
     restores: bool,
-    /// Nodes are mostly up, so that tombstones are collected meanwhile.
+    /// Keep nodes up most of the time, so that tombstones are collected during the fault phase.
     rarely: bool,
-    /// Clocks are wrong by an hour, and some nodes take seconds for what others do at once.
+    /// Skew clocks by an hour, and delay one node's frames by seconds.
     odd: bool,
-    /// Nodes stand still, all lose power at once, and withdraw more facts than are kept.
+    /// Pause nodes, cut power to all at once, and withdraw enough facts to raise the floor.
     storms: bool,
-    /// In a storm, one node is removed, or wiped and comes back as another one.
+    /// Remove one node, or wipe it and rejoin it under a new identity.
     removes: bool,
-    /// Some clients write through others before these have their last write.
+    /// Add clients that write through a peer before it has their previous write.
     hasty: bool,
-    /// Nodes are not connected at once, but dial each other.
+    /// Connect nodes with the mesh's dialling policy instead of directly.
     dials: bool,
 }
 
 const CALM: Duration = Duration::from_secs(180);
-/// What clocks show at the start, one hour before the right time for those that are slow.
+/// The correct time at the start of a run. Slow clocks start an hour earlier, at zero.
 const HOUR: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug)]
@@ -74,24 +75,24 @@ enum Happening {
         node: usize,
         life: u32,
     },
-    /// The own batches of a turn are on disk and are merged now.
+    /// A group commit has reached the disk, and its batches are merged.
     Written {
         node: usize,
         life: u32,
         batches: Vec<(Batch, Mark)>,
     },
-    /// Others' records reach the disk's buffer.
+    /// Remote records are committed without a sync.
     Flush {
         node: usize,
         life: u32,
     },
-    /// An own fact is to be written, behind what is being written.
+    /// A fact requested by the replication core is written, after any write in progress.
     Say {
         node: usize,
         life: u32,
         what: Own,
     },
-    /// A node looks whom to dial.
+    /// A node polls its dialling policy.
     Dial {
         node: usize,
         life: u32,
@@ -104,21 +105,21 @@ enum Happening {
     },
     Trouble,
     Storm,
-    /// The power is back.
+    /// A node restarts after a power failure.
     Back(usize),
 }
 
-/// What became of a fact, and when.
+/// One write of a fact: its timestamp and body.
 type Said = (Stamp, Option<Bytes>);
 
-/// Epoch and number of what a node says of itself.
+/// The (epoch, seq) of an origin's head.
 type Known = Option<(u64, u64)>;
 
 fn known(replica: &Replica, scope: &Scope, origin: NodeId) -> Known {
     replica.head(scope, origin).map(|head| (head.epoch, head.seq))
 }
 
-/// What was acknowledged.
+/// An entry in the log of acknowledged writes.
 #[derive(Debug)]
 struct Ack {
     mark: Mark,
@@ -152,10 +153,10 @@ struct Node {
     waiting: Vec<Change>,
     up: bool,
     writing: bool,
-    /// It runs on an older copy of its disk.
+    /// Whether it runs from a restored disk.
     restored: bool,
     slow: bool,
-    /// Rises with each start, so that what was meant for an earlier life is dropped.
+    /// Incremented at each start, so that events for an earlier incarnation are dropped.
     life: u32,
 }
 
@@ -171,25 +172,25 @@ struct World {
     acknowledged: Vec<Ack>,
     /// All versions ever written.
     made: BTreeMap<(Scope, Key), Vec<Intent>>,
-    /// All that was ever said of a fact, and when.
+    /// All writes of each fact.
     said: BTreeMap<(Scope, NodeId, Key), Vec<Said>>,
     backups: BTreeMap<usize, CrashDisk>,
-    /// Who stands still, and until when.
+    /// The paused nodes and when they resume.
     stalled: BTreeMap<usize, Duration>,
     clients: Vec<clients::Client>,
     crashes: usize,
     counts: BTreeMap<&'static str, u64>,
     troubles: Vec<Trouble>,
-    /// Time passes so many times as fast between what nodes do of themselves.
+    /// Multiplier for the nodes' timer intervals, to simulate long periods quickly.
     haste: u64,
     dialers: Option<dialling::Dialers>,
     removed: Option<removal::Out>,
     liar: Option<liars::Liar>,
-    /// Nothing happens but what a scenario makes.
+    /// Disables random writes and faults.
     quiet: bool,
-    /// Two copies of this node run: its counters do not tell what was seen of it.
+    /// The node that runs as two clones. Its counters do not show which of its writes were seen.
     twice: Option<NodeId>,
-    /// They never start again, and count no more.
+    /// Nodes that are stopped permanently and excluded from the checks.
     dead: BTreeSet<usize>,
 }
 
@@ -244,7 +245,7 @@ impl World {
         world
     }
 
-    /// A node's first word is its own record.
+    /// Publishes a node's own record, as its first write.
     fn introduce(&mut self, node: usize) {
         let Node { host, sync, store, .. } = &mut self.nodes[node];
         let made = writer::facts(sync.replica(), host, &Scope::System, vec![host.record()], stamp(1)).unwrap();
@@ -262,7 +263,7 @@ impl World {
         self.happenings.push(Some(happening));
     }
 
-    /// Connects a node that just started with all others that run.
+    /// Schedules a started node's timers and connects it to all running nodes.
     fn greet(&mut self, node: usize) {
         if self.nodes.len() > 1 {
             self.nodes[node].sync.expect_others();
@@ -344,7 +345,7 @@ impl World {
         }
     }
 
-    /// Which node another one reaches by this name.
+    /// The index of the node that `from` reaches under this ID, which clones share.
     fn heard_as(&self, from: usize, id: NodeId) -> usize {
         let mut all = (0..self.nodes.len()).filter(|node| self.nodes[*node].id == id);
         let is_heard = |node: &usize| !self.dead.contains(node) && !self.cut.contains(&(from, *node));
@@ -412,15 +413,15 @@ impl World {
             self.restart(node);
         }
         self.shut_out();
-        self.until("still different", Self::agree);
+        self.until("no convergence", Self::agree);
         self.forget_covered();
         self.check_acknowledged();
-        self.until("tombstones stay", Self::has_collected);
-        self.until("different again", Self::agree);
+        self.until("tombstones were not collected", Self::has_collected);
+        self.until("no convergence after collection", Self::agree);
         self.check_acknowledged();
     }
 
-    /// Goes on until it is so.
+    /// Runs until the condition holds. Panics with the message `otherwise` on timeout.
     fn until(&mut self, otherwise: &str, is_so: impl Fn(&Self) -> bool) {
         let limit = self.now + CALM;
         while !is_so(self) {
@@ -461,7 +462,7 @@ impl Node {
         }
     }
 
-    /// An old disk would contradict what was told: the shell waits until a peer was heard.
+    /// Whether the node may write. Like the real service, a restored node first compares state with a peer.
     fn may_say(&self) -> bool {
         !self.restored || self.sync.has_met()
     }

@@ -1,9 +1,9 @@
-//! What the core asks a node to say of itself: one batch after the other, as the shell does it.
+//! Writes the facts that the replication core requests, one batch at a time like the real service.
 
 use super::*;
 use crate::replica::{gc, writer};
 
-/// What the core asks to be said.
+/// A write requested by the core: republished facts, or a confirmation.
 #[derive(Debug)]
 pub(super) enum Own {
     Again(FactBatch),

@@ -1,4 +1,4 @@
-//! One node is removed while it writes. Some hear of it later than others, and until then hear that node as well.
+//! Simulates removing a node while it writes. Some nodes learn of the removal late, and accept its writes until then.
 
 use std::collections::BTreeSet;
 
@@ -14,11 +14,11 @@ use crate::sim::seeds;
 pub(super) struct Out {
     node: usize,
     removal: Removal,
-    /// Its store is no more.
+    /// Whether its store was wiped.
     wiped: bool,
-    /// Who knows.
+    /// The nodes that have applied the removal.
     told: BTreeSet<usize>,
-    /// Void versions that were made, when all know, until all agree.
+    /// The invalidated versions, kept from when all nodes apply the removal until they converge.
     covered: Vec<Intent>,
 }
 
@@ -29,13 +29,13 @@ impl World {
         self.dead.contains(&node) || out.is_some_and(|out| out.node == node && (out.wiped || out.told.len() == others))
     }
 
-    /// Whether one of two was removed, and the other one knows.
+    /// Whether one of the two nodes was removed and the other has applied the removal.
     pub(super) fn are_parted(&self, a: usize, b: usize) -> bool {
         let knows = |gone, other| matches!(&self.removed, Some(out) if out.node == gone && out.told.contains(&other));
         knows(a, b) || knows(b, a)
     }
 
-    /// Removes a node: what a majority of the others has seen of it counts. Nobody knows yet.
+    /// Commits a node's removal, with the highest counter seen in a majority as the cutoff. No node applies it yet.
     pub(super) fn remove(&mut self, node: usize, wiped: bool) {
         let host = &self.nodes[node].host;
         let id = host.id();
@@ -58,7 +58,7 @@ impl World {
         });
     }
 
-    /// The same, and nothing that it ever wrote counts.
+    /// Like `remove`, invalidating all of the node's writes.
     fn disown(&mut self, node: usize) {
         self.remove(node, false);
         if let Some(out) = &mut self.removed {
@@ -66,7 +66,7 @@ impl World {
         }
     }
 
-    /// A node hears of it, and hears that one no more.
+    /// Applies the removal on a node and disconnects it from the removed one.
     pub(super) fn tell(&mut self, node: usize) {
         let Some(Out {
             node: gone,
@@ -97,7 +97,7 @@ impl World {
         version.dot.writer == removal.node && version.dot.counter > removal.cut
     }
 
-    /// Whether a write is void, or a void one replaced it somewhere.
+    /// Whether a write is invalidated, or was replaced by an invalidated version on some node.
     pub(super) fn is_covered(&self, scope: &Scope, key: &Key, dot: Dot) -> bool {
         let Some(Out { covered, .. }) = &self.removed else {
             return false;
@@ -111,21 +111,22 @@ impl World {
                 .any(|version| knows(version, dot))
     }
 
-    /// All agree.
+    /// Ends the exemption for invalidated versions, once the nodes have converged.
     pub(super) fn forget_covered(&mut self) {
         if let Some(out) = &mut self.removed {
             out.covered.clear();
         }
     }
 
-    /// What a start does with removals that are known.
+    /// Reapplies a known removal, as a real node does at startup.
     pub(super) fn remember_removal(&mut self, node: usize) {
         if let Some(out) = self.removed.as_ref().filter(|out| out.told.contains(&node)) {
             self.nodes[node].hear_of(&out.removal, self.now);
         }
     }
 
-    /// All know, at the end. What the node wrote beyond the cut is void, and was said to nobody else.
+    /// Applies the removal on all nodes at the end of a run, and stops expecting the removed node's facts and
+    /// invalidated writes.
     pub(super) fn shut_out(&mut self) {
         for node in 0..self.nodes.len() {
             self.tell(node);
@@ -134,7 +135,7 @@ impl World {
             return;
         };
         let (node, id, cut) = (*node, removal.node, removal.cut);
-        // One cut serves all scopes: what it wrote in one of them before it was heard in another may have come to nobody.
+        // One cutoff serves all scopes, so a write below it may still have reached no other node.
         let heard: BTreeSet<Dot> = self.members().flat_map(|member| member.has_heard_of(id)).collect();
         self.crash(node);
         self.cut.clear();
@@ -172,7 +173,7 @@ impl World {
 }
 
 impl Node {
-    /// The writes of another node that this one has, as they count or as they were replaced.
+    /// The dots of a writer's versions that this node stores, current or in the history.
     fn has_heard_of(&self, writer: NodeId) -> BTreeSet<Dot> {
         let replica = self.sync.replica();
         let replaced = replica.scopes().flat_map(|scope| self.store.history(scope).unwrap());
@@ -182,7 +183,7 @@ impl Node {
         dots.filter(|dot| dot.writer == writer).collect()
     }
 
-    /// Does what follows from a removal, as the shell does it.
+    /// Applies a removal like the real service.
     fn hear_of(&mut self, removal: &Removal, now: Duration) {
         let past = self.store.replaced(&self.sync.replica().void_after(removal)).unwrap();
         let removed = self.sync.remove(removal, &past, now);
@@ -191,9 +192,9 @@ impl Node {
     }
 }
 
-/// Its last writes reached a minority, some of which replaced what others still have.
+/// The removed node's last writes reach a minority, where some replace versions that other nodes still have.
 #[test]
-fn a_removed_node_that_writes_on_in_a_minority_is_void_everywhere() {
+fn removed_nodes_late_writes_are_invalidated_everywhere() {
     let mut voided = 0;
     for seed in seeds(0, 8, 320) {
         let weather = Weather {
@@ -209,7 +210,7 @@ fn a_removed_node_that_writes_on_in_a_minority_is_void_everywhere() {
         world.restart(4);
         world.go_on(Duration::from_secs(2));
         world.remove(4, false);
-        // Only the last one but it hears it from here on, and hears of its end when all is over.
+        // From here on only node 3 receives its writes. Node 3 applies the removal at the end of the run.
         for node in 0..3 {
             world.tell(node);
             world.go_on(Duration::from_secs(2));
@@ -218,11 +219,11 @@ fn a_removed_node_that_writes_on_in_a_minority_is_void_everywhere() {
         world.run();
         assert_eq!(world.void(), 0, "seed {seed}");
     }
-    assert!(voided > 0, "nothing was void");
+    assert!(voided > 0, "no write was invalidated");
 }
 
 #[test]
-fn nothing_that_a_disowned_node_wrote_counts_anywhere() {
+fn all_writes_of_disowned_node_are_invalidated() {
     let mut voided = 0;
     for seed in seeds(0, 8, 320) {
         let weather = Weather {
@@ -243,5 +244,5 @@ fn nothing_that_a_disowned_node_wrote_counts_anywhere() {
         world.run();
         assert_eq!(world.void(), 0, "seed {seed}");
     }
-    assert!(voided > 0, "nothing was void");
+    assert!(voided > 0, "no write was invalidated");
 }

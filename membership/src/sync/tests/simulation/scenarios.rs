@@ -1,11 +1,11 @@
-//! What goes wrong in the field, one thing at a time.
+//! Fixed scenarios, each with one kind of operational failure.
 
 use std::time::Duration;
 
 use super::*;
 use crate::sim::fixture::{domain, write};
 
-/// No trouble but what the scenario makes.
+/// A profile without random faults.
 pub(super) fn calm(nodes: u8) -> Weather {
     Weather {
         nodes,
@@ -24,13 +24,13 @@ pub(super) fn calm(nodes: u8) -> Weather {
     }
 }
 
-/// Somebody writes all the time.
+/// A cluster with continuous random writes and no random faults.
 pub(super) fn quiet(nodes: u8) -> World {
     World::new(7, calm(nodes))
 }
 
 impl World {
-    /// All heals, and all must agree.
+    /// Heals all faults, and checks convergence and the final invariants.
     fn heal(&mut self) {
         self.weather.rough = self.now;
         self.run();
@@ -40,7 +40,7 @@ impl World {
         self.nodes[node].sync.tombstones()
     }
 
-    /// Writes an object, as soon as the node is not busy.
+    /// Writes an object, waiting until the node is not busy.
     fn surely(&mut self, node: usize, name: &str, text: Option<&str>) {
         while self.want(node, domain("red"), vec![write(name, text)]).is_none() {
             self.go_on(Duration::from_millis(10));
@@ -58,7 +58,7 @@ impl World {
 }
 
 impl Node {
-    /// How far it got with its facts.
+    /// The (epoch, seq) of the node's own facts in domain red.
     fn seq_of_red(&self) -> Known {
         known(self.sync.replica(), &domain("red"), self.host.id())
     }
@@ -67,7 +67,7 @@ impl Node {
 const MINUTE: Duration = Duration::from_secs(60);
 
 #[test]
-fn a_split_of_a_minute_heals() {
+fn one_minute_partition_heals() {
     let mut world = quiet(6);
     world.go_on(MINUTE / 4);
     for (from, to) in (0..6).flat_map(|from| (0..6).map(move |to| (from, to))) {
@@ -80,9 +80,9 @@ fn a_split_of_a_minute_heals() {
     world.heal();
 }
 
-/// Longer than any clock, grace or life of anything in the core: a day and an hour, and a month.
+/// Partitions of 25 hours and of a month, longer than any timeout in the core.
 #[test]
-fn a_split_heals_however_long_it_was() {
+fn very_long_partition_heals() {
     for (hours, haste) in [(25, 240), (24 * 30, 7_200)] {
         let mut world = quiet(4);
         world.weather.rough = MINUTE * 60 * (hours + 24);
@@ -101,7 +101,7 @@ fn a_split_heals_however_long_it_was() {
 }
 
 #[test]
-fn clocks_that_are_an_hour_fast_and_slow_harm_nothing() {
+fn one_hour_clock_skew_does_not_prevent_convergence() {
     let mut world = quiet(3);
     world.nodes[0].skew = HOUR * 2;
     world.nodes[1].skew = Duration::ZERO;
@@ -110,9 +110,9 @@ fn clocks_that_are_an_hour_fast_and_slow_harm_nothing() {
     world.heal();
 }
 
-/// Who is left of one, two or three goes on, and who comes back has all.
+/// With one to three nodes, the survivors keep accepting writes and a restarted node catches up.
 #[test]
-fn small_clusters_lose_each_of_their_members_in_turn() {
+fn small_clusters_survive_loss_of_each_member() {
     for nodes in 1..=3 {
         let mut world = quiet(nodes);
         world.go_on(MINUTE / 6);
@@ -142,9 +142,11 @@ fn a_one_way_partition_heals() {
 }
 
 #[test]
-fn who_is_absent_holds_tombstones_back_and_is_named() {
+fn offline_member_blocks_tombstone_collection_and_is_reported() {
     let mut world = quiet(4);
-    world.until("while all are there, they are collected", |world| world.collected() > 0);
+    world.until("no tombstone was collected with all nodes online", |world| {
+        world.collected() > 0
+    });
     world.crash(3);
     world.go_on(MINUTE * 3);
     let held = world.tombstones(0);
@@ -154,14 +156,14 @@ fn who_is_absent_holds_tombstones_back_and_is_named() {
     );
     let then = world.collected();
     world.go_on(MINUTE * 3);
-    assert_eq!(world.collected(), then, "time removes nothing");
+    assert_eq!(world.collected(), then, "tombstones are never collected by age");
     world.restart(3);
     world.heal();
     assert!(world.collected() > then);
 }
 
 #[test]
-fn every_node_is_restarted_three_times() {
+fn rolling_restarts_converge() {
     let mut world = quiet(5);
     for node in (0..5).cycle().take(15) {
         world.go_on(MINUTE / 12);
@@ -186,7 +188,7 @@ fn many_nodes_join_at_once() {
 }
 
 #[test]
-fn a_wiped_store_is_another_node_and_the_old_one_is_missed() {
+fn wiped_node_rejoins_and_its_old_identity_blocks_collection() {
     let mut world = quiet(3);
     world.go_on(MINUTE);
     world.crash(2);
@@ -201,13 +203,13 @@ fn a_wiped_store_is_another_node_and_the_old_one_is_missed() {
     world.go_on(MINUTE * 2);
     world.weather.rough = world.now;
     world.go_on(MINUTE / 4);
-    world.until("still different", World::agree);
+    world.until("no convergence", World::agree);
     world.check_acknowledged();
     assert!(world.tombstones(0).waiting_for.contains(&gone));
 }
 
 #[test]
-fn an_old_backup_brings_nothing_back() {
+fn restored_backup_does_not_revive_deleted_object() {
     let mut world = quiet(4);
     let scope = domain("red");
     world.go_on(MINUTE / 6);
@@ -220,7 +222,7 @@ fn an_old_backup_brings_nothing_back() {
     assert_eq!(
         world.nodes[0].sync.replica().intent(&scope, &key),
         None,
-        "it was collected"
+        "the tombstone was collected"
     );
     world.weather.restores = true;
     world.put_copy_back(3);
@@ -233,7 +235,7 @@ fn an_old_backup_brings_nothing_back() {
 }
 
 #[test]
-fn two_old_backups_at_once_bring_nothing_back() {
+fn two_restored_backups_do_not_revive_deleted_object() {
     let mut world = quiet(3);
     let key = Key::new("K", "precious");
     world.go_on(MINUTE / 6);
@@ -243,13 +245,13 @@ fn two_old_backups_at_once_bring_nothing_back() {
     world.keep_copy(2);
     world.surely(0, "precious", None);
     let is_gone = |world: &World| world.nodes[0].sync.replica().intent(&domain("red"), &key).is_none();
-    // A conflict of another object may be open for a while.
+    // A conflict on another object can delay collection.
     for _ in 0..20 {
         if !is_gone(&world) {
             world.go_on(MINUTE);
         }
     }
-    assert!(is_gone(&world), "it was collected");
+    assert!(is_gone(&world), "the tombstone was collected");
     world.weather.restores = true;
     world.put_copy_back(1);
     world.put_copy_back(2);
@@ -260,9 +262,9 @@ fn two_old_backups_at_once_bring_nothing_back() {
     }
 }
 
-/// Its own word of itself is higher than what the others know, and nothing tells it that its disk is old.
+/// The restored node overtakes the sequence number that its peers know, so it cannot detect that its disk is old.
 #[test]
-fn an_old_disk_that_ran_on_alone_ends_as_the_others() {
+fn restored_node_that_ran_in_isolation_converges() {
     let mut world = quiet(4);
     let key = Key::new("K", "precious");
     world.go_on(MINUTE / 6);
@@ -278,7 +280,7 @@ fn an_old_disk_that_ran_on_alone_ends_as_the_others() {
     }
     world.put_copy_back(3);
     let known = known(world.nodes[0].sync.replica(), &domain("red"), world.nodes[3].id);
-    // Nobody answers, so it does not wait.
+    // No peer answers, so the node writes without the initial comparison.
     world.nodes[3].restored = false;
     while world.nodes[3].seq_of_red() <= known {
         world.say_in(3, domain("red"));
@@ -299,9 +301,10 @@ fn an_old_disk_that_ran_on_alone_ends_as_the_others() {
     );
 }
 
-/// It goes on from what that one knows; who knew more lets go of it, says so, and gives it back.
+/// The restored node continues from the stale peer's state. A peer with newer facts must discard them, report the fork
+/// and return them to the node.
 #[test]
-fn an_old_disk_that_first_meets_who_missed_as_much_is_reported_and_loses_nothing() {
+fn restored_node_meeting_stale_peer_first_loses_no_facts() {
     let mut world = quiet(3);
     let (scope, key) = (domain("red"), Key::new("K", "precious"));
     world.quiet = true;
@@ -333,7 +336,7 @@ fn an_old_disk_that_first_meets_who_missed_as_much_is_reported_and_loses_nothing
         assert_eq!(
             node.sync.replica().facts_from(&scope, origin).count(),
             2,
-            "and what it said since"
+            "the fact written after the restore is kept too"
         );
     }
     assert!(
@@ -344,7 +347,7 @@ fn an_old_disk_that_first_meets_who_missed_as_much_is_reported_and_loses_nothing
 }
 
 #[test]
-fn two_copies_of_a_disk_run_in_turns() {
+fn alternating_copies_of_a_disk_converge() {
     let mut world = quiet(4);
     world.weather.restores = true;
     world.go_on(MINUTE);
@@ -365,15 +368,15 @@ fn two_copies_of_a_disk_run_in_turns() {
 
 const PRECIOUS: &str = "precious";
 
-/// What a node shows of an object.
+/// The visible body of an object on a node.
 fn shown(node: &Node, name: &str) -> Option<String> {
     let siblings = node.sync.replica().intent(&domain("red"), &Key::new("K", name))?;
     let body = siblings.shown().body.as_ref()?;
     Some(String::from_utf8(body.bytes.to_vec()).unwrap())
 }
 
-/// Five nodes of which the last two, the writer and the one that goes, were just cut off from the others. Nothing happens but
-/// what the scenario makes.
+/// Five nodes without random writes or faults. The last two, a writer and the node to be removed, have just been
+/// partitioned from the others.
 fn split_of_two() -> World {
     let mut world = quiet(5);
     world.quiet = true;
@@ -385,7 +388,7 @@ fn split_of_two() -> World {
 }
 
 impl World {
-    /// The last node is out. Who is on the other side knows at once, its own side in the end.
+    /// Removes the last node. The majority side applies the removal at once, the minority side at the end of the run.
     fn remove_the_last(&mut self) {
         let last = self.nodes.len() - 1;
         self.remove(last, false);
@@ -402,7 +405,7 @@ impl World {
 }
 
 #[test]
-fn what_a_void_write_replaced_unheard_comes_back() {
+fn unreplicated_version_replaced_by_invalidated_write_is_restored() {
     for crashes in [false, true] {
         let mut world = split_of_two();
         world.surely(3, PRECIOUS, Some("kept"));
@@ -423,7 +426,7 @@ fn what_a_void_write_replaced_unheard_comes_back() {
 }
 
 #[test]
-fn a_delete_that_a_void_write_replaced_unheard_stands() {
+fn unreplicated_deletion_replaced_by_invalidated_write_is_restored() {
     let mut world = split_of_two();
     world.surely(3, PRECIOUS, Some("x"));
     world.surely(3, PRECIOUS, None);
@@ -435,16 +438,16 @@ fn a_delete_that_a_void_write_replaced_unheard_stands() {
     world.all_show(PRECIOUS, None);
 }
 
-/// The one that goes writes what all had deleted and collected before.
+/// The node to be removed recreates an object whose tombstone all nodes have collected.
 #[test]
-fn what_was_collected_does_not_come_back_for_a_void_write() {
+fn invalidating_a_write_does_not_revive_collected_object() {
     let mut world = split_of_two();
     let cut = std::mem::take(&mut world.cut);
     world.surely(3, PRECIOUS, Some("x"));
     world.go_on(MINUTE / 6);
     world.surely(2, PRECIOUS, None);
     let key = Key::new("K", PRECIOUS);
-    world.until("tombstones stay", |world| {
+    world.until("the tombstone was not collected", |world| {
         let held = |node: &Node| node.sync.replica().intent(&domain("red"), &key).is_some();
         !world.nodes.iter().any(held)
     });
@@ -458,7 +461,7 @@ fn what_was_collected_does_not_come_back_for_a_void_write() {
 }
 
 #[test]
-fn what_saw_a_void_write_stands_in_place_of_what_that_replaced() {
+fn write_that_supersedes_invalidated_write_stays_valid() {
     let mut world = split_of_two();
     world.surely(3, PRECIOUS, Some("x"));
     world.go_on(MINUTE / 30);
@@ -473,15 +476,15 @@ fn what_saw_a_void_write_stands_in_place_of_what_that_replaced() {
     world.all_show(PRECIOUS, Some("over it"));
 }
 
-/// One node hears of the void write, but never of what that replaced, and confirms all of its writer.
+/// Node 5 receives the invalidated write but never the version that it replaced, and confirms that version's writer.
 #[test]
-fn what_was_confirmed_with_a_void_write_keeps_nothing_from_coming_back() {
+fn confirmation_does_not_block_restoring_replaced_version() {
     let mut world = quiet(7);
     world.quiet = true;
     world.go_on(MINUTE / 6);
     world.surely(1, "a", Some("x"));
     world.go_on(MINUTE / 6);
-    // A tombstone that is there, so that all are asked.
+    // Keep a tombstone uncollected, so that all nodes publish confirmations.
     world.crash(0);
     world.surely(1, "a", None);
     world.go_on(MINUTE / 6);

@@ -1,4 +1,5 @@
-//! Random simulations, each seed with its own fault profile. `FABRIC_SEED` shifts all seeds; `FABRIC_ONE_SEED` runs only one.
+//! Random simulations, each seed with its own fault profile. `FABRIC_SEED` shifts all seeds;
+//! `FABRIC_ONE_SEED` runs only one.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,7 @@ pub(super) fn weather(seed: u64) -> Weather {
     }
 }
 
-/// Long enough for tombstones to be collected while it is rough.
+/// A profile long enough for tombstones to be collected during the fault phase.
 fn long_weather(seed: u64) -> Weather {
     Weather {
         rough: Duration::from_secs(120),
@@ -39,9 +40,9 @@ fn long_weather(seed: u64) -> Weather {
 /// Runs `seeds`, and the seeds after them until every enabled fault has occurred.
 fn run(seeds: std::ops::Range<u64>, weather: impl Fn(u64) -> Weather) {
     let (mut writes, mut merged) = (0, 0);
-    // What was to go wrong somewhere, and what did.
+    // The kinds of fault that were enabled, and those that occurred.
     let (mut feared, mut happened) = (BTreeSet::new(), BTreeSet::new());
-    // One alone, to look at it.
+    // Run a single seed for debugging.
     let one = std::env::var("FABRIC_ONE_SEED").ok().and_then(|seed| seed.parse().ok());
     for seed in one.map_or(seeds.start..seeds.end + 100, |seed| seed..seed + 1) {
         let weather = Weather {
@@ -86,12 +87,12 @@ fn run(seeds: std::ops::Range<u64>, weather: impl Fn(u64) -> Weather) {
 }
 
 #[test]
-fn all_agree_on_all_that_was_acknowledged_1() {
+fn acknowledged_writes_converge_1() {
     run(seeds(0, 6, 2_000), weather);
 }
 
 #[test]
-fn all_agree_on_all_that_was_acknowledged_2() {
+fn acknowledged_writes_converge_2() {
     run(seeds(10_000, 6, 2_000), weather);
 }
 
@@ -105,7 +106,7 @@ fn nothing_deleted_reappears_2() {
     run(seeds(30_000, 2, 480), long_weather);
 }
 
-/// Short, with all that a storm has. Disks are old in one of three.
+/// A short profile with pauses, power failures and mass withdrawals. Every third seed restores disks.
 fn storm(seed: u64) -> Weather {
     Weather {
         storms: true,
@@ -117,11 +118,11 @@ fn storm(seed: u64) -> Weather {
 }
 
 #[test]
-fn storms_change_nothing_of_it() {
+fn converges_after_pauses_power_failures_and_removals() {
     run(seeds(40_000, 8, 2_400), storm);
 }
 
-/// A few seconds in which more happens than else in a quarter of a minute: everything that can.
+/// A five-second profile with every kind of fault, at about three times the usual event rate.
 fn brief(seed: u64) -> Weather {
     Weather {
         rough: Duration::from_secs(5),
@@ -135,30 +136,33 @@ fn brief(seed: u64) -> Weather {
 }
 
 #[test]
-fn brief_lives_end_equal_1() {
+fn converges_after_short_fault_burst_1() {
     run(seeds(50_000, 15, 20_000), brief);
 }
 
 #[test]
-fn brief_lives_end_equal_2() {
+fn converges_after_short_fault_burst_2() {
     run(seeds(100_000, 15, 20_000), brief);
 }
 
 #[test]
-fn brief_lives_end_equal_3() {
+fn converges_after_short_fault_burst_3() {
     run(seeds(150_000, 15, 20_000), brief);
 }
 
 #[test]
-fn brief_lives_end_equal_4() {
+fn converges_after_short_fault_burst_4() {
     run(seeds(200_000, 15, 20_000), brief);
 }
 
-/// 20050 and 20069 once ended apart: two nodes had collected a tombstone, the others waited for one with an old disk, which
-/// could not vouch for a writer with a conflict that was open. In 100155 an old disk took a write and what deleted it, and
-/// the write was asked for all the same. In 59777 an old disk first met who had missed its last facts, too.
+/// Regression seeds:
+///
+/// * 20050, 20069: two nodes collect a tombstone while the others wait for a restored node, which has to confirm a
+///   writer with an unresolved conflict.
+/// * 100155: a disk restore loses both a write and its deletion, so the checker must not expect the write.
+/// * 59777: a restored node first meets a peer that also missed its last facts.
 #[test]
-fn seeds_that_once_failed_pass() {
+fn regression_seeds_pass() {
     for seed in [20_050, 20_069] {
         World::new(seed, long_weather(seed)).run();
     }

@@ -1,5 +1,5 @@
-//! What random worlds have beside lost frames, cuts and single crashes: nodes that stand still, a power cut of all, more
-//! withdrawn facts than are kept, a node that is removed or wiped in the midst of it.
+//! Severe random faults: paused nodes, cluster-wide power failures, mass withdrawals of facts, and removed or wiped
+//! nodes.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use rand::Rng;
 use super::*;
 use crate::sim::fixture::write;
 
-/// More withdrawn facts than their origin keeps.
+/// More facts than an origin keeps withdrawal markers for.
 const MANY: usize = 80;
 
 impl World {
@@ -25,13 +25,13 @@ impl World {
         self.after(pause, Happening::Storm);
     }
 
-    /// A node does nothing for a while; what comes for it waits.
+    /// Pauses a node for 5 to 30 s. Its events are delayed until it resumes.
     pub(super) fn stall(&mut self, node: usize) {
         let long = Duration::from_secs(self.rng.random_range(5..=30));
         self.stalled.insert(node, self.now + long);
     }
 
-    /// Until when the node that this is for stands still.
+    /// If the event's node is paused, the time at which it resumes.
     pub(super) fn waits(&self, happening: &Happening) -> Option<Duration> {
         let node = match happening {
             Happening::Arrive { to, .. } => to,
@@ -46,7 +46,7 @@ impl World {
         self.stalled.get(node).copied().filter(|until| *until > self.now)
     }
 
-    /// The power goes everywhere, and comes back within ten seconds.
+    /// Cuts power to all nodes. Each restarts within ten seconds.
     pub(super) fn black_out(&mut self) {
         for node in 0..self.nodes.len() {
             self.crash(node);
@@ -67,7 +67,7 @@ impl World {
         self.say_these(node, scope, writes);
     }
 
-    /// A node is removed if none was, or another one hears of it.
+    /// Removes this node if none has been removed yet. Otherwise applies the removal on it.
     pub(super) fn remove_or_tell(&mut self, node: usize) {
         if self.removed.is_none() {
             self.remove_somehow(node);
@@ -76,8 +76,8 @@ impl World {
         }
     }
 
-    /// A node is removed: it runs on, or its store is wiped and it comes back as another one. Those that witness it know at
-    /// once.
+    /// Removes a node, which either keeps running or is wiped and rejoins under a new identity. A majority applies the
+    /// removal at once.
     fn remove_somehow(&mut self, node: usize) {
         if self.nodes.len() < 4 {
             return;
@@ -100,7 +100,7 @@ impl World {
         }
     }
 
-    /// Another node joins.
+    /// Adds a new node and returns its index.
     pub(super) fn join(&mut self, number: u8) -> usize {
         let node = self.nodes.len();
         self.nodes

@@ -1,4 +1,4 @@
-//! What goes wrong meanwhile, and what is written.
+//! Random faults and writes during a run.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +44,7 @@ impl World {
         self.split_by(&side);
     }
 
-    /// The first so many and the others hear each other no more.
+    /// Partitions the first `first` nodes from the rest.
     pub(super) fn split_in(&mut self, first: usize) {
         let side: Vec<bool> = (0..self.nodes.len()).map(|node| node < first).collect();
         self.split_by(&side);
@@ -93,12 +93,12 @@ impl World {
         }
     }
 
-    /// Copies a disk as it is.
+    /// Backs up a node's disk.
     pub(super) fn keep_copy(&mut self, node: usize) {
         self.backups.insert(node, self.nodes[node].disk.backup());
     }
 
-    /// A node goes on from an old copy of its disk. What it acknowledged since is lost if no other disk has it.
+    /// Restarts a node from its backup. Writes acknowledged since then are lost unless another disk has them.
     pub(super) fn put_copy_back(&mut self, node: usize) {
         let Some(disk) = self.backups.remove(&node) else {
             return;
@@ -128,7 +128,7 @@ impl World {
         domain(["red", "blue"].choose(&mut self.rng).unwrap())
     }
 
-    /// One to three batches in one turn.
+    /// Writes one to three random batches in one group commit.
     fn write_something(&mut self, node: usize) {
         if !self.nodes[node].may_say() {
             return;
@@ -146,7 +146,8 @@ impl World {
         self.write(node, wishes);
     }
 
-    /// Writes objects, unless the node is down or busy. Tells what was written; it is acknowledged a moment later.
+    /// Writes objects, unless the node is down or busy. Returns their dots; the write is acknowledged shortly
+    /// afterwards.
     pub(super) fn want(&mut self, node: usize, scope: Scope, writes: Vec<writer::Write>) -> Option<Vec<(Key, Dot)>> {
         if !self.nodes[node].may_say() {
             return None;
@@ -155,13 +156,13 @@ impl World {
         self.write(node, vec![Wish { what, scope, writes }])
     }
 
-    /// Says facts, unless the node is down or busy.
+    /// Writes facts, unless the node is down or busy.
     pub(super) fn say_these(&mut self, node: usize, scope: Scope, writes: Vec<writer::Write>) {
         let what = What::Facts;
         self.write(node, vec![Wish { what, scope, writes }]);
     }
 
-    /// Writes all of it in one turn, unless the node is down or busy. Tells which objects.
+    /// Writes the batches in one group commit, unless the node is down or busy. Returns the dots of the objects.
     fn write(&mut self, node: usize, wishes: Vec<Wish>) -> Option<Vec<(Key, Dot)>> {
         let now = self.now;
         let Node {
@@ -190,7 +191,7 @@ impl World {
             let stamp = clock.tick(now + *skew);
             let made = match what {
                 What::Objects => {
-                    // Those that were written in this turn wait for another one.
+                    // A group commit writes each object at most once.
                     writes.retain(|write| !turn.has_written(&scope, &write.key));
                     if writes.is_empty() {
                         continue;
@@ -225,7 +226,7 @@ impl World {
     }
 }
 
-/// What is to be written as one batch.
+/// The writes of one batch.
 struct Wish {
     what: What,
     scope: Scope,

@@ -1,12 +1,13 @@
-//! Two copies of one disk that run at the same time, each heard by some of the others: it is reported, all others go on, and
-//! once one of the two is gone all agree on all that others wrote. Batches of objects of the two may be seen in part.
+//! Simulates two clones of a node that run at the same time, each connected to some of the peers. The fork must be
+//! reported and the peers must keep working. Once one clone stops, all nodes must converge on the peers' writes. The
+//! clones' object batches may be partly visible.
 
 use super::seeds::weather;
 use super::*;
 use crate::sim::seeds;
 
 impl World {
-    /// Starts a copy of a node beside it. Every other one of the others hears the copy instead.
+    /// Starts a clone of a node. Every second peer connects to the clone instead of the original.
     fn run_twice(&mut self, node: usize) -> usize {
         let host = self.nodes[node].host.clone();
         let mut disk = self.nodes[node].disk.backup();
@@ -32,7 +33,7 @@ impl World {
         twin
     }
 
-    /// One of both ends for good.
+    /// Stops the clone `gone` permanently, and reconnects all peers to `node`.
     fn end_twin(&mut self, gone: usize, node: usize) {
         self.nodes[gone].up = false;
         self.dead.insert(gone);
@@ -53,7 +54,7 @@ impl World {
 }
 
 #[test]
-fn two_copies_of_a_disk_at_once_are_reported_and_harm_nobody_else() {
+fn concurrent_clones_are_reported_and_do_not_harm_peers() {
     for seed in seeds(0, 12, 480) {
         let weather = Weather {
             nodes: 5,
@@ -73,7 +74,7 @@ fn two_copies_of_a_disk_at_once_are_reported_and_harm_nobody_else() {
         assert!(world.acknowledged.len() > before + 20);
         let is_it =
             |trouble: &Trouble| matches!(trouble, Trouble::Forked { origin, .. } if *origin == world.nodes[node].id);
-        assert!(!world.troubles.is_empty(), "seed {seed}: nobody noticed");
+        assert!(!world.troubles.is_empty(), "seed {seed}: no fork was reported");
         assert!(world.troubles.iter().all(is_it), "seed {seed}: {:?}", world.troubles);
         world.end_twin(gone, if gone == twin { node } else { twin });
         world.weather.rough = world.now;
