@@ -1,5 +1,5 @@
-//! What reads bytes from outside, as functions of bytes alone: for fuzzers (`tests/fuzz`) and for the test that replays
-//! their corpus. Nothing else uses it. What a target reads it writes again and reads the same.
+//! Fuzz targets for the parsers of untrusted input, used only by `tests/fuzz` and the corpus replay test. Each target
+//! checks that a parsed value survives a round trip.
 
 use membership::record::Body;
 
@@ -8,10 +8,9 @@ use crate::manifest;
 use crate::object::{Kind, Spec};
 use crate::view::fact::{AddressClaim, Attachment, Content, Detachment, TunnelClaim, Vtep};
 
-/// A function of any bytes.
 pub type Target = fn(&[u8]);
 
-/// All of them with the names of their corpora.
+/// All fuzz targets, by corpus name.
 pub const TARGETS: &[(&str, Target)] = &[
     ("overlay-manifest", manifest),
     ("overlay-object", object),
@@ -19,7 +18,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("overlay-package", package),
 ];
 
-/// Manifests as operators write them.
+/// Fuzzes the manifest parser.
 pub fn manifest(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let Ok(documents) = manifest::parse("fuzz", text) else {
@@ -33,7 +32,7 @@ pub fn manifest(bytes: &[u8]) {
     }
 }
 
-/// A version, then a value.
+/// Builds a record body. The first byte is its format version.
 fn body(bytes: &[u8]) -> Option<Body> {
     let (version, value) = bytes.split_first()?;
     Some(Body {
@@ -42,7 +41,7 @@ fn body(bytes: &[u8]) -> Option<Body> {
     })
 }
 
-/// Bodies of records of every kind of object.
+/// Fuzzes the record decoder of every object kind.
 pub fn object(bytes: &[u8]) {
     let Some(body) = body(bytes) else { return };
     for kind in Kind::ALL {
@@ -52,7 +51,7 @@ pub fn object(bytes: &[u8]) {
     }
 }
 
-/// Function packages, and their default configuration.
+/// Fuzzes the function package parser and the default configuration.
 pub fn package(bytes: &[u8]) {
     if let Ok(package) = Package::parse(bytes) {
         if let Ok(config) = Config::new(&package.manifest, &Settings::new()) {
@@ -68,7 +67,7 @@ pub fn package(bytes: &[u8]) {
     }
 }
 
-/// Bodies of facts.
+/// Fuzzes the fact decoders.
 pub fn fact(bytes: &[u8]) {
     fn same<T: Content + PartialEq + std::fmt::Debug>(body: &Body) {
         if let Ok(said) = T::decode(body) {
@@ -91,7 +90,7 @@ mod replay;
 mod tests {
     use super::*;
 
-    /// The examples that are shipped are valid, and have every field.
+    /// The shipped examples, which are valid and cover every field.
     const EXAMPLES: [&str; 3] = [
         include_str!("../../deploy/examples/demo.yaml"),
         include_str!("../../deploy/examples/fields.yaml"),
@@ -102,7 +101,7 @@ mod tests {
         [&[u8::try_from(body.version).unwrap()][..], &body.bytes].concat()
     }
 
-    /// In both forms.
+    /// Seed manifests in YAML and JSON.
     fn manifests() -> Vec<Vec<u8>> {
         let json = br#"[{"kind": "Domain", "name": "red", "spec": {}},
             {"kind": "Network", "domain": "red", "name": "lan", "spec": {"subnets": ["10.0.0.0/24"]}}]"#;
@@ -143,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn no_target_fails_on_its_corpus_nor_near_it() {
+    fn targets_pass_on_corpus_and_mutations() {
         for (name, target) in TARGETS {
             let made = match *name {
                 "overlay-manifest" => manifests(),

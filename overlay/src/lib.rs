@@ -1,8 +1,9 @@
-//! Virtual networks as operators write them, what all hosts know of them, and what one host has to do for them. Pure: no
-//! I/O, no clock, no randomness, no `unsafe`; it builds on any operating system.
+//! The objects that describe virtual networks, and their compilation into each host's forwarding state. The crate has
+//! no I/O, clock, randomness or `unsafe`, and builds on any operating system.
 //!
-//! A manifest becomes objects, which pass [`admission`]; their records make a [`view`], which [`compile()`] turns into a
-//! [`forwarding::Forwarding`]. [`model`] specifies the datapath. `deploy/guide/architecture.md` has the folder map.
+//! A manifest is parsed into objects, which [`admission`] validates. Their replicated records form a [`view`], which
+//! [`compile()`] turns into a [`forwarding::Forwarding`]. [`model`] specifies the datapath.
+//! `deploy/guide/architecture.md` has the folder map.
 
 pub mod admission;
 pub mod compile;
@@ -16,7 +17,7 @@ pub mod object;
 mod types;
 pub mod view;
 
-// Released paths.
+// Re-exports that keep the module paths of earlier releases valid.
 pub use self::admission::catalogue;
 pub use self::compile::incremental as follow;
 pub use self::forwarding::condition;

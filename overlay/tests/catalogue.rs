@@ -1,4 +1,4 @@
-//! A catalogue that follows a replica is as one that reads all of it.
+//! An incrementally updated catalogue equals one that is rebuilt from the whole replica.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -24,7 +24,7 @@ const KINDS: [(&str, &str); 5] = [
     ("SecurityPolicy", "{appliesTo: {matchLabels: {app: aNUMBER}}}"),
 ];
 
-/// An object of a domain becomes what this number says, or goes; or a fact is said.
+/// A write to the replica: an object with a numbered spec (`None` deletes it), a fact, or an undecodable object.
 #[derive(Debug, Clone)]
 enum Step {
     Object(usize, usize, usize, Option<u8>),
@@ -45,7 +45,7 @@ fn scope(domain: usize) -> Scope {
     Scope::Domain(DOMAINS[domain].parse().unwrap())
 }
 
-/// The name of an object; that of a Domain is its domain's.
+/// An object's name. A Domain object is named after its domain.
 fn name(domain: usize, kind: usize, name: usize) -> String {
     match kind {
         0 => DOMAINS[domain].to_owned(),
@@ -106,7 +106,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn a_catalogue_that_follows_is_as_one_that_reads_all(steps in prop::collection::vec(step(), 1..40)) {
+    fn incremental_catalogue_equals_full_read(steps in prop::collection::vec(step(), 1..40)) {
         let key = NodeKey::from_seed(&[7; 32]);
         let mut replica = Replica::default();
         replica.learn(&key.public());

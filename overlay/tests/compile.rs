@@ -1,5 +1,5 @@
-//! Golden cases: `golden/compile/NN-name/input.yaml` says what is in the replica, `output.yaml` what each host has to do.
-//! `BLESS=1` writes the outputs; read them before committing them.
+//! Golden tests of the compiler. `golden/compile/NN-name/input.yaml` describes a replica, and `output.yaml` each host's
+//! expected forwarding state. `BLESS=1` rewrites the outputs; review them before committing.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -18,7 +18,7 @@ use overlay::view::View;
 use serde_norway::{Mapping, Value};
 
 #[test]
-fn golden() {
+fn output_matches_golden_files() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/compile");
     let mut cases: Vec<PathBuf> = std::fs::read_dir(&folder)
         .unwrap()
@@ -49,7 +49,7 @@ fn view(input: &lab::Input) -> Option<View> {
     })
 }
 
-/// The name that a node id was made of.
+/// The host name from which a test node ID was derived.
 fn host_name(node: NodeId) -> String {
     node.as_str().trim_end_matches('2').to_owned()
 }
@@ -66,7 +66,7 @@ fn output(input: &lab::Input) -> String {
                 members: BTreeSet::new(),
                 ..segment.clone()
             };
-            assert_eq!(told.get(name), Some(&empty), "what any host tells of it");
+            assert_eq!(told.get(name), Some(&empty), "the host-independent segment differs");
         }
         (Value::from(host.as_str()), Value::from(show(&forwarding)))
     });
@@ -185,7 +185,7 @@ fn show(forwarding: &Forwarding) -> Mapping {
     said.map(|(key, value)| (Value::from(key), value)).collect()
 }
 
-/// What is there of these.
+/// Builds a mapping that omits the optional keys whose values are empty.
 fn full<const N: usize>(parts: [(&str, Value); N]) -> Value {
     let optional = |key: &str| matches!(key, "gateways" | "prefixes" | "groups" | "members");
     let said = parts

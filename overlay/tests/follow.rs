@@ -1,4 +1,4 @@
-//! A domain that is followed comes out as if all of it were compiled after each change.
+//! Incremental compilation gives the same result as a full compilation after each change.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -20,7 +20,7 @@ use proptest::prelude::*;
 
 const HOSTS: [&str; 3] = ["alpha", "beta", "gamma"];
 
-/// Networks, a router with next hops, and policies: what stays as it is.
+/// The fixed part of the domain: networks, a router with next hops, edge objects and a policy.
 const GROUND: &str = "
 domain: red
 hosts:
@@ -39,7 +39,7 @@ objects:
 - {stamp: 1, kind: SecurityPolicy, domain: red, name: web, spec: {appliesTo: {matchLabels: {app: a1}}, ingress: [{action: allow, from: {selector: {matchLabels: {app: a2}}}}]}}
 ";
 
-/// One endpoint at one moment.
+/// One generated state of an endpoint.
 #[derive(Debug, Clone)]
 struct Endpoint {
     stamp: u64,
@@ -56,7 +56,7 @@ struct Endpoint {
 /// Port security, an allowed MAC, announced MACs and addresses, and whether the first host is on standby.
 type Sharing = (bool, Option<u8>, Vec<(u8, u8)>, bool);
 
-/// An endpoint becomes this, or goes; its claims may outlive it.
+/// Sets an endpoint's state, or deletes it (`None`). Its claims survive a deletion.
 type Step = (usize, Option<Endpoint>);
 
 fn endpoint() -> impl Strategy<Value = Endpoint> {
@@ -104,7 +104,7 @@ impl World {
         }
     }
 
-    /// Makes an endpoint what it is to be; the keys that this touches.
+    /// Applies a step, and returns the keys that it touches.
     fn step(&mut self, (number, endpoint): &Step) -> BTreeSet<Key> {
         let name = format!("e{number}");
         let is_claim = |fact: &Fact| &*fact.key.kind == "AddressClaim" && claimant(fact) == name;
@@ -251,7 +251,7 @@ impl Records for World {
     }
 }
 
-/// What a datapath has that obeyed: a whole domain and changes to it.
+/// Applies an incremental change to the installed state, as a datapath would.
 fn obey(installed: &mut Forwarding, change: Change) {
     let mut conditions = std::mem::take(&mut installed.conditions);
     change.tell(&mut conditions);
@@ -278,7 +278,7 @@ fn obey(installed: &mut Forwarding, change: Change) {
     };
 }
 
-/// How many steps were followed, and how many were compiled in full.
+/// Compares both compilers after each step. Returns the numbers of incremental and of full compilations.
 fn follow(host: NodeId, steps: &[Step]) -> Result<(usize, usize), TestCaseError> {
     let mut world = World::new();
     let (mut followed, mut installed) = Followed::start(&world.view(), host, Holdings::of(&world));
@@ -310,16 +310,16 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn a_followed_domain_is_as_compiled_in_full(steps in steps()) {
+    fn incremental_compile_equals_full_compile(steps in steps()) {
         for host in HOSTS {
             follow(lab::node(host), &steps)?;
         }
     }
 }
 
-/// Were every step compiled in full, the property would hold of nothing.
+/// The property above would be vacuous if every step fell back to a full compilation.
 #[test]
-fn most_changes_are_followed() {
+fn most_changes_compile_incrementally() {
     use proptest::strategy::ValueTree;
     use proptest::test_runner::TestRunner;
     let mut runner = TestRunner::deterministic();
@@ -329,7 +329,7 @@ fn most_changes_are_followed() {
         let (d, a) = follow(lab::node("alpha"), &steps).unwrap();
         (done, anew) = (done + d, anew + a);
     }
-    assert!(done > 2 * anew && done > 200, "{done} followed, {anew} in full");
+    assert!(done > 2 * anew && done > 200, "{done} incremental, {anew} full");
 }
 
 #[test]
@@ -358,7 +358,7 @@ fn rule_edits_are_incremental_unless_selectors_or_endpoints_change_too() {
 }
 
 #[test]
-fn what_is_no_endpoint_is_not_followed() {
+fn domain_network_and_router_changes_need_a_full_compile() {
     let world = World::new();
     let (followed, _) = Followed::start(&world.view(), lab::node("alpha"), Holdings::of(&world));
     for kind in ["Domain", "Network", "Router"] {
@@ -369,5 +369,5 @@ fn what_is_no_endpoint_is_not_followed() {
         );
     }
     let nothing = followed.gather(&[Key::new("Later", "x")].into(), &world, &world.cluster(), &verify);
-    assert_eq!(nothing.unwrap().names().len(), 0, "what nobody can read reaches nobody");
+    assert_eq!(nothing.unwrap().names().len(), 0, "an unknown kind affects no endpoint");
 }

@@ -1,5 +1,5 @@
-//! What the rules of a forwarding decide is what the policies say, read naively: by labels and priorities, without groups,
-//! and for concurrent versions never more than each of them alone would let through.
+//! Compares the compiled rules with a naive evaluation of the policies, which uses labels and priorities instead of
+//! groups. Concurrent versions of a policy must never allow more than each version alone would.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -25,7 +25,7 @@ struct Connection {
     port: u16,
 }
 
-/// What the forwarding's rules say of a connection of a local station.
+/// Whether the compiled rules allow a connection of a local endpoint.
 fn decide(forwarding: &Forwarding, local: &Station, connection: Connection) -> bool {
     let rules: Vec<&Rule> = forwarding
         .rules
@@ -77,7 +77,7 @@ fn matches(forwarding: &Forwarding, rule: &Rule, local: &Station, connection: Co
     peer && protocol && rule.subject.is_none_or(|group| local.groups.contains(&group))
 }
 
-/// What policies (of one version each) say of it.
+/// The reference evaluation: whether the policies, with one version each, allow a connection.
 fn naive(view: &View, policies: &[&SecurityPolicySpec], local: &Labels, connection: Connection) -> bool {
     let endpoints = view.endpoints.values();
     let far = endpoints
@@ -176,7 +176,7 @@ fn policies(versions: usize) -> impl Strategy<Value = Vec<Vec<String>>> {
     prop::collection::vec(prop::collection::vec(policy(), 1..=versions), 0..4)
 }
 
-/// Every endpoint with every connection that the rules above tell apart.
+/// Every endpoint, paired with every connection that the generated rules can distinguish.
 fn connections() -> impl Iterator<Item = (usize, Connection)> {
     let fars = [
         "10.0.0.2",
@@ -234,7 +234,7 @@ fn seen(input: &lab::Input) -> View {
     View::of(&input.domain, &intents, &facts, &cluster, &|_| Some(1)).unwrap()
 }
 
-/// The policies in the order in which they are asked, of each the version that `choice` names.
+/// The policies in evaluation order, each in the version that `choice` selects.
 fn chosen(view: &View, choice: usize) -> Vec<&SecurityPolicySpec> {
     let mut chosen: Vec<_> = view
         .policies
@@ -250,7 +250,7 @@ fn chosen(view: &View, choice: usize) -> Vec<&SecurityPolicySpec> {
     chosen.into_iter().map(|(_, _, spec)| spec).collect()
 }
 
-/// The station of an endpoint, and its labels.
+/// An endpoint's FDB entry and labels.
 fn local<'a>(view: &'a View, forwarding: &'a Forwarding, n: usize) -> (&'a Station, &'a Labels) {
     let name = format!("e{n}").parse().unwrap();
     let station = forwarding
@@ -263,7 +263,7 @@ fn local<'a>(view: &'a View, forwarding: &'a Forwarding, n: usize) -> (&'a Stati
 
 proptest! {
     #[test]
-    fn rules_decide_as_their_policies_say(allow: bool, policies in policies(1)) {
+    fn compiled_rules_match_naive_evaluation(allow: bool, policies in policies(1)) {
         let view = view(allow, &policies);
         let forwarding = overlay::compile(&view, lab::node("alpha"));
         let chosen = chosen(&view, 0);
@@ -275,10 +275,10 @@ proptest! {
     }
 
     #[test]
-    fn versions_let_through_only_what_each_would(allow: bool, policies in policies(3)) {
+    fn concurrent_versions_allow_only_what_each_allows(allow: bool, policies in policies(3)) {
         let view = view(allow, &policies);
         let forwarding = overlay::compile(&view, lab::node("alpha"));
-        // 0..6 meets every version of lists of one, two and three.
+        // 0..6 selects every version of policies with one, two or three versions.
         let choices: Vec<_> = (0..6).map(|choice| chosen(&view, choice)).collect();
         for (n, connection) in connections() {
             let (station, labels) = local(&view, &forwarding, n);
@@ -290,7 +290,7 @@ proptest! {
     }
 
     #[test]
-    fn equal_versions_decide_as_one(allow: bool, policies in policies(1)) {
+    fn identical_versions_behave_like_one(allow: bool, policies in policies(1)) {
         let twice: Vec<Vec<String>> = policies.iter().map(|versions| [&versions[..], &versions[..]].concat()).collect();
         let views = [view(allow, &policies), view(allow, &twice)];
         let [one, two] = views.each_ref().map(|view| overlay::compile(view, lab::node("alpha")));
@@ -303,7 +303,7 @@ proptest! {
 }
 
 #[test]
-fn an_empty_list_of_peers_is_nobody() {
+fn empty_cidr_list_matches_no_peer() {
     for (default, action) in [(false, "allow"), (true, "deny"), (false, "deny"), (true, "allow")] {
         let rules = |side| format!("[{{action: {action}, {side}: {{cidrs: []}}}}]");
         let spec = format!(
@@ -321,7 +321,7 @@ fn an_empty_list_of_peers_is_nobody() {
 }
 
 #[test]
-fn a_version_denies_at_its_own_priority() {
+fn each_version_denies_at_its_own_priority() {
     let deny = "{priority: 30, appliesTo: {}, ingress: [{action: allow, protocol: tcp, ports: [80]}, {action: deny, protocol: tcp}]}";
     let allow = "{priority: 10, appliesTo: {}, ingress: [{action: allow}]}";
     let between = "{priority: 20, appliesTo: {}, ingress: [{action: allow, protocol: tcp}]}";
@@ -347,13 +347,13 @@ fn a_version_denies_at_its_own_priority() {
     assert!(decided(6, 80), "no version denies it, and the policy between allows it");
     assert!(
         !decided(6, 443),
-        "one version denies it before the policy between is asked"
+        "one version denies it before the policy between is evaluated"
     );
-    assert!(!decided(17, 53), "one version says nothing of it");
+    assert!(!decided(17, 53), "one version has no matching rule");
 }
 
 #[test]
-fn too_many_rules_let_nothing_through() {
+fn too_many_rules_deny_all_traffic() {
     let rules = vec!["{action: allow, protocol: tcp, ports: [1, 3, 5, 7, 9]}"; 205].join(", ");
     let view = view(true, &[vec![format!("{{appliesTo: {{}}, ingress: [{rules}]}}")]]);
     let forwarding = overlay::compile(&view, lab::node("alpha"));
@@ -368,7 +368,7 @@ fn too_many_rules_let_nothing_through() {
 }
 
 #[test]
-fn a_policy_of_a_later_release_lets_nothing_through() {
+fn unreadable_policy_from_a_later_release_denies_all_traffic() {
     let text = "domain: red\nhosts: {alpha: {ipv4: 192.0.2.1}}\nobjects:\n- {stamp: 0, kind: Domain, name: red, spec: {defaultPolicy: allow}}\n- {stamp: 0, kind: Network, domain: red, name: lan, spec: {subnets: [10.0.0.0/24], vni: 1}}\n- {stamp: 0, kind: Endpoint, domain: red, name: e0, spec: {network: lan, mac: '02:00:00:00:00:00', addresses: [10.0.0.2]}}\n- {stamp: 0, kind: SecurityPolicy, domain: red, name: p, spec: {appliesTo: {}}}\nattachments:\n- {endpoint: e0, host: alpha, interface: tap0}\n";
     let input = lab::Input::read(text);
     let (mut intents, facts) = (input.intents(), input.facts());
@@ -392,7 +392,7 @@ fn a_policy_of_a_later_release_lets_nothing_through() {
     assert_eq!(reasons, ["DeniesAll", "Unreadable"]);
 }
 
-/// The example as it would be stored, with each endpoint on alpha.
+/// The view of `deploy/examples/routed.yaml` after admission, with every endpoint attached on alpha.
 fn example() -> View {
     let text = include_str!("../../deploy/examples/routed.yaml");
     let documents = overlay::manifest::parse("routed.yaml", text).unwrap_or_else(|errors| panic!("{}", errors[0]));
@@ -422,7 +422,7 @@ fn example() -> View {
 }
 
 #[test]
-fn the_example_lets_through_what_it_says() {
+fn routed_example_allows_only_the_intended_traffic() {
     let view = example();
     let forwarding = overlay::compile(&view, lab::node("alpha"));
     assert_eq!(forwarding.conditions, Default::default());

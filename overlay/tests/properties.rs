@@ -1,5 +1,5 @@
-//! What holds of every replica, however it came about: `compile` does not depend on the order of what it is given, and
-//! what hosts get from it never mixes stations, networks or domains up.
+//! Properties of `compile` for arbitrary replicas: its result is independent of record order, and it never confuses
+//! endpoints, networks or domains.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -21,7 +21,7 @@ use proptest::prelude::*;
 const HOSTS: [&str; 3] = ["alpha", "beta", "gamma"];
 const DOMAINS: [&str; 2] = ["blue", "red"];
 
-/// A replica of two domains in which everything that can clash does so often.
+/// A replica of two domains, generated so that VNIs, MACs, addresses and attachments often conflict.
 #[derive(Debug, Clone)]
 struct World {
     names: BTreeMap<NodeId, Label>,
@@ -124,7 +124,7 @@ fn shuffled_world() -> impl Strategy<Value = (World, World)> {
     })
 }
 
-/// What each host gets, by domain.
+/// Each host's compiled state, by domain.
 fn compile(world: &World) -> BTreeMap<NodeId, BTreeMap<Label, Forwarding>> {
     let cluster = Cluster::of(world.names.clone(), &world.facts, &world.intents, &|_| Some(1));
     let mut hosts: BTreeMap<NodeId, BTreeMap<Label, Forwarding>> = BTreeMap::new();
@@ -170,12 +170,12 @@ fn frame(destination: Mac, source: Mac, from: IpAddr, to: IpAddr) -> Option<Vec<
 
 proptest! {
     #[test]
-    fn the_order_of_what_is_known_does_not_matter((one, other) in shuffled_world()) {
+    fn compile_is_independent_of_record_order((one, other) in shuffled_world()) {
         prop_assert_eq!(compile(&one), compile(&other));
     }
 
     #[test]
-    fn a_number_is_one_network_and_an_address_one_station(world in world()) {
+    fn each_vni_and_address_has_one_owner(world in world()) {
         let mut networks: BTreeMap<Vni, (Label, Label)> = BTreeMap::new();
         let mut places: BTreeMap<(Vni, Mac), (Label, NodeId)> = BTreeMap::new();
         let mut addresses: BTreeMap<(Vni, IpAddr), Mac> = BTreeMap::new();
@@ -188,7 +188,7 @@ proptest! {
                 for (key, station) in &forwarding.stations {
                     let at = match station.place { Place::Here => host, Place::Host(other) => other };
                     let place = places.entry(*key).or_insert((station.endpoint.clone(), at));
-                    prop_assert_eq!(&*place, &(station.endpoint.clone(), at), "hosts agree where a station is");
+                    prop_assert_eq!(&*place, &(station.endpoint.clone(), at), "hosts must agree on an endpoint's location");
                     for address in &station.addresses {
                         let mac = addresses.entry((key.0, *address)).or_insert(key.1);
                         prop_assert_eq!(*mac, key.1);
@@ -210,7 +210,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_not_in_force_has_a_condition(world in world()) {
+    fn unapplied_endpoint_has_a_condition(world in world()) {
         for (host, domains) in compile(&world) {
             for (domain, forwarding) in domains {
                 let scope = membership::id::Scope::Domain(domain.clone());

@@ -1,4 +1,4 @@
-//! Nothing from outside makes anything panic: manifests, bodies of records, packets.
+//! No external input causes a panic: manifests, record bodies or packets.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -49,7 +49,7 @@ fn vtep(last: u8) -> Vtep {
     }
 }
 
-/// Two stations: web here, db on the other host.
+/// A host with two endpoints: web is local, and db is on another host.
 fn model() -> (Model, Ingress, NodeId) {
     let [here, there]: [NodeId; 2] = ["alpha2222222", "beta22222222"].map(|id| id.parse().unwrap());
     let vni = Vni::try_from(7).unwrap();
@@ -122,7 +122,7 @@ fn model() -> (Model, Ingress, NodeId) {
     (Model::of([(here, host)]), ingress, here)
 }
 
-/// The beginning of a frame that passes the first checks, so that chance gets further.
+/// A frame prefix that passes the first checks, so that random bytes reach the later ones.
 fn head() -> impl Strategy<Value = Vec<u8>> {
     let macs = [2, 0, 0, 0, 0, 6, 2, 0, 0, 0, 0, 5];
     let types = prop_oneof![Just([0x08, 0x00]), Just([0x86, 0xdd]), Just([0x08, 0x06])];
@@ -139,12 +139,12 @@ fn outer(payload: &[u8]) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn any_text_is_a_manifest_or_an_error(text in ".{0,200}") {
+    fn arbitrary_text_never_panics_the_manifest_parser(text in ".{0,200}") {
         let _ = manifest::parse("x", &text);
     }
 
     #[test]
-    fn a_manifest_with_changes_is_one_or_an_error(
+    fn mutated_manifest_parses_or_gives_located_errors(
         changes in prop::collection::vec((0..MANIFEST.len(), prop::sample::select(b" \n\t:-[]{}'\"&*!|>#%@,x0".to_vec())), 1..6)
     ) {
         let mut bytes = MANIFEST.as_bytes().to_vec();
@@ -158,7 +158,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_a_body_or_an_error(version in 1..3u16, bytes in prop::collection::vec(any::<u8>(), 0..64)) {
+    fn arbitrary_record_body_round_trips_or_is_rejected(version in 1..3u16, bytes in prop::collection::vec(any::<u8>(), 0..64)) {
         let body = Body { version, bytes: bytes.into() };
         for kind in Kind::ALL {
             if let Ok(spec) = Spec::decode(kind, &body) {
@@ -169,7 +169,7 @@ proptest! {
     }
 
     #[test]
-    fn any_frame_has_a_verdict(head in head(), rest in prop::collection::vec(any::<u8>(), 0..100)) {
+    fn arbitrary_frame_gets_a_verdict(head in head(), rest in prop::collection::vec(any::<u8>(), 0..100)) {
         let (mut model, ingress, here) = model();
         let frame = [head, rest].concat();
         let verdict = model.from_endpoint(&ingress, &frame, Duration::ZERO);

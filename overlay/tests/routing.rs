@@ -1,5 +1,6 @@
-//! What holds of routers in every replica: the order of what is known does not matter, every station of a routed network is
-//! there, a network has one gateway, next hops are stations, and nothing falls through to a wider route.
+//! Properties of routers for arbitrary replicas: record order does not matter, a host knows every endpoint of its
+//! routed networks, a network has one router, next hops are endpoints, and no prefix falls through to a less specific
+//! route.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -26,12 +27,12 @@ struct World {
     facts: Vec<Fact>,
 }
 
-/// Age and third octet of the subnet: networks often overlap.
+/// A network's creation stamp and the third octet of its subnet. The small range makes overlaps frequent.
 fn network() -> impl Strategy<Value = (u64, u8)> {
     (0..3u64, 0..6u8)
 }
 
-/// Age, networks, and routes as text.
+/// A router's creation stamp, its networks, and its routes as YAML.
 fn router() -> impl Strategy<Value = (u64, BTreeSet<usize>, Vec<String>)> {
     let hop = (0..6u8, 2..5u8).prop_map(|(net, host)| format!("10.0.{net}.{host}"));
     let via =
@@ -52,7 +53,7 @@ fn router() -> impl Strategy<Value = (u64, BTreeSet<usize>, Vec<String>)> {
     (0..3u64, prop::collection::btree_set(0..NETWORKS + 1, 1..4), routes)
 }
 
-/// Network, last octet of the address, an allowed one, and the host it is on.
+/// An endpoint's network, the last octets of its address and of an allowed address, and its host.
 fn endpoint() -> impl Strategy<Value = (usize, u8, Option<u8>, Option<usize>)> {
     (
         0..NETWORKS,
@@ -73,7 +74,7 @@ fn world() -> impl Strategy<Value = World> {
         }
         text += "objects:\n- {stamp: 0, kind: Domain, name: red}\n";
         for (n, (stamp, subnet)) in networks.iter().enumerate() {
-            // The last network has no number and is denied.
+            // The last network has no VNI, so the compiler rejects it.
             let vni = if n + 1 < NETWORKS { format!(", vni: {}", n + 1) } else { String::new() };
             text += &format!("- {{stamp: {stamp}, kind: Network, domain: red, name: n{n}, spec: {{subnets: [10.0.{subnet}.0/24]{vni}}}}}\n");
         }
@@ -134,15 +135,15 @@ fn shuffled() -> impl Strategy<Value = (World, World)> {
 
 proptest! {
     #[test]
-    fn the_order_of_what_is_known_does_not_matter((one, other) in shuffled()) {
+    fn compile_is_independent_of_record_order((one, other) in shuffled()) {
         prop_assert_eq!(compile(&one), compile(&other));
     }
 
     #[test]
-    fn every_station_of_a_routed_network_is_there(world in world()) {
+    fn host_knows_every_endpoint_of_its_routed_networks(world in world()) {
         let hosts = compile(&world);
         for (host, forwarding) in &hosts {
-            // Whoever has a port knows best where it is.
+            // The host that has the port is the reference for the endpoint's location.
             for (other, theirs) in &hosts {
                 for (endpoint, port) in &theirs.ports {
                     let place = if host == other { Place::Here } else { Place::Host(*other) };
@@ -164,7 +165,7 @@ proptest! {
     }
 
     #[test]
-    fn a_network_has_one_gateway_and_hosts_agree_on_it(world in world()) {
+    fn network_has_one_router_and_hosts_agree_on_it(world in world()) {
         let mut routers = BTreeMap::new();
         let mut macs = BTreeMap::new();
         for forwarding in compile(&world).into_values() {
@@ -190,7 +191,7 @@ proptest! {
     }
 
     #[test]
-    fn next_hops_are_stations_and_nothing_falls_through(world in world()) {
+    fn next_hops_are_endpoints_and_no_route_falls_through(world in world()) {
         let view = view(&world);
         for forwarding in compile(&world).into_values() {
             for (name, router) in &forwarding.routers {
@@ -215,7 +216,7 @@ proptest! {
     }
 
     #[test]
-    fn one_prefix_is_one_station_and_none_holds_a_gateway(world in world()) {
+    fn allowed_prefix_has_one_owner_and_is_no_other_endpoints_address(world in world()) {
         for forwarding in compile(&world).into_values() {
             let mut owners = BTreeMap::new();
             for ((vni, mac), station) in &forwarding.stations {
@@ -237,7 +238,7 @@ fn hops(route: &Route) -> Vec<&(Label, IpAddr)> {
     }
 }
 
-/// How long it takes, for people to look at: `cargo test -p overlay --test routing -- --ignored --nocapture`.
+/// Prints timings for manual inspection: `cargo test -p overlay --test routing -- --ignored --nocapture`.
 #[test]
 #[ignore = "prints times"]
 #[expect(clippy::disallowed_methods, reason = "it measures")]
@@ -254,7 +255,7 @@ fn the_time_of_large_domains() {
     }
 }
 
-/// Forty networks of one router, endpoints on every host, all with different labels.
+/// Forty networks on one router, with 100 policies and uniquely labelled endpoints on two hosts.
 fn large(endpoints: usize) -> World {
     let mut text = "domain: red\nhosts:\n  alpha: {ipv4: 192.0.2.1}\n  beta: {ipv4: 192.0.2.2}\nobjects:\n- {stamp: 0, kind: Domain, name: red}\n".to_owned();
     let networks: Vec<String> = (0..40).map(|n| format!("n{n}")).collect();

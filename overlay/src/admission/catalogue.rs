@@ -30,7 +30,7 @@ pub struct Catalogue {
 }
 
 impl Catalogue {
-    /// Adds what the shown version of an object says.
+    /// Adds an object from its shown version.
     pub fn see(&mut self, intent: &Intent) {
         let Scope::Domain(domain) = &intent.scope else { return };
         let (Some((kind, name)), Some(body)) = (Kind::of_key(&intent.key), &intent.body) else {
@@ -54,21 +54,21 @@ impl Catalogue {
         contents.insert(object.name, object.spec, stamp);
     }
 
-    /// Takes an object out; claimed addresses stay.
+    /// Removes an object, but keeps its claimed addresses.
     pub fn remove(&mut self, domain: &DomainName, kind: Kind, name: &Label) {
         if let Some(contents) = self.domains.get_mut(domain) {
             contents.forget(kind, name);
         }
     }
 
-    /// Adds the addresses that hosts claimed in a domain. `verify` says whether a claim has its witnesses.
+    /// Adds the addresses that hosts claimed in a domain. `verify` checks a claim's signatures.
     pub fn claim(&mut self, domain: &DomainName, facts: &[&Fact], verify: &dyn Fn(&Claim) -> Option<u64>) {
-        // Endpoints come and go without their claims being read again.
+        // Accept claims for any endpoint, because claims are not read again when endpoints are added or deleted.
         let held = claims::held(domain, facts, &|_, _| true, verify);
         self.hold(domain, held.into_iter().map(|(place, held)| (place, held.endpoint)));
     }
 
-    /// Adds addresses that are known to be claimed.
+    /// Adds claimed addresses without verifying them.
     pub fn hold(
         &mut self,
         domain: &DomainName,
@@ -91,7 +91,7 @@ impl Catalogue {
         catalogue
     }
 
-    /// Reads one domain of the replica (again).
+    /// Loads or reloads one domain from the replica.
     pub fn read(&mut self, replica: &Replica, domain: &DomainName, verify: &dyn Fn(&Claim) -> Option<u64>) {
         let scope = Scope::Domain(domain.clone());
         self.domains.remove(domain);
@@ -101,8 +101,8 @@ impl Catalogue {
         self.claim(domain, &replica.facts(&scope).collect::<Vec<_>>(), verify);
     }
 
-    /// Reads what changed of a domain of the replica, given the keys of all that did: then it is as if the domain were
-    /// read. False, and nothing is read, if they are not enough: what hosts claim is read as a whole.
+    /// Updates a domain incrementally, given all keys that changed. If an address claim changed, does nothing and
+    /// returns false: the caller must reload the whole domain.
     #[must_use]
     pub fn follow(&mut self, replica: &Replica, domain: &DomainName, touched: &BTreeSet<Key>) -> bool {
         if touched.iter().any(|key| &*key.kind == ADDRESS_CLAIM_KIND) {
@@ -125,7 +125,7 @@ impl Catalogue {
         self.domains.get(domain)
     }
 
-    /// Who has which VNI.
+    /// The network that owns each VNI.
     #[must_use]
     pub fn vnis(&self) -> Owners {
         let networks = self.domains.iter().flat_map(|(domain, contents)| {

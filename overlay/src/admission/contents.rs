@@ -21,8 +21,8 @@ type Single<T> = Option<T>;
 
 macro_rules! contents {
     ($($kind:ident($spec:ident) in $field:ident: $collection:ident $row:tt)+) => {
-        /// The objects of one domain. They can exist without the Domain object, if it was deleted on one node while they
-        /// were written on another.
+        /// The objects of one domain. They can exist without the Domain object, if it was deleted on one node while
+        /// they were written on another.
         #[derive(Debug, Clone, Default, PartialEq, Eq)]
         pub struct Contents {
             $(#[doc = concat!("Objects of kind ", stringify!($kind), ".")] pub $field: $collection<crate::object::$spec>,)+
@@ -71,7 +71,7 @@ impl Contents {
         self.endpoints.iter().filter(move |(_, spec)| spec.network == *network)
     }
 
-    /// The routers that join a network; one, unless others were written at the same time.
+    /// The routers that list a network. There is more than one only after concurrent writes.
     pub fn routers_of<'a>(
         &'a self,
         network: &'a NetworkName,

@@ -1,4 +1,4 @@
-//! What a deletion takes with it.
+//! Cascading deletion and pruning.
 
 use std::collections::BTreeSet;
 
@@ -13,30 +13,20 @@ use crate::types::name::DomainName;
 /// Why an object is not deleted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DeleteError {
-    /// Nothing to delete.
     #[error("there is no {kind} {name} in domain {domain}")]
-    NotFound {
-        /// Its domain.
-        domain: Label,
-        /// Its kind.
-        kind: Kind,
-        /// Its name.
-        name: Label,
-    },
-    /// Others refer to it.
+    NotFound { domain: Label, kind: Kind, name: Label },
+    /// Other objects refer to the object.
     #[error("{kind} {name} is still needed by {}; delete these first, or all with --cascade", listed(dependants.iter().map(|(k, n)| format!("{k} {n}"))))]
     Needed {
-        /// Its kind.
         kind: Kind,
-        /// Its name.
         name: Label,
-        /// Who needs it, in the order in which they could be deleted.
+        /// The objects that depend on it, in deletion order.
         dependants: Vec<(Kind, Label)>,
     },
 }
 
-/// What to delete so that an object is gone, in an order in which nothing is left that refers to what is not there. More
-/// than one object only with `cascade`.
+/// Lists the objects to delete, ordered so that no reference ever dangles. Dependants are included with `cascade`, and
+/// are an error without it.
 pub fn delete(
     catalogue: &Catalogue,
     domain: &DomainName,
@@ -103,8 +93,8 @@ fn pools<'a>(contents: &'a Contents, spec: &'a Spec) -> impl Iterator<Item = (Ki
     used.map(|(name, _)| (Kind::Gateway, name))
 }
 
-/// The objects of a domain that `given` lacks, in deletion order. Objects that no manifest creates stay: Functions and the
-/// endpoints of containers.
+/// The objects of a domain that `given` lacks, in deletion order. Objects that no manifest creates stay: Functions and
+/// the endpoints of containers.
 pub fn prune(contents: &Contents, given: &[&Object]) -> Result<Vec<(Kind, Label)>, DeleteError> {
     let listed: BTreeSet<_> = given.iter().map(|it| (it.kind(), &it.name)).collect();
     let all = Kind::ALL

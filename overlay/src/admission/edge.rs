@@ -1,4 +1,4 @@
-//! Rules for gateways, floating IPs and load balancers. A change is refused if it gives any of them a fault that it did not have.
+//! Rules for gateways, floating IPs and load balancers. A change is refused if it introduces a new fault in any.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,13 +19,13 @@ use crate::view::fact::Binding;
 
 const PATH_MAX: usize = 1024;
 
-/// What external addresses must not clash with.
+/// The node addresses and gateways of the whole cluster, which external addresses must not overlap.
 pub(super) struct Outside<'a> {
     pub(super) nodes: &'a BTreeSet<IpAddr>,
     pub(super) gateways: BTreeMap<(&'a DomainName, &'a Label), &'a GatewaySpec>,
 }
 
-/// The path of a field, and what is wrong with it.
+/// The error is a field's path and its fault.
 type Checked = Result<(), (&'static str, Fault)>;
 
 pub(super) fn check(
@@ -63,7 +63,7 @@ struct Rules<'a> {
     domain: &'a DomainName,
     contents: &'a Contents,
     outside: &'a Outside<'a>,
-    /// Addresses that an object has for itself.
+    /// The owner of each exclusively assigned address.
     owners: BTreeMap<IpAddr, (Kind, &'a Label)>,
     ports: BTreeMap<(IpAddr, ServiceProtocol, PortNumber), &'a Label>,
     /// Floating IPs by endpoint and family.

@@ -8,7 +8,7 @@ use membership::id::Label;
 use crate::object::Kind;
 use crate::types::subnet::Unusable;
 
-/// What is wrong with one of its fields.
+/// A fault in a field of a gateway, floating IP or load balancer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EdgeFault {
     #[error("{0}")]

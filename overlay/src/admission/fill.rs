@@ -1,6 +1,5 @@
-//! The objects as they would be after an apply: what is given takes the place of what is stored; a VNI or MAC that a
-//! manifest leaves out stays what it was, or is chosen. Where nothing can be chosen a value stays out and
-//! [`super::rules`] says so.
+//! Computes a domain's objects after an apply. The given objects replace the stored ones. An omitted VNI or MAC address
+//! keeps its stored value, or is allocated. If allocation fails, the field stays unset and [`super::rules`] reports it.
 
 use std::net::IpAddr;
 
@@ -54,7 +53,7 @@ pub(super) fn fill(
     (after, holders)
 }
 
-/// Numbers that are written down come before numbers that are chosen.
+/// Allocates the omitted VNIs, after reserving all explicit ones.
 fn fill_vnis(domain: &DomainName, before: &Contents, part: &[(usize, &Object)], vnis: &Owners, after: &mut Contents) {
     let mut used = vnis.clone();
     part.iter().for_each(|(_, object)| use_vni(&mut used, object));
@@ -97,8 +96,8 @@ fn mac(
     })
 }
 
-/// The fixed addresses, and a computed one in each IPv6 subnet where there is none: the stored one if it was computed,
-/// so that it stays when others come and go.
+/// The static addresses, plus a derived one in each IPv6 subnet that has none. A stored derived address is kept, so
+/// that it is stable when other endpoints come and go.
 fn addresses(
     domain: &DomainName,
     name: &EndpointName,
@@ -144,6 +143,6 @@ fn addresses(
             .and_then(|stored| free().find(|a| a == stored));
         all.extend(kept.or_else(|| free().next()));
     }
-    // Too many, or one twice: the rules find both from what is missing.
+    // On too many or duplicate addresses, omit the derived ones. The rules then report the missing address.
     Addresses::try_from(all).unwrap_or_else(|_| given.addresses.clone())
 }

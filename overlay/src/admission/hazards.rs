@@ -65,7 +65,7 @@ pub fn of(before: &Contents, changes: &[Change]) -> Vec<String> {
     warnings
 }
 
-/// A warning if appliance ports become ordinary endpoints, between which the appliance is a loop.
+/// A warning if appliance ports become ordinary endpoints, because the appliance would then bridge them into a loop.
 #[must_use]
 pub fn released_ports(before: &Contents, changes: &[Change], deleted: &[(Kind, Label)]) -> Option<String> {
     let mut chains = BTreeMap::from_iter(&before.chains);

@@ -19,7 +19,7 @@ pub(super) enum Held {
 pub(super) struct Holders(Option<BTreeSet<(Held, Option<EndpointName>)>>);
 
 impl Holders {
-    /// For checking so many objects.
+    /// Builds an index if the number of `objects` to check justifies one.
     pub(super) fn new(contents: &Contents, objects: usize) -> Self {
         Self((objects >= INDEXED_FROM).then(|| {
             contents
@@ -37,7 +37,7 @@ impl Holders {
         }
     }
 
-    /// The holders in a network other than `name`, in order.
+    /// The endpoints of a network, other than `name`, that have the address, in name order.
     pub(super) fn others<'a>(
         &'a self,
         contents: &'a Contents,

@@ -1,10 +1,9 @@
-//! Whether objects may be written, and as what: rules between objects, checked against all objects of all domains, and
-//! the values that the fabric chooses where a manifest leaves them out. A domain's part of an apply is written whole or
-//! refused whole; another domain's part is not touched by that.
+//! Admission control: checks the rules between objects across all domains, and fills in the values that a manifest
+//! omits. Each domain's part of an apply is accepted or refused as a whole, independently of other domains.
 //!
-//! What concurrent writes on two nodes break of these rules, [`crate::compile()`] settles: the older object stays.
+//! Concurrent writes on two nodes can still violate these rules. [`crate::compile()`] then lets the older object win.
 //!
-//! `fill` chooses values, `rules` and `routing` check, [`delete()`] says what goes with an object and what stands in its way.
+//! `fill` chooses values, `rules` and `routing` validate, and [`delete()`] finds an object's dependants.
 
 pub mod catalogue;
 mod chains;
@@ -38,22 +37,23 @@ pub use delete::{DeleteError, delete, prune};
 pub use edge_fault::EdgeFault;
 pub use refusal::{Refusal, Rule};
 
-/// Largest body of an object, in bytes: what else a record holds is under a kilobyte, but for the causal context.
+/// Maximum size of an object's body, in bytes. It leaves room for the record's other fields (under 1 KB) and its causal
+/// context.
 pub const BODY_MAX: usize = RECORD_MAX - 4096;
 
-/// What happens to an object.
+/// The effect of an apply on an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
-    /// It did not exist.
+    /// The object is new.
     Created,
-    /// It said something else.
+    /// The object existed with a different spec.
     Configured,
-    /// It is as asked; nothing is written.
+    /// The stored object is identical, so nothing is written.
     Unchanged,
 }
 
 impl Outcome {
-    /// The word that operators see.
+    /// The name shown to operators.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -64,22 +64,21 @@ impl Outcome {
     }
 }
 
-/// An admitted object, complete.
+/// An admitted object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// Which of the objects given, from 0.
+    /// The object's index in the input.
     pub index: usize,
-    /// What it is to be, with the values that the fabric chose.
+    /// The object, with omitted values filled in.
     pub object: Object,
-    /// What that is compared with what it was.
     pub outcome: Outcome,
 }
 
-/// What an apply comes to, by domain: all changes in the order given, or all refusals.
+/// The result of an apply for each domain: all changes in input order, or all refusals.
 pub type Verdicts = BTreeMap<DomainName, Result<Vec<Change>, Vec<Refusal>>>;
 
-/// Decides about the objects of one apply. What is to be written are the changes that are not [`Outcome::Unchanged`], in the
-/// batches of [`order`].
+/// Validates and completes the objects of one apply. The caller writes the changes that are not [`Outcome::Unchanged`],
+/// in the batches of [`order`].
 #[must_use]
 pub fn admit(catalogue: &Catalogue, objects: &[Object]) -> Verdicts {
     let mut parts: BTreeMap<&DomainName, Vec<(usize, &Object)>> = BTreeMap::new();
@@ -110,7 +109,7 @@ pub fn admit(catalogue: &Catalogue, objects: &[Object]) -> Verdicts {
     verdicts
 }
 
-/// Takes note of a network's VNI, weaker than any that was agreed before.
+/// Reserves a network's VNI with the latest possible timestamp, so that any existing owner keeps it.
 fn use_vni(vnis: &mut Owners, object: &Object) {
     if let Spec::Network(spec) = &object.spec
         && let Some(vni) = spec.vni

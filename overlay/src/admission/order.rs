@@ -1,8 +1,10 @@
-//! Splits a large change into atomic batches, so that no state in between allows traffic that both the old and the new state deny.
+//! Splits a large change into atomic batches, so that no state in between allows traffic that both the old and the new
+//! state deny.
 //!
-//! 1. Deleted endpoints: each state is a part of the old one.
-//! 2. Everything that can change a verdict, as one batch. If that is too large, a policy that denies everything stands meanwhile.
-//! 3. New objects and changes without effect on policy: each state is a part of the new one.
+//! 1. Endpoint deletions. Each intermediate state is a subset of the old state.
+//! 2. Everything that can change a verdict, as one batch. If that is too large, a temporary deny-all policy (the
+//!    *fence*) covers these batches.
+//! 3. New objects and changes that do not affect policy. Each intermediate state is a subset of the new state.
 
 use membership::id::Label;
 use membership::record::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Body, Key};
@@ -24,9 +26,9 @@ pub type Write = (Key, Option<Body>);
 /// How to write the changes of one domain.
 #[derive(Debug)]
 pub struct Batches {
-    /// In order.
+    /// The batches in write order.
     pub batches: Vec<Vec<Write>>,
-    /// The domain's traffic is denied during some of them.
+    /// Whether the domain's traffic is denied during some batches.
     pub fenced: bool,
 }
 
@@ -109,7 +111,7 @@ fn is_cosmetic(old: EndpointSpec, new: &EndpointSpec, selectors: &[&Selector]) -
             }
 }
 
-/// Its description identifies the apply by the names of its objects.
+/// Builds the deny-all policy. Its description identifies the apply by a hash of the object names.
 fn fence_for(changes: &[Change]) -> Spec {
     let id = changes.iter().fold(0, |id, it| {
         id ^ Hash::of(it.object.kind().as_str(), &[it.object.name.as_str()]).number()

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use super::contents::Contents;
 use crate::object::Spec;
 
-/// What a change from `old` to `new` touches that only an admin may change. `None` stands for no object.
+/// Returns the first admin-only setting that differs between `old` and `new`. An argument is `None` if the object does
+/// not exist.
 #[must_use]
 pub fn needs_admin(contents: &Contents, old: Option<&Spec>, new: Option<&Spec>) -> Option<&'static str> {
     match (old, new) {

@@ -1,4 +1,4 @@
-//! Why an object may not be written.
+//! The reasons for which admission refuses an object.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -16,17 +16,16 @@ use crate::types::name::{Mac, Vni};
 use crate::types::prefix::Prefix;
 use crate::types::subnet::{Subnet, Unusable};
 
-/// How many names a message lists.
+/// Maximum number of names listed in a message.
 const NAMED_MAX: usize = 10;
 
-/// One rule that an object breaks. Shown as `FIELD: why`; who knows where the object was written puts that before it.
+/// A rule that an object violates, displayed as `FIELD: reason`. The caller prepends the source location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
-    /// Which of the objects given, from 0.
+    /// The object's index in the input.
     pub index: usize,
-    /// The field, as `spec.subnets[0]`; empty for the object as a whole.
+    /// The field path, such as `spec.subnets[0]`; empty for the whole object.
     pub path: String,
-    /// The rule.
     pub rule: Rule,
 }
 
@@ -57,198 +56,143 @@ impl std::error::Error for Refusal {
     }
 }
 
-/// The rules between objects.
+/// A violation of a rule between objects.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Rule {
-    /// Two documents of one apply.
+    /// The apply contains the same object twice.
     #[error("this object is defined twice in the same apply")]
     Repeated,
-    /// More than one batch of records holds.
+    /// The change does not fit in one batch.
     #[error(
         "this changes {written} objects; the limit for an atomic change is {BATCH_RECORDS_MAX} per domain: split it"
     )]
     TooMany {
-        /// How many would.
+        /// The number of objects to write.
         written: usize,
     },
-    /// A Domain in another domain than its own.
+    /// A Domain's `domain` differs from its `name`.
     #[error("a Domain is its own domain: leave the field out or write {0}")]
     DomainOfDomain(Label),
-    /// No Domain, neither stored nor given.
+    /// The Domain is neither stored nor part of the apply.
     #[error("there is no domain {0}; create it first")]
     NoDomain(Label),
-    /// No Network, neither stored nor given.
+    /// The Network is neither stored nor part of the apply.
     #[error("there is no network {0} in this domain; create it first, or in the same apply")]
     NoNetwork(Label),
-    /// Subnets of two networks of a domain.
+    /// Subnets of two networks in a domain overlap.
     #[error("{mine} overlaps {theirs} of network {network}")]
     SubnetOverlap {
-        /// The one refused.
+        /// The refused subnet.
         mine: Subnet,
-        /// The one it overlaps.
+        /// The subnet that it overlaps.
         theirs: Subnet,
-        /// Whose that is.
+        /// The network that has `theirs`.
         network: Label,
     },
-    /// A network would leave addresses of its endpoints behind.
+    /// The change removes a subnet in which endpoints still have addresses.
     #[error("no subnet is left for addresses in use: {}; change or delete these endpoints first", listed(.0.iter().map(|(e, a)| format!("{a} of endpoint {e}"))))]
     AddressesInUse(Vec<(Label, IpAddr)>),
-    /// Another network has it.
+    /// Another network has the VNI.
     #[error("{vni} belongs to network {domain}/{network}; leave the field out and a free one is chosen")]
     VniTaken {
-        /// The number.
         vni: Vni,
         /// The other network's domain.
         domain: Label,
         /// The other network.
         network: Label,
     },
-    /// Every VNI is used.
     #[error("all VNIs are in use")]
     NoVniLeft,
-    /// An endpoint stays in its network.
+    /// An endpoint's network is immutable.
     #[error("an endpoint stays in its network ({0}); delete it and create it again in the other one")]
     NetworkFixed(Label),
-    /// Another endpoint of the network has it.
+    /// Another endpoint in the network has the MAC address.
     #[error("{mac} is already assigned to endpoint {endpoint}")]
-    MacTaken {
-        /// The address.
-        mac: Mac,
-        /// Who has it.
-        endpoint: Label,
-    },
-    /// No MAC could be computed that is free.
+    MacTaken { mac: Mac, endpoint: Label },
+    /// All candidate MAC addresses are in use.
     #[error("no free MAC address was found; give one")]
     NoMacLeft,
-    /// In no subnet of the network.
+    /// The address is in no subnet of the endpoint's network.
     #[error("{address} is in no subnet of network {network} ({})", listed(subnets.iter().map(ToString::to_string)))]
     AddressOutside {
-        /// The address.
         address: IpAddr,
-        /// The endpoint's network.
         network: Label,
-        /// Its subnets.
         subnets: Vec<Subnet>,
     },
-    /// In a subnet, but not for workloads.
+    /// The address is the subnet's network, router or broadcast address.
     #[error("{address} {why} ({subnet})")]
     AddressUnusable {
-        /// The address.
         address: IpAddr,
-        /// The subnet it is in.
         subnet: Subnet,
-        /// What it is there.
         why: Unusable,
     },
-    /// Another endpoint has it.
+    /// Another endpoint has the address.
     #[error("{address} is already assigned to endpoint {endpoint}")]
-    AddressTaken {
-        /// The address.
-        address: IpAddr,
-        /// Who has it.
-        endpoint: Label,
-    },
-    /// No address could be computed that is free.
+    AddressTaken { address: IpAddr, endpoint: Label },
+    /// All candidate addresses in the subnet are in use.
     #[error("no free address was found in {0}; give one")]
     NoAddressLeft(Subnet),
-    /// With the computed ones there are more than an object holds.
+    /// The static and derived addresses together exceed the limit.
     #[error("with one address per subnet, it would have more than {0} addresses; list fewer")]
     TooManyAddresses(usize),
-    /// More than a record holds.
+    /// The encoded object does not fit in a record.
     #[error("its {0} bytes exceed the limit of {BODY_MAX} per object; split it into several objects")]
     TooLarge(usize),
-    /// It is the network's gateway.
+    /// The MAC address belongs to the network's router.
     #[error("{mac} belongs to router {router}")]
-    MacOfRouter {
-        /// The address.
-        mac: Mac,
-        /// The router of the endpoint's network.
-        router: Label,
-    },
-    /// A router's computed address.
+    MacOfRouter { mac: Mac, router: Label },
+    /// An endpoint in one of the router's networks has the router's derived MAC address.
     #[error(
         "the MAC address derived from it, {mac}, is already assigned to endpoint {endpoint}; choose another name, or change that endpoint"
     )]
-    RouterMacTaken {
-        /// The address.
-        mac: Mac,
-        /// Who has it, in one of its networks.
-        endpoint: Label,
-    },
-    /// A DNS forwarder has a tenant's address.
+    RouterMacTaken { mac: Mac, endpoint: Label },
+    /// A DNS forwarder's address is in a subnet of the domain.
     #[error(
         "{0} is inside this domain, but hosts query forwarders from their own network; offer it in spec.dhcp.dnsServers instead"
     )]
     ForwarderInside(IpAddr),
-    /// RFC 1034 section 3.6.2.
+    /// A name with a CNAME has another record (RFC 1034 section 3.6.2).
     #[error("{0} is a CNAME, so it cannot have another record")]
     AliasNotAlone(String),
-    /// Another endpoint may send from it.
+    /// Another endpoint has the same allowed address, and the cluster version does not support sharing.
     #[error(
         "{prefix} is allowed to endpoint {endpoint}; sharing it needs cluster version 4 (see `fabricctl cluster upgrade`)"
     )]
-    SourceTaken {
-        /// What it is.
-        prefix: Source,
-        /// Whose it is.
-        endpoint: Label,
-    },
-    /// The gateway's address is in it.
+    SourceTaken { prefix: Source, endpoint: Label },
+    /// An allowed prefix covers a subnet's router address.
     #[error("{prefix} holds {gateway}, which is reserved for the gateway of {subnet}")]
     SourceOfGateway {
-        /// What it is.
         prefix: Source,
-        /// The address.
+        /// The router address.
         gateway: IpAddr,
-        /// Its subnet.
         subnet: Subnet,
     },
-    /// A network has one router.
+    /// The network already has another router.
     #[error("network {network} is joined by router {router}; a network has one router")]
-    NetworkJoined {
-        /// The network.
-        network: Label,
-        /// Its router.
-        router: Label,
-    },
-    /// A route that is there without being written.
+    NetworkJoined { network: Label, router: Label },
+    /// A static route duplicates a connected route.
     #[error("{prefix} is a subnet of network {network}, which the router joins: that route already exists")]
-    RouteConnected {
-        /// The destination.
-        prefix: Prefix,
-        /// Whose subnet it is.
-        network: Label,
-    },
-    /// The router cannot reach it.
+    RouteConnected { prefix: Prefix, network: Label },
+    /// A next hop is outside the router's connected subnets.
     #[error("{hop}, a next hop to {prefix}, is in no subnet of the router's networks")]
-    HopOutside {
-        /// The next hop.
-        hop: IpAddr,
-        /// The destination.
-        prefix: Prefix,
-    },
-    /// A network would leave a router behind.
+    HopOutside { hop: IpAddr, prefix: Prefix },
+    /// A network change would make its router invalid.
     #[error("router {router} would become invalid: {why}; change that in the same apply")]
-    BreaksRouter {
-        /// The router.
-        router: Label,
-        /// What would be wrong with it.
-        why: String,
-    },
-    /// More than hosts hold.
+    BreaksRouter { router: Label, why: String },
+    /// The domain's policies exceed the datapath's limits.
     #[error(
         "the domain's policies would have {rules} rules with {groups} different selectors; the limits are {RULES_MAX} and {GROUPS_MAX} (a rule counts once for each CIDR and each port range)"
     )]
     TooManyRules {
-        /// Rules of both directions.
+        /// The number of rules in both directions.
         rules: usize,
-        /// Different selectors.
+        /// The number of distinct selectors.
         groups: usize,
     },
     /// A gateway, floating IP or load balancer is invalid.
     #[error(transparent)]
     Edge(EdgeFault),
-    /// The change would make one invalid.
+    /// The change would make an existing gateway, floating IP or load balancer invalid.
     #[error("this change conflicts with {0} {1}: {2}")]
     BreaksEdge(Kind, Label, EdgeFault),
     /// A function or chain is invalid.
@@ -256,7 +200,7 @@ pub enum Rule {
     Chain(ChainFault),
 }
 
-/// Names in a message, not too many of them.
+/// Joins names for a message, summarizing those beyond `NAMED_MAX` as a count.
 pub(super) fn listed(names: impl ExactSizeIterator<Item = String>) -> String {
     let count = names.len();
     let mut shown: Vec<String> = names.take(NAMED_MAX).collect();

@@ -1,4 +1,4 @@
-//! The rules of routers and policies.
+//! Admission rules for routers, allowed addresses and policies.
 
 use super::catalogue::Contents;
 use super::refusal::Rule;
@@ -36,7 +36,7 @@ impl Check<'_> {
         }
     }
 
-    /// Routers that a network's change would break. Those of the same apply are checked by themselves.
+    /// Refuses a network change that would invalidate its router. Routers in the same apply are checked separately.
     pub(super) fn routers_of(&mut self, index: usize, network: &NetworkName) {
         let (before, after) = (self.before, self.after);
         for (router, spec) in after.routers_of(network) {
@@ -51,7 +51,7 @@ impl Check<'_> {
         }
     }
 
-    /// What an endpoint may send from.
+    /// Checks an endpoint's `allowedAddresses`.
     pub(super) fn sources(&mut self, index: usize, name: &EndpointName, given: &EndpointSpec, network: &NetworkSpec) {
         for &prefix in given.allowed_addresses.iter() {
             let source = Source(prefix);
@@ -87,8 +87,8 @@ impl Check<'_> {
         }
     }
 
-    /// Whether hosts can hold the policies; the last one that changes answers for it, unless there were too many before
-    /// and there are less.
+    /// Checks the policies against the datapath's limits, and blames the last changed policy. A domain that is already
+    /// over a limit may make changes that increase neither count.
     pub(super) fn policies(&mut self) {
         let [before, after] = [self.before, self.after].map(|contents| Size::of(contents.policies.values()));
         if after.fits() || (after.rules <= before.rules && after.groups <= before.groups) {
@@ -105,7 +105,7 @@ impl Check<'_> {
     }
 }
 
-/// What is wrong with a router's routes among the subnets of its networks.
+/// Checks a router's static routes against the subnets of its networks.
 fn faults(router: &RouterSpec, contents: &Contents) -> Vec<Rule> {
     let networks = router.networks.iter();
     let subnets: Vec<(&NetworkName, Subnet)> = networks

@@ -1,5 +1,5 @@
-//! The rules, checked on the objects given against all as they would be. What is wrong between two stored objects does
-//! not stand in the way of a third, nor of applying them again as they are.
+//! Checks the given objects against the state that the apply would produce. An existing conflict between two stored
+//! objects blocks neither other changes nor reapplying those objects unchanged.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,10 +16,10 @@ use crate::types::address::router_mac;
 use crate::types::name::{DomainName, EndpointName, NetworkName};
 use crate::view::vni::Owners;
 
-/// Checking stops after so many refusals.
+/// Checking stops after this many refusals.
 const REFUSALS_MAX: usize = 100;
 
-/// What the rules look at.
+/// The inputs and collected refusals of one domain's check.
 pub(super) struct Check<'a> {
     pub(super) domain: &'a DomainName,
     pub(super) before: &'a Contents,
@@ -90,7 +90,7 @@ impl Check<'_> {
         self.refusals.push(Refusal::new(index, path, rule));
     }
 
-    /// Whether a conflict with `other` is this object's to answer for: of two objects of one apply, the later one.
+    /// Whether the object at `index` is blamed for a conflict with `other`. Within one apply, the later object is.
     pub(super) fn answers_for(&self, index: usize, other: (Kind, &Label)) -> bool {
         self.positions.get(&other).is_none_or(|other| *other < index)
     }
@@ -159,13 +159,13 @@ impl Check<'_> {
         }
     }
 
-    /// Whether the owner of a VNI gets another one by this very apply.
+    /// Whether this apply moves the VNI's current owner to another VNI.
     fn moves_off(&self, owner: &crate::view::vni::Owner, vni: crate::types::name::Vni) -> bool {
         let network = self.after.networks.get(&owner.network);
         owner.domain == *self.domain && network.is_some_and(|(spec, _)| spec.vni != Some(vni))
     }
 
-    /// Addresses that lose their subnet. Endpoints of the same apply are checked by themselves.
+    /// Refuses to remove a subnet whose addresses are in use. Endpoints in the same apply are checked separately.
     fn in_use(&mut self, index: usize, name: &NetworkName, given: &NetworkSpec) {
         let Some((old, _)) = self.before.networks.get(name) else {
             return;
@@ -262,7 +262,7 @@ impl Check<'_> {
         Some(Rule::AddressTaken { address, endpoint })
     }
 
-    /// Which other endpoint of the network has an address.
+    /// Another endpoint in the network that has the address, statically or by claim.
     pub(super) fn holder(
         &self,
         index: usize,
@@ -281,7 +281,7 @@ impl Check<'_> {
         Some(fixed.or(claimed)?.clone())
     }
 
-    /// Whether every IPv6 subnet got its address.
+    /// Checks that the endpoint got an address in every IPv6 subnet.
     fn complete(&mut self, index: usize, name: &EndpointName, given: &EndpointSpec, network: &NetworkSpec) {
         let Some(filled) = self.after.endpoints.get(name) else {
             return;

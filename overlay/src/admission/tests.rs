@@ -32,7 +32,7 @@ pub(super) fn objects(text: &str) -> Vec<Object> {
         .collect()
 }
 
-/// Applies and stores what was admitted, at a time.
+/// Runs admission, and stores the admitted objects with the timestamp `millis`.
 pub(super) fn apply(catalogue: &mut Catalogue, millis: u64, text: &str) -> Verdicts {
     let verdicts = admit(catalogue, &objects(text));
     let changes = verdicts.values().flatten().flatten();
@@ -74,7 +74,7 @@ fn vni(catalogue: &Catalogue, domain: &str, network: &str) -> Option<Vni> {
 }
 
 #[test]
-fn what_is_left_out_is_chosen_and_then_kept() {
+fn omitted_values_are_allocated_and_stay_stable() {
     let mut catalogue = red();
     let before = catalogue.clone();
     let web = &contents(&before).endpoints[&"web".parse().unwrap()];
@@ -95,7 +95,7 @@ fn what_is_left_out_is_chosen_and_then_kept() {
 }
 
 #[test]
-fn what_get_shows_is_unchanged_when_applied() {
+fn applying_get_output_changes_nothing() {
     let mut catalogue = red();
     let stored: Vec<Object> = admit(&catalogue, &objects(RED))
         .remove(&"red".parse().unwrap())
@@ -114,7 +114,7 @@ fn what_get_shows_is_unchanged_when_applied() {
 }
 
 #[test]
-fn a_fixed_ipv6_address_goes_when_it_is_left_out() {
+fn omitted_static_ipv6_address_reverts_to_the_derived_one() {
     let mut catalogue = red();
     let computed = contents(&catalogue).endpoints[&"web".parse().unwrap()]
         .addresses
@@ -135,7 +135,7 @@ fn a_fixed_ipv6_address_goes_when_it_is_left_out() {
 }
 
 #[test]
-fn rules_between_objects() {
+fn conflicts_and_missing_references_are_refused() {
     let table: &[(&str, &[&str])] = &[
         (
             "{kind: Network, domain: blue, name: lan, spec: {subnets: [10.0.0.0/24]}}",
@@ -198,14 +198,14 @@ fn rules_between_objects() {
     for (text, expected) in table {
         let mut catalogue = red();
         let before = catalogue.clone();
-        // A flow mapping whose first key is bare is YAML.
+        // These inputs start with `{`, but their unquoted keys make them YAML rather than JSON.
         assert_eq!(shown(&apply(&mut catalogue, 2, text)), *expected, "{text}");
         assert_eq!(catalogue, before);
     }
 }
 
 #[test]
-fn a_network_can_lose_a_subnet_with_its_endpoints() {
+fn subnet_can_be_removed_if_its_endpoints_change_too() {
     let mut catalogue = red();
     let text = RED.replace("10.0.0.0/24, ", "").replace(", addresses: [10.0.0.5]", "");
     assert_eq!(
@@ -254,7 +254,7 @@ fn claimed_addresses_count_as_used() {
 }
 
 #[test]
-fn domains_are_admitted_apart_and_share_the_numbers() {
+fn domains_are_admitted_separately_but_share_the_vni_space() {
     let mut catalogue = red();
     let taken = vni(&catalogue, "red", "lan").unwrap();
     let text = format!(
@@ -274,7 +274,7 @@ fn domains_are_admitted_apart_and_share_the_numbers() {
     assert_eq!(shown(&verdicts), [&refused, "2 created", "3 created"]);
     assert!(catalogue.domain(&"blue".parse().unwrap()).is_none());
     assert_ne!(vni(&catalogue, "green", "lan"), Some(taken));
-    // A name given without a number finds one although its hash's is taken by a document beside it.
+    // A network gets another VNI if an earlier document in the same apply takes its hashed one.
     let mut empty = Catalogue::default();
     let first = format!(
         "{{kind: Domain, name: a}}\n---\n{{kind: Network, domain: a, name: x, spec: {{subnets: [10.0.0.0/24], vni: {taken}}}}}\n---\n{RED}"
@@ -284,13 +284,13 @@ fn domains_are_admitted_apart_and_share_the_numbers() {
 }
 
 #[test]
-fn the_loser_of_a_number_gets_another_when_it_is_applied_again() {
+fn reapplying_the_loser_of_a_vni_conflict_allocates_a_new_vni() {
     let mut catalogue = red();
     let taken = vni(&catalogue, "red", "lan").unwrap();
     let blue =
         "{kind: Domain, name: blue}\n---\n{kind: Network, domain: blue, name: lan, spec: {subnets: [10.0.0.0/24]}}";
     apply(&mut catalogue, 2, blue);
-    // As if both had been written at once on two nodes.
+    // Simulate two nodes assigning the same VNI concurrently.
     let mut lan = catalogue.domain(&"blue".parse().unwrap()).unwrap().networks[&"lan".parse().unwrap()]
         .0
         .clone();
@@ -311,7 +311,7 @@ fn the_loser_of_a_number_gets_another_when_it_is_applied_again() {
 }
 
 #[test]
-fn what_others_need_is_deleted_only_with_them() {
+fn deleting_a_referenced_object_requires_cascade() {
     let catalogue = red();
     let [red, lan, web]: [membership::id::Label; 3] = ["red", "lan", "web"].map(|name| name.parse().unwrap());
     let (d, n, e) = (

@@ -43,8 +43,8 @@ pub(super) fn in_force(
     edge
 }
 
-/// Gives each gateway's router its default routes. The domain's other subnets get blackhole routes, so that they never count as
-/// outside.
+/// Gives each gateway's router its default routes. The domain's other subnets get blackhole routes, so that they never
+/// count as outside.
 pub(super) fn add_routes(view: &View, edge: &Edge, routers: &mut BTreeMap<RouterName, Router>, report: &mut Report) {
     for (name, gateway) in &edge.gateways {
         let Some(Router { routes, .. }) = routers.get_mut(&gateway.spec.router) else {

@@ -1,4 +1,4 @@
-//! Which endpoints are in force, and with which addresses.
+//! Decides which endpoints are applied, and with which addresses.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -19,7 +19,7 @@ use crate::types::subnet::Subnet;
 use crate::view::fact::Attachment;
 use crate::view::{SeenEndpoint, View};
 
-/// An endpoint whose packets may flow once it is attached.
+/// An endpoint that passed the conflict checks, and can forward once it is attached.
 #[derive(Debug)]
 pub(super) struct Admitted<'a> {
     pub(super) network: &'a NetworkName,
@@ -34,12 +34,12 @@ pub(super) struct Admitted<'a> {
 }
 
 impl Admitted<'_> {
-    /// Its own addresses but the link-local one.
+    /// The endpoint's own addresses, except the link-local one.
     pub(super) fn own(&self) -> impl Iterator<Item = IpAddr> + '_ {
         self.addresses.keys().copied()
     }
 
-    /// The single addresses that it holds besides its own.
+    /// The allowed and learned host addresses that the endpoint holds.
     pub(super) fn single_prefixes(&self) -> impl Iterator<Item = IpAddr> + '_ {
         let single = self
             .prefixes
@@ -48,7 +48,7 @@ impl Admitted<'_> {
         single.map(IpNet::addr).chain(self.held.learned.keys().copied())
     }
 
-    /// An address that resolves to the MAC address behind `other`, of the same family if possible.
+    /// An address that resolves to the same MAC address as `other`, in the same family if possible.
     pub(super) fn answering(&self, other: IpAddr) -> IpAddr {
         if self.held.learned.contains_key(&other) {
             return other;
@@ -57,7 +57,7 @@ impl Admitted<'_> {
         same.unwrap_or(IpAddr::V6(self.mac.link_local()))
     }
 
-    /// Its port on a host where it is attached or expected, without gateways and routes.
+    /// The endpoint's port, if it is attached or on standby at `here`. Router addresses and routes are left empty.
     pub(super) fn port(&self, here: NodeId) -> Option<Port> {
         let attachment = self.attachment.filter(|(host, _)| *host == here).map(|(_, it)| it);
         let binding = attachment
@@ -80,7 +80,7 @@ impl Admitted<'_> {
         })
     }
 
-    /// The station of its own MAC address, or of another one that it holds.
+    /// The FDB entry for the endpoint's own MAC address, or for an additional one that it holds.
     pub(super) fn station(&self, name: &EndpointName, mac: Mac, place: Place, groups: BTreeSet<Group>) -> Station {
         let learned = self.held.learned.iter().filter(|(_, (holder, _))| *holder == mac);
         let mut sharing = Sharing {
@@ -110,7 +110,7 @@ impl Admitted<'_> {
     }
 }
 
-/// What is had by whom, in each network.
+/// The endpoint that owns each MAC and IP address, by network.
 #[derive(Default)]
 pub(super) struct Taken<'a> {
     macs: HashMap<(&'a NetworkName, Mac), &'a EndpointName>,
@@ -145,8 +145,8 @@ pub(super) fn in_force<'a>(
     admitted
 }
 
-/// Checks one endpoint against all older ones: its MAC and its fixed addresses are its own, or nothing of it is in
-/// force.
+/// Checks an endpoint against all older ones. If its MAC address or a static address is taken, the whole endpoint is
+/// rejected.
 fn admit<'a>(
     view: &'a View,
     segments: &Segments,
@@ -202,7 +202,7 @@ fn admit<'a>(
     })
 }
 
-/// The fixed addresses that a subnet of the network admits, with its prefix length.
+/// The static addresses that are assignable in a subnet of the network, with that subnet's prefix length.
 fn usable(
     name: &NetworkName,
     network: &NetworkSpec,
@@ -232,7 +232,7 @@ fn usable(
     addresses
 }
 
-/// Adds the claimed addresses, which come after all fixed ones.
+/// Adds the claimed addresses. All static addresses must be assigned first, because they take precedence.
 fn claimed<'a>(
     view: &'a View,
     name: &'a EndpointName,
@@ -264,7 +264,7 @@ fn claimed<'a>(
     }
 }
 
-/// Says in which subnets an endpoint has no address.
+/// Reports the subnets in which an endpoint has no address.
 fn complete(view: &View, name: &EndpointName, endpoint: &Admitted<'_>, report: &mut Report) {
     let Some(network) = view.networks.get(endpoint.network) else {
         return;
@@ -279,7 +279,7 @@ fn complete(view: &View, name: &EndpointName, endpoint: &Admitted<'_>, report: &
     }
 }
 
-/// Says what is odd about where an endpoint is.
+/// Reports a missing attachment, a disallowed host, or a host without a tunnel endpoint.
 fn placement(view: &View, name: &EndpointName, seen: &SeenEndpoint, report: &mut Report) {
     let refused: &BTreeSet<NodeId> = &seen.refused;
     for host in refused {

@@ -1,10 +1,9 @@
-//! From a view to what one host has to do. Pure and deterministic; what is not in force has a condition that says why.
-//! Where two objects claim one thing, the older (then the lower name) has it, on every host alike.
+//! Compiles a view into one host's forwarding state, deterministically. An object that cannot be fully applied gets a
+//! condition. If two objects want the same resource, the older one wins on every host, then the lower name.
 //!
-//! `segments` decides which networks are in force, `routers` who joins them and where it sends what, `endpoints` which
-//! endpoints are and with which addresses, `sources` what else they may send from, `policies` which rules hold. Here the
-//! result is cut to what this host needs: networks with a port here, those that are routed to from them, and the
-//! stations in all of these.
+//! The passes are `segments` (networks), `routers`, `endpoints`, `sources` (allowed addresses) and `policies`. This
+//! module trims their results to what the host needs: the networks with a local port, those routed to from them, and
+//! their FDB entries.
 
 mod chains;
 mod edge;
@@ -37,14 +36,14 @@ use crate::types::subnet::Subnet;
 use crate::view::View;
 use crate::view::fact::Vtep;
 
-/// What `here` has to do for the domain.
+/// Compiles the domain for the host `here`.
 #[must_use]
 pub fn compile(view: &View, here: NodeId) -> Forwarding {
     compile_part(view, here, &BTreeSet::new())
 }
 
-/// The same for some of the endpoints of a domain: those that can stand in each other's way, and those that routes lead
-/// over. `elsewhere` are the networks that have ports on this host besides.
+/// Compiles a view that has only some of a domain's endpoints. It must include all that can conflict with them, and all
+/// next hops. `elsewhere` lists the networks in which the omitted endpoints have local ports.
 pub(crate) fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<NetworkName>) -> Forwarding {
     let mut report = Report::default();
     for ((kind, name), why) in &view.unreadable {
@@ -99,8 +98,7 @@ pub(crate) fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<Netwo
     }
 }
 
-/// The networks that are in force on every host that has a port in them, each with its number and MTU; whoever is in them
-/// is left out.
+/// The domain's usable networks with their VNI and MTU, which are the same on every host. `members` is left empty.
 #[must_use]
 pub fn networks(view: &View) -> BTreeMap<NetworkName, Segment> {
     let mut report = Report::default();
@@ -109,7 +107,7 @@ pub fn networks(view: &View) -> BTreeMap<NetworkName, Segment> {
     segments.in_force
 }
 
-/// The domain's whole edge, also where this host has no part in it.
+/// The domain's whole edge, including the parts that this host does not need.
 #[must_use]
 pub fn edge(view: &View, here: NodeId) -> Edge {
     let mut report = Report::default();
@@ -154,7 +152,7 @@ fn routed(router: &Router, network: &NetworkName) -> BTreeSet<IpNet> {
     routes.map(|(prefix, _)| *prefix).collect()
 }
 
-/// The gateways of the subnets in which an endpoint has an address.
+/// The router addresses of the subnets in which an endpoint has an address.
 fn gateways(endpoint: &Admitted<'_>, segments: &Segments) -> BTreeSet<IpAddr> {
     let segment = segments.in_force.get(endpoint.network);
     if segment.is_none_or(|segment| segment.router.is_none()) {
@@ -165,7 +163,7 @@ fn gateways(endpoint: &Admitted<'_>, segments: &Segments) -> BTreeSet<IpAddr> {
     subnets.map(Subnet::gateway).collect()
 }
 
-/// The segments that have a port here, and those that can be reached from one of them by its router.
+/// The segments with a local port, and those that share a router with one of them.
 fn needed(segments: &Segments, local: &BTreeSet<&NetworkName>) -> BTreeMap<NetworkName, Segment> {
     let router = |name: &&NetworkName| segments.in_force.get(*name)?.router.as_ref();
     let routers: BTreeSet<&RouterName> = local.iter().filter_map(router).collect();
@@ -205,7 +203,7 @@ fn stations(
     stations
 }
 
-/// Says of each network which other hosts have a station in it.
+/// Sets each segment's `members` to the remote hosts with an FDB entry in it.
 fn fill(networks: &mut BTreeMap<NetworkName, Segment>, stations: &BTreeMap<(Vni, Mac), Station>) {
     let mut members: BTreeMap<Vni, BTreeSet<NodeId>> = BTreeMap::new();
     for ((vni, _), station) in stations {
@@ -218,7 +216,7 @@ fn fill(networks: &mut BTreeMap<NetworkName, Segment>, stations: &BTreeMap<(Vni,
     }
 }
 
-/// Whether the host has a tunnel end at all. That there is no way to it is no reason to forget what lives there.
+/// Whether the host has a tunnel endpoint. A missing common address family only adds a condition; the FDB entry stays.
 fn reachable(view: &View, endpoint: &EndpointName, host: NodeId, here: NodeId, report: &mut Report) -> bool {
     let Some(theirs) = view.hosts.get(&host) else {
         return false;

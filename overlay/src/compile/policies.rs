@@ -1,4 +1,4 @@
-//! Which rules are in force, and what happens where none speaks.
+//! Compiles a domain's default policy and rules, and reports the policies' conditions.
 
 use super::ruleset::Ruleset;
 use crate::forwarding::condition::{Cause, Report};
@@ -7,7 +7,7 @@ use crate::object::kinds::domain::DefaultPolicy;
 use crate::object::policy::FENCE;
 use crate::view::{PolicyVersion, View};
 
-/// The rules, unless they are more than a host holds: then nothing is let through.
+/// Returns the default policy and the rules. If the rules exceed the limits, all traffic is denied.
 pub(crate) fn in_force<'a>(view: &'a View, report: &mut Report) -> (DefaultPolicy, Ruleset<'a>) {
     for (name, versions) in &view.policies {
         if name.as_str() == FENCE {

@@ -1,4 +1,4 @@
-//! Which routers are in force, which networks they join, and where they send what.
+//! Connects networks to routers, and compiles the routing tables.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ use crate::types::name::{EndpointName, Mac, NetworkName, RouterName};
 use crate::types::prefix::Prefix;
 use crate::view::{SeenRouter, View};
 
-/// Which router each network has: of several the older.
+/// Assigns each network its router. If several list it, the oldest wins.
 pub(super) fn joined(view: &View, segments: &mut Segments, report: &mut Report) {
     let mut by_age: Vec<(&RouterName, &SeenRouter)> = view.routers.iter().collect();
     by_age.sort_by_key(|(name, router)| (router.stamp, *name));
@@ -44,10 +44,10 @@ pub(super) fn joined(view: &View, segments: &mut Segments, report: &mut Report) 
     }
 }
 
-/// The next hops that there are: by network and address, an address that the one who has it answers for.
+/// Maps each usable next hop, by network and address, to an address that resolves to its endpoint's MAC address.
 type Hops<'a> = BTreeMap<(&'a NetworkName, IpAddr), IpAddr>;
 
-/// All routers, complete.
+/// Compiles all routers with their addresses and routes.
 pub(super) fn in_force(
     view: &View,
     here: NodeId,
@@ -84,7 +84,7 @@ fn joined_by<'a>(name: &RouterName, seen: &'a SeenRouter, segments: &Segments) -
     seen.spec.networks.iter().filter(of_this).collect()
 }
 
-/// A router among its networks.
+/// Builds one router's addresses and routes.
 struct Joining<'a> {
     name: &'a RouterName,
     view: &'a View,
@@ -95,7 +95,7 @@ struct Joining<'a> {
 }
 
 impl Joining<'_> {
-    /// Its own addresses in each network.
+    /// The router's addresses in each connected network.
     fn addresses(&self, mac: Mac) -> BTreeMap<NetworkName, BTreeMap<IpAddr, u8>> {
         let link_local = IpAddr::V6(mac.link_local());
         let of = |network: &NetworkName| {
@@ -107,8 +107,8 @@ impl Joining<'_> {
         networks.map(|network| (network.clone(), of(network))).collect()
     }
 
-    /// Subnets first, then what the object says. Subnets that are not in force, and routes without a next hop, stay as
-    /// routes to nobody: their packets must not fall through to a wider route.
+    /// Connected subnets first, then static routes. Unusable subnets and routes without a next hop become unreachable
+    /// routes, so that their packets do not fall through to a shorter prefix.
     fn routes(&mut self, seen: &SeenRouter) -> BTreeMap<IpNet, Route> {
         let mut routes = self.connected();
         let lost = self.lost(seen, &routes);
@@ -136,7 +136,7 @@ impl Joining<'_> {
         connected.collect()
     }
 
-    /// Subnets that its object joins and that are in no connected one.
+    /// The subnets of the router's listed networks that no connected route covers.
     fn lost(&self, seen: &SeenRouter, connected: &BTreeMap<IpNet, Route>) -> Vec<IpNet> {
         let named = seen.spec.networks.iter();
         let subnets = named.flat_map(|network| {
@@ -147,7 +147,7 @@ impl Joining<'_> {
         subnets.map(|subnet| subnet.net()).filter(apart).collect()
     }
 
-    /// The next hops that there are.
+    /// Resolves a route's next hops, and reports the missing ones.
     fn reached(&mut self, prefix: Prefix, named: &BTreeSet<IpAddr>) -> BTreeSet<(NetworkName, IpAddr)> {
         let mut reached = BTreeSet::new();
         for &hop in named {
@@ -172,8 +172,8 @@ impl Joining<'_> {
     }
 }
 
-/// Addresses of endpoints that packets can be sent to. An address that an endpoint may only send from leads to one that
-/// it answers for.
+/// Collects the addresses of reachable endpoints as possible next hops. An allowed address maps to one of the
+/// endpoint's own, for which Fabric knows the MAC address.
 fn hops<'a>(view: &View, here: NodeId, admitted: &BTreeMap<EndpointName, Admitted<'a>>) -> Hops<'a> {
     let mut hops = Hops::new();
     if view.routers.values().all(|router| router.spec.routes.is_empty()) {

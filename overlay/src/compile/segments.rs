@@ -1,4 +1,4 @@
-//! Which networks are in force, with which number and MTU.
+//! Decides which networks are applied, and with which VNI and MTU.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,21 +10,21 @@ use crate::types::name::{Mtu, NetworkName, Vni};
 use crate::types::subnet::Subnet;
 use crate::view::{SeenNetwork, View};
 
-/// Underlay MTU that is assumed while no host has said its own.
+/// The underlay MTU assumed until a host publishes its own.
 const USUAL_UNDERLAY: u16 = 1500;
-/// How many hosts a message names.
+/// Maximum number of hosts listed in a message.
 const NAMED_MAX: usize = 5;
 
-/// The networks that are in force.
+/// The applied networks.
 #[derive(Debug)]
 pub(super) struct Segments {
     pub(super) in_force: BTreeMap<NetworkName, Segment>,
-    /// Of each network, what can be routed to.
+    /// Each network's routable subnets.
     subnets: BTreeMap<NetworkName, Vec<Subnet>>,
 }
 
 impl Segments {
-    /// The subnets of a network that overlap those of no older one.
+    /// The subnets of a network that do not overlap an older network's.
     pub(super) fn subnets(&self, network: &NetworkName) -> impl Iterator<Item = Subnet> + '_ {
         self.subnets.get(network).into_iter().flatten().copied()
     }
@@ -92,7 +92,8 @@ fn number(view: &View, network: &SeenNetwork, numbers: &BTreeMap<Vni, &NetworkNa
     }
 }
 
-/// The subnets that overlap those of no older network. Others cannot be routed to; inside them packets flow.
+/// The subnets that overlap no older network. An overlapping subnet is not routable, but switching within it still
+/// works.
 fn apart(
     name: &NetworkName,
     network: &SeenNetwork,

@@ -83,7 +83,7 @@ pub(super) fn names(
         .collect()
 }
 
-/// The domain's records and aliases, under the same condition.
+/// The domain's static DNS records and aliases, if a network on this host has a resolver.
 pub(super) fn zone(
     view: &View,
     networks: &BTreeMap<NetworkName, Segment>,

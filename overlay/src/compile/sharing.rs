@@ -1,7 +1,7 @@
 //! Decides which endpoint holds each shared or learned MAC address, IP address and prefix.
 //!
-//! `allowedAddresses` and `allowedMacs` are permissions, which several endpoints may have. The latest announcement decides
-//! where traffic goes. Without one, the oldest attached endpoint gets it.
+//! `allowedAddresses` and `allowedMacs` are permissions, which several endpoints may have. The latest announcement
+//! decides where traffic goes. Without one, the oldest attached endpoint gets it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,10 +13,10 @@ use crate::forwarding::host_bits;
 use crate::types::name::{EndpointName, Mac, NetworkName};
 use crate::view::SeenEndpoint;
 
-/// What an endpoint holds.
+/// The shared and learned addresses that an endpoint holds.
 #[derive(Debug, Default)]
 pub(super) struct Held {
-    /// Its MAC addresses besides its own.
+    /// The endpoint's additional MAC addresses.
     pub(super) macs: BTreeSet<Mac>,
     /// The prefixes that it may send from, and that another endpoint or MAC address may hold.
     pub(super) sources: BTreeSet<IpNet>,
@@ -31,7 +31,7 @@ struct Member<'a, 'b> {
     permitted: BTreeSet<IpNet>,
 }
 
-/// Reduces each endpoint's `prefixes` from those that it is permitted to those that it holds, and fills `held`.
+/// Narrows each endpoint's `prefixes` from the permitted ones to those that it currently holds, and fills `held`.
 pub(super) fn resolve<'a>(
     is_primary: impl Fn(&'a NetworkName, Mac) -> bool,
     admitted: &mut BTreeMap<EndpointName, Admitted<'a>>,
@@ -103,7 +103,8 @@ fn assign_prefixes(members: &mut [Member<'_, '_>]) -> BTreeMap<IpNet, Vec<usize>
         }
     }
     for (prefix, sharers) in &prefixes {
-        // A bridge comes first: an unannounced on-link address is more likely behind it than at a next hop.
+        // Prefer an endpoint without port security, which is likely a bridge: an unannounced on-link address is more
+        // likely behind it than at a next hop.
         let attached = sharers
             .iter()
             .filter(|index| members[**index].seen.attachment.is_some());

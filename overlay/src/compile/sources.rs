@@ -1,4 +1,4 @@
-//! What endpoints may send from besides their own addresses.
+//! Grants endpoints their `allowedAddresses`, except those that conflict with a router or another endpoint.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,4 +1,5 @@
-//! Which backends get new connections. Health is an input here and not of `compile`, so a change of it recompiles nothing.
+//! Which backends get new connections. Health is an input here and not of `compile`, so a change of it recompiles
+//! nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,7 +14,7 @@ use crate::types::name::{DomainName, EndpointName};
 use crate::view::edge::Checks;
 use crate::view::fact::Content as _;
 
-/// Most backends of one address.
+/// Maximum number of backends per frontend.
 pub const BACKENDS_MAX: usize = 1024;
 
 /// What is known of the backends' health.
@@ -23,7 +24,7 @@ pub struct Health {
     pub checks: BTreeMap<Label, BTreeMap<NodeId, Checks>>,
     /// Hosts whose path is down.
     pub unreachable: BTreeSet<NodeId>,
-    /// Those of them that gossip has lost too. Connections to their backends are reset.
+    /// The unreachable hosts that gossip also considers dead. Connections to their backends are reset.
     pub lost: BTreeSet<NodeId>,
 }
 
@@ -31,28 +32,25 @@ pub struct Health {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum BackendState {
-    /// It passes its checks, or has none.
+    /// The backend passes its health checks, or has none.
     Healthy,
-    /// It has not been checked yet.
+    /// The backend has not been checked yet.
     Pending,
-    /// It fails its checks.
+    /// The backend fails its health checks.
     Unhealthy,
-    /// The path to its host is down.
+    /// The path to the backend's host is down.
     Unreachable,
-    /// It is listed in `backends.draining`.
+    /// The backend is listed in `backends.draining`.
     Draining,
 }
 
 /// A backend of a load balancer.
 #[derive(Debug, Clone, Copy)]
 pub struct Backend<'a> {
-    /// Its endpoint.
     pub endpoint: &'a EndpointName,
-    /// That endpoint's location.
+    /// The endpoint's location.
     pub member: &'a Member,
-    /// Its address.
     pub address: IpAddr,
-    /// Its state.
     pub state: BackendState,
 }
 
@@ -137,7 +135,8 @@ impl Health {
 }
 
 impl Frontend {
-    /// The addresses that get new connections, sorted: the healthy backends, else the reachable ones, else all that do not drain.
+    /// The addresses that get new connections, sorted: the healthy backends, else the reachable ones, else all that do
+    /// not drain.
     #[must_use]
     pub fn pool(&self, backends: &[Backend<'_>]) -> Vec<IpAddr> {
         let own = backends

@@ -1,4 +1,4 @@
-//! The chains of a domain, resolved.
+//! A domain's compiled chains.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,78 +18,76 @@ pub type Chains = BTreeMap<Label, Vec<Step>>;
 pub struct Step {
     /// The function's name, or `appliance`.
     pub name: String,
-    /// Identifies its flow state. It survives changes of the configuration and of other steps.
+    /// Identifies the step's flow state. Stable across changes of its configuration and of other steps.
     pub id: u32,
     /// Changes with the configuration, and is never 0.
     pub revision: u32,
-    /// Packets skip it while it cannot run.
+    /// Whether packets skip the step while it cannot run.
     pub fails_open: bool,
-    /// What it does.
     pub action: StepAction,
 }
 
 /// What a step does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StepAction {
-    /// It calls a function.
+    /// Calls a function.
     Function(Box<Call>),
-    /// It steers packets through an appliance.
+    /// Steers packets through an appliance.
     Appliance {
         /// The attached instances.
         instances: Vec<Instance>,
-        /// Whether they are probed.
+        /// Whether the instances are health-checked.
         checked: bool,
     },
-    /// It cannot run, and a condition says why.
+    /// The step cannot run. A condition on the chain gives the reason.
     Unavailable,
 }
 
 /// A function with its configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call {
-    /// What the function declares.
     pub manifest: FunctionManifest,
     /// Its package, unless it is bundled.
     pub package: Option<FunctionSpec>,
     /// The content of its configuration maps.
     pub config: Config,
-    /// Nanoseconds per packet.
+    /// The time limit per packet, in nanoseconds.
     pub budget: u32,
-    /// The station that receives copies.
+    /// The FDB key of the mirror target.
     pub mirror: Option<(Vni, Mac)>,
 }
 
 /// An instance of an appliance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Instance {
-    /// The name of its endpoint `in`.
+    /// The name of the instance's `in` endpoint.
     pub name: Label,
-    /// A hash of that, never 0.
+    /// A hash of `name`, never 0.
     pub id: u32,
-    /// The stations of `in` and `out`.
+    /// The FDB keys of the `in` and `out` endpoints.
     pub ports: [(Vni, Mac); 2],
 }
 
-/// A port's part in chains.
+/// A port's role in chains.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PortChains {
-    /// The chains of its ingress and of its egress connections, in order.
+    /// The chains for the port's ingress and egress connections, in order.
     pub selected_by: [Vec<Label>; 2],
-    /// It belongs to an appliance.
+    /// Whether the port belongs to an appliance.
     pub appliance: bool,
-    /// It receives mirrored packets.
+    /// Whether the port receives mirrored packets.
     pub mirror: bool,
 }
 
-/// A step's state of one connection, on its way to another host.
+/// A step's state for one connection, as transferred when the endpoint migrates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TrackedStep {
     /// The tuple as the endpoint sends it, and the step's ID.
     pub key: ((IpAddr, IpAddr, u32, u32), u32),
     /// The tuple of its conntrack entry.
     pub connection: (IpAddr, IpAddr, u32, u32),
-    /// The revision that is done with it.
+    /// The step revision that has finished inspecting the connection.
     pub done: u32,
-    /// The state.
+    /// The function's flow state.
     pub data: [u64; 4],
 }

@@ -17,14 +17,14 @@ use crate::types::name::{Mac, Mtu, Vni};
 use crate::types::prefix::Prefix;
 use crate::types::subnet::{Subnet, Unusable};
 
-/// Conditions by object, those of each in order and without a second one alike. Vectors, since thousands of endpoints may
-/// have one each, and a set of one takes ten times the room.
+/// Each object's conditions, sorted and without duplicates. Thousands of endpoints may have one each, and a one-element
+/// set would take ten times the memory of a vector.
 pub type Conditions = BTreeMap<(Kind, String), Vec<Condition>>;
 
-/// What is said of each endpoint that is nowhere: of thousands, perhaps.
+/// A static message, because thousands of endpoints may be unattached.
 const NOT_ATTACHED: &str = "it is not attached to any host; attach it with `fabricctl endpoint attach`";
 
-/// Why an object is not in force.
+/// Why an object is not fully applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Cause {
     #[error("its record cannot be read: {0}")]

@@ -1,4 +1,4 @@
-//! A domain's edge as a host implements it: gateways, floating IPs and load balancers.
+//! A domain's compiled edge: gateways, floating IPs and load balancers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,33 +16,29 @@ use crate::view::edge::PortBlock;
 /// The edge objects that are in effect.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Edge {
-    /// Gateways.
     pub gateways: BTreeMap<Label, Gateway>,
-    /// Load balancers.
     pub balancers: BTreeMap<Label, Balancer>,
     /// The attached endpoints.
     pub members: BTreeMap<EndpointName, Arc<Member>>,
-    /// Addresses that no gateway sends to.
+    /// The addresses of all nodes. Gateways never forward to them.
     pub node_addresses: Arc<BTreeSet<IpAddr>>,
     /// The health of backends. `compile` leaves it empty.
     pub health: super::backends::Health,
 }
 
-/// A gateway.
+/// A compiled Gateway.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gateway {
-    /// The object.
     pub spec: GatewaySpec,
-    /// Its nodes, as far as they exist.
+    /// The gateway nodes in order of preference; `None` for one that is unknown or has no tunnel address.
     pub nodes: Vec<Option<Place>>,
     /// The networks of its router.
     pub networks: BTreeSet<NetworkName>,
 }
 
-/// A load balancer.
+/// A compiled LoadBalancer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Balancer {
-    /// The object.
     pub spec: Arc<LoadBalancerSpec>,
     /// Its usable addresses.
     pub frontends: Vec<Frontend>,
@@ -51,7 +47,6 @@ pub struct Balancer {
 /// An address of a load balancer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frontend {
-    /// The address.
     pub address: IpAddr,
     /// The network whose subnet has it; `None` if it is external.
     pub network: Option<NetworkName>,
@@ -59,26 +54,24 @@ pub struct Frontend {
     pub scope: BTreeSet<NetworkName>,
 }
 
-/// An attached endpoint's part in the edge.
+/// An attached endpoint's NAT and load balancing state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Its network.
     pub network: NetworkName,
-    /// Its station.
+    /// The endpoint's FDB key.
     pub station: (Vni, Mac),
-    /// Its host.
     pub host: NodeId,
-    /// Its own addresses, and the single ones that it holds besides.
+    /// The endpoint's own addresses, and the allowed or learned host addresses that it holds.
     pub addresses: Vec<IpAddr>,
     /// Floating IPs by inner address.
     pub floating: BTreeMap<IpAddr, IpAddr>,
-    /// Its SNAT ports.
+    /// The endpoint's SNAT port blocks.
     pub blocks: Vec<PortBlock>,
-    /// The load balancers that it serves, with the address and the MAC address.
+    /// The load balancers that the endpoint is a backend of, each with the backend's IP and MAC address.
     pub serves: Vec<(Label, IpAddr, Mac)>,
 }
 
-/// A translated connection, as it moves with its endpoint. Tuples are as in [`super::TrackedConnection`].
+/// A NAT entry, as transferred when its endpoint migrates. Tuples are as in [`super::TrackedConnection`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TrackedTranslation {
     /// The initiator's packets before translation.
@@ -91,7 +84,7 @@ pub struct TrackedTranslation {
     pub flags: u32,
 }
 
-/// A closed SNAT connection that its server may hold in TIME-WAIT, as it moves with its endpoint.
+/// A closed SNAT connection that the server may hold in TIME-WAIT, as transferred when its endpoint migrates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClosedConnection {
     /// Milliseconds since the client's FIN.
@@ -102,12 +95,12 @@ pub struct ClosedConnection {
     pub ports: u32,
     /// The FIN's sequence number.
     pub sequence: u32,
-    /// Its timestamp, or 0.
+    /// The FIN's TCP timestamp, or 0.
     pub timestamp: u32,
 }
 
 impl Edge {
-    /// Whether nothing is translated.
+    /// Whether there are no gateways and no load balancers.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.gateways.is_empty() && self.balancers.is_empty()
@@ -160,13 +153,14 @@ impl Edge {
 }
 
 impl Gateway {
-    /// This host's position among its nodes.
+    /// This host's index among the gateway's nodes.
     #[must_use]
     pub fn position(&self) -> Option<usize> {
         self.nodes.iter().position(|node| *node == Some(Place::Here))
     }
 
-    /// Identifies its nodes, interface and next hops. Gateways with the same uplink share probes and fail over together.
+    /// A hash of the gateway's nodes, interface and next hops. Gateways with the same hash share probes and fail over
+    /// together.
     #[must_use]
     pub fn uplink(&self) -> u64 {
         let hops: Vec<String> = self.spec.next_hops.iter().map(ToString::to_string).collect();

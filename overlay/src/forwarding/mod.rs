@@ -1,5 +1,5 @@
-//! What one host has to do for one domain: the whole of it, and nothing about how. [`crate::compile()`] makes it from a
-//! [`crate::view::View`]; the datapath obeys it; the reference model forwards packets by it.
+//! The desired forwarding state of one domain on one host, independent of any datapath. [`crate::compile()`] derives it
+//! from a [`crate::view::View`]. The datapath applies it, and the reference model forwards packets by it.
 
 pub mod backends;
 pub mod chain;
@@ -26,35 +26,37 @@ pub use crate::object::kinds::policy::Action;
 use crate::types::name::{DomainName, EndpointName, Mac, NetworkName, PolicyName, RouterName, Vni};
 use crate::view::fact::{Binding, Vtep};
 
-/// One domain on one host. Empty (but for conditions) where no endpoint of the domain is attached.
+/// One domain's forwarding state on one host. Empty except for conditions if no endpoint of the domain is attached
+/// here.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Forwarding {
-    /// Which domain.
     pub domain: DomainName,
-    /// What happens to a connection of which no rule speaks.
+    /// The action for connections that match no rule.
     pub default_policy: DefaultPolicy,
-    /// How its packets travel between hosts.
+    /// The tunnel protocol between hosts.
     pub encapsulation: Encapsulation,
-    /// The segments that have a port here, and those that a router joins with one of them.
+    /// The networks with a local port, and those that share a router with one of them.
     pub networks: BTreeMap<NetworkName, Segment>,
-    /// The routers of these segments.
+    /// The routers of these networks.
     pub routers: BTreeMap<RouterName, Router>,
-    /// The domain's rules in the order of evaluation: by priority (the higher first), then policy name, then version,
-    /// then place in the version. Empty groups and rules that can never match are left out only where that changes no
-    /// decision. Each run is decided by itself ([`Rule::is_decided_with`]): a policy whose versions differ in priority
-    /// has several. Empty, with a default of deny, if they are more than [`RULES_MAX`] or [`GROUPS_MAX`].
+    /// The domain's rules in evaluation order: by descending priority, then policy name, version and position. Empty
+    /// groups and unmatchable rules are omitted only where that changes no verdict.
+    ///
+    /// Each run of rules is evaluated separately ([`Rule::is_decided_with`]). A policy whose versions differ in
+    /// priority has several runs. If [`RULES_MAX`] or [`GROUPS_MAX`] is exceeded, the list is empty and the default
+    /// policy is deny.
     pub rules: Vec<Rule>,
     /// Endpoints attached on this host.
     pub ports: BTreeMap<EndpointName, Port>,
-    /// Every place a frame of these segments can go to or come from, ports of this host included.
+    /// The forwarding database (FDB) of these networks, including local ports.
     pub stations: BTreeMap<(Vni, Mac), Station>,
-    /// Tunnel ends of the other hosts where stations are.
+    /// The tunnel endpoints of the remote hosts that have FDB entries or are gateway nodes.
     pub hosts: BTreeMap<NodeId, Vtep>,
-    /// What an operator should know about objects of this domain, as seen here.
+    /// The conditions of the domain's objects, as computed on this host.
     pub conditions: Conditions,
     /// The endpoints' addresses, if a segment has a resolver. In a [`Change`], only those of [`Change::endpoints`].
     pub names: BTreeMap<EndpointName, Box<[IpAddr]>>,
-    /// The resolver's other names, under the same condition.
+    /// Static DNS records and aliases, if a segment has a resolver.
     pub zone: Zone,
     /// Gateways, floating IPs and load balancers. It is complete in a [`Change`] too.
     pub edge: Edge,
@@ -62,22 +64,22 @@ pub struct Forwarding {
     pub chains: chain::Chains,
 }
 
-/// What changes of a domain on a host where only endpoints did, or only rules.
+/// An incremental update of a [`Forwarding`], after a change of only endpoints or only rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// The domain as it is to be, but without stations, and of the conditions of endpoints with those of [`Self::endpoints`]
-    /// only. The selectors of groups, VNIs and the encapsulation are as they were.
+    /// The new state, without FDB entries. Endpoint conditions are included only for [`Self::endpoints`]. Group
+    /// selectors, VNIs and the encapsulation are unchanged.
     pub forwarding: Forwarding,
-    /// The endpoints that were looked at.
+    /// The endpoints that were recompiled.
     pub endpoints: BTreeSet<EndpointName>,
-    /// Stations that may differ: as they are to be, or none if they are to go. All others stay.
+    /// The FDB entries that may have changed: the new value, or `None` for a removal.
     pub stations: BTreeMap<(Vni, Mac), Option<Station>>,
     /// The rules before the change, if it replaces them.
     pub previous_rules: Option<Vec<Rule>>,
 }
 
 impl Change {
-    /// Brings the conditions that were known up to date.
+    /// Applies this change's conditions to `known`.
     pub fn tell(&self, known: &mut Conditions) {
         let endpoints = self.endpoints.iter().map(|name| (Kind::Endpoint, name.to_string()));
         let ground = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Endpoint);
@@ -98,111 +100,104 @@ impl Change {
 /// An L2 segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Segment {
-    /// Its number on the wire.
     pub vni: Vni,
-    /// Of its interfaces, in bytes.
+    /// The MTU of the segment's interfaces, in bytes.
     pub mtu: u16,
-    /// The router that is its gateway, if any.
+    /// The router that the segment is connected to, if any.
     pub router: Option<RouterName>,
-    /// Whether a unicast frame to a MAC address, or a question for an IP address, that nobody in it has goes to everybody
-    /// in it, as a broadcast does; else it is dropped.
+    /// Whether to flood frames to unknown MAC addresses, and ARP or ND requests for unknown IP addresses. Otherwise
+    /// they are dropped.
     pub flood: bool,
-    /// The other hosts that have a station in it: where a frame to a group is replicated to.
+    /// The remote hosts with an FDB entry in the segment. BUM frames are replicated to them.
     pub members: BTreeSet<NodeId>,
     /// DHCP, DNS and rate limits.
     pub services: Arc<Services>,
 }
 
-/// A router: the same MAC address and gateway addresses on every host (anycast), so that every packet is routed in the
-/// host it starts from.
+/// A distributed router. It has the same MAC and IP addresses on every host (anycast), so each packet is routed on its
+/// source host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Router {
-    /// Computed from domain and name.
+    /// Derived from the domain and router names.
     pub mac: Mac,
-    /// Its own addresses in each of its segments, with the subnet's prefix length: the gateways of the subnets and the
-    /// link-local address of its MAC (/128).
+    /// The router's addresses in each segment, with prefix lengths: each subnet's router address, and the link-local
+    /// address of its MAC (/128).
     pub addresses: BTreeMap<NetworkName, BTreeMap<IpAddr, u8>>,
-    /// Longest prefix wins. Subnets of its segments are in it.
+    /// The routing table, including connected subnets. The longest prefix wins.
     pub routes: BTreeMap<IpNet, Route>,
 }
 
-/// Where a router sends what a prefix matches.
+/// The target of a route.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Route {
-    /// To whoever has the destination address in this segment.
+    /// The destination is on-link in this segment.
     Connected(NetworkName),
-    /// To one of these next hops, by the flow's hash (equal-cost multipath): addresses of stations in the segments named.
-    /// To nobody if there are none: the packet is refused, not sent by a wider route.
+    /// Next hops by segment and address, chosen by flow hash (ECMP). If the set is empty, the packet is rejected rather
+    /// than falling through to a shorter prefix.
     Via(BTreeSet<(NetworkName, IpAddr)>),
-    /// Nowhere, silently.
+    /// Drop silently.
     Blackhole,
-    /// To the outside.
+    /// Send to the outside through the router's gateway.
     Gateway,
 }
 
-/// Number of a selector of the domain's rules, from 0, below [`GROUPS_MAX`]. Numbers are not stable between compiles.
+/// The index of a selector in the domain's rules, below [`GROUPS_MAX`]. Indexes are not stable between compiles.
 pub type Group = u16;
 
-/// Most selectors of the rules of one domain.
+/// Maximum number of distinct selectors in a domain's rules.
 pub const GROUPS_MAX: usize = 256;
 
-/// Most rules of one domain, of both directions.
+/// Maximum number of compiled rules in a domain, in both directions together.
 pub const RULES_MAX: usize = 1024;
 
-/// A rule of a SecurityPolicy, resolved: selectors are groups, of which each station says whether it is in them.
+/// A compiled SecurityPolicy rule. Selectors are replaced by group indexes, and each FDB entry lists its groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
-    /// Whose it is.
     pub policy: PolicyName,
-    /// Where it stands in `ingress` or `egress` of the policy, from 0: what people are told.
+    /// The index in the policy's `ingress` or `egress` list, as reported to users.
     pub number: u16,
-    /// Which of the concurrent versions of the policy it is of, from 0. A policy decides only as its versions agree:
-    /// it denies if the first match of any version denies, it allows if the first match of every version allows.
+    /// The index of the concurrent policy version that the rule comes from. A policy denies if the first match of any
+    /// version denies, and allows only if the first match of every version allows.
     pub version: u16,
     /// How many concurrent versions the policy has; 1 unless there is a conflict.
     pub versions: u16,
-    /// To connections that the subject receives, or that it opens.
     pub direction: Direction,
-    /// The local end: `None` means every endpoint of the domain.
+    /// The endpoints that the rule applies to; `None` means all in the domain.
     pub subject: Option<Group>,
-    /// The far end.
     pub peer: Peer,
-    /// What is spoken.
     pub protocol: Protocol,
-    /// What happens to it.
     pub action: Action,
 }
 
 impl Rule {
-    /// Whether the next rule of the same direction is of the same run: of the same policy, and of no earlier version. Behind
-    /// an earlier version a run ends, so that in each a version speaks at one place.
+    /// Whether the next rule of this direction belongs to the same run: the same policy, and the same or a later
+    /// version. A lower version starts a new run, so each version's rules are contiguous within a run.
     #[must_use]
     pub fn is_decided_with(&self, next: &Self) -> bool {
         self.policy == next.policy && self.version <= next.version
     }
 }
 
-/// Which way a connection is opened, as the subject sees it.
+/// The direction of a connection, as seen from the endpoint that a rule applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Direction {
-    /// To the subject.
+    /// The endpoint accepts the connection.
     Ingress,
-    /// By the subject.
+    /// The endpoint opens the connection.
     Egress,
 }
 
-/// The far end of a rule.
+/// The remote side of the connections that a rule matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Peer {
-    /// Anybody.
     Any,
-    /// Stations of the group: the one that sends the frame, or that gets it, whatever addresses are in it.
+    /// The endpoints in a group. It matches the frame's actual sender or receiver, whatever the packet's IP addresses.
     Group(Group),
-    /// Whoever has an address of the prefix.
+    /// Any address in the prefix.
     Prefix(IpNet),
 }
 
-/// What a rule says of the upper layer. `Tcp`, `Udp` and `Sctp` name destination ports.
+/// The protocol that a rule matches. `Tcp`, `Udp` and `Sctp` hold destination ports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Protocol {
     /// Every protocol.
@@ -222,53 +217,49 @@ pub enum Protocol {
 /// A workload's port on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Port {
-    /// Its segment.
     pub network: NetworkName,
-    /// Number of the segment.
     pub vni: Vni,
-    /// Its MAC address.
     pub mac: Mac,
     /// Its addresses, each with the prefix length of its subnet, for setting up a namespace.
     pub addresses: BTreeMap<IpAddr, u8>,
-    /// Gateways of the subnets in which it has an address, for setting up a namespace; empty without a router.
+    /// The router addresses of the port's subnets, for setting up a namespace; empty without a router.
     pub gateways: BTreeSet<IpAddr>,
-    /// Where its packets enter.
+    /// The interface that connects the workload.
     pub binding: Binding,
     /// Routes, migration state and MAC learning.
     pub options: PortOptions,
 }
 
-/// Something with a MAC address that is reached somewhere.
+/// An FDB entry: the endpoint behind a MAC address, its location and its addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Station {
-    /// Whose port it is.
     pub endpoint: EndpointName,
-    /// Where it is.
     pub place: Place,
-    /// Addresses it may use as a source and answers for: its own and the link-local one of its MAC (RFC 4291
-    /// appendix A).
+    /// The addresses that the endpoint may send from and that resolve to this MAC address: its own, and the link-local
+    /// one derived from the MAC (RFC 4291 appendix A).
     pub addresses: BTreeSet<IpAddr>,
-    /// The allowed addresses and prefixes that it holds. The workload itself answers ARP and ND for them.
+    /// The allowed addresses and prefixes that the entry currently holds. The workload itself answers ARP and ND for
+    /// them.
     pub prefixes: BTreeSet<IpNet>,
-    /// The selectors of the domain's rules that it matches.
+    /// The rule selectors that match the endpoint.
     pub groups: BTreeSet<Group>,
-    /// Set if it shares addresses with other stations.
+    /// Set if the entry shares addresses with other FDB entries.
     pub sharing: Option<Box<Sharing>>,
 }
 
-/// Where a station is.
+/// The location of an FDB entry or gateway node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Place {
     /// On this host.
     Here,
-    /// Behind the tunnel to a host.
+    /// On a remote host, reached through a tunnel.
     Host(NodeId),
 }
 
-/// Why an object is not (wholly) in force. The text is for people and says what to do.
+/// Why an object is not fully applied.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Condition {
-    /// Stable, as `VniConflict`.
+    /// A stable identifier, such as `VniConflict`.
     pub reason: &'static str,
     /// What is wrong and what to do.
     pub message: Cow<'static, str>,

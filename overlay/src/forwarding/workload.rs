@@ -20,7 +20,7 @@ pub const SERVICE_LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0,
 /// The services of a segment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Services {
-    /// The services answer at the first address of each.
+    /// The segment's subnets. DHCP and DNS answer at the router address of each.
     pub subnets: Vec<Subnet>,
     /// Set if enabled.
     pub dhcp: Option<Dhcp>,
@@ -39,59 +39,61 @@ pub struct Zone {
     pub aliases: BTreeMap<EndpointName, Vec<DnsName>>,
 }
 
-/// What a port needs besides its addresses.
+/// A port's routes, migration state, MAC permissions and chains.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PortOptions {
-    /// The prefixes behind its router, except default routes.
+    /// The prefixes reachable through the network's router, except default routes.
     pub routes: Arc<BTreeSet<IpNet>>,
-    /// The workload gets those prefixes only.
+    /// If set, the workload gets only `routes` and no default route.
     pub no_default_route: bool,
     /// The endpoint is still elsewhere. The port forwards nothing, and its first frame triggers the move.
     pub standby: bool,
-    /// The endpoint came from another host, so it may be the responder of connections that this host does not know.
+    /// The endpoint migrated here, so it may be the responder of connections that this host has not tracked.
     pub moved: bool,
-    /// The additional MAC addresses that it may take.
+    /// The additional MAC addresses that the endpoint may use.
     pub allowed_macs: Vec<Mac>,
-    /// It may take any unused MAC address.
+    /// Whether the endpoint may use any unassigned MAC address.
     pub any_mac: bool,
-    /// Its part in chains.
     pub chains: PortChains,
 }
 
 impl PortOptions {
-    /// Whether it may use MAC addresses besides its own.
+    /// Whether the endpoint may use MAC addresses besides its own.
     #[must_use]
     pub fn has_more_macs(&self) -> bool {
         self.any_mac || !self.allowed_macs.is_empty()
     }
 }
 
-/// A conntrack entry on its way to another host.
+/// A conntrack entry, as transferred when its endpoint migrates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrackedConnection {
     /// Initiator, responder, protocol, and the initiator's port << 16 | the responder's.
     pub tuple: (IpAddr, IpAddr, u32, u32),
-    /// The number of its state.
+    /// The datapath's numeric conntrack state.
     pub state: u32,
     /// Seconds since its last packet.
     pub idle: u32,
 }
 
-/// How a station shares addresses.
+/// How an FDB entry shares addresses with others.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Sharing {
-    /// Its MAC address is an additional one of its endpoint.
+    /// The entry is for one of the endpoint's additional MAC addresses.
     pub secondary: bool,
-    /// Its endpoint's port security is off.
+    /// The endpoint's port security is off.
     pub unrestricted: bool,
-    /// It may send from these whoever holds them, except from addresses that a longer prefix reserves for others.
+    /// Prefixes that the entry may send from even if another one holds them, except for addresses that a longer prefix
+    /// reserves for others.
     pub sources: BTreeSet<IpNet>,
-    /// The learned addresses among its prefixes, with the host bits of the prefix that permits each.
+    /// The learned addresses among the entry's prefixes, each with the number of host bits of the prefix that permits
+    /// it.
     pub learned: BTreeMap<IpAddr, u8>,
 }
 
 impl Forwarding {
-    /// Whether a station may send DHCP replies and router advertisements: without port security, in a network without `dhcp`.
+    /// Whether an endpoint may send DHCP replies and router advertisements: only without port security, in a network
+    /// without `dhcp`.
     #[must_use]
     pub fn may_serve_dhcp(&self, vni: Vni, station: &Station) -> bool {
         station.sharing.as_ref().is_some_and(|it| it.unrestricted)
@@ -103,13 +105,14 @@ impl Forwarding {
 }
 
 impl Sharing {
-    /// Whether a prefix that the station holds is a learned address.
+    /// Whether a prefix that the entry holds is a learned address.
     #[must_use]
     pub fn is_learned(&self, prefix: IpNet) -> bool {
         host_bits(prefix) == 0 && self.learned.contains_key(&prefix.addr())
     }
 
-    /// For a prefix that the station holds and shares, the host bits of the prefix that others need among their sources.
+    /// For a prefix that the entry holds and shares: the most host bits that another entry's source prefix may have to
+    /// send from it too.
     #[must_use]
     pub fn scope(&self, prefix: IpNet) -> Option<u8> {
         match self.is_learned(prefix) {
@@ -119,7 +122,7 @@ impl Sharing {
     }
 }
 
-/// The number of address bits that a prefix leaves open.
+/// The number of host bits in a prefix.
 #[must_use]
 pub fn host_bits(prefix: IpNet) -> u8 {
     prefix.max_prefix_len() - prefix.prefix_len()

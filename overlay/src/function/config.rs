@@ -15,7 +15,7 @@ use crate::types::text::excerpt;
 /// Bytes of a key of `fabric_lists`, without its prefix length.
 pub const LIST_KEY: usize = 256;
 const STRING: usize = 128;
-/// Bounds the expansion of ranges. It is more than a step's lists hold.
+/// Bounds the expansion of ranges. It exceeds the capacity of a step's lists.
 const LIST_MAX: usize = 16_384;
 
 /// A step's `config`.
@@ -33,13 +33,13 @@ pub struct Config {
 /// Why a configuration does not fit a schema.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// A key, and the keys of the schema.
+    /// The unknown key, and the valid keys.
     #[error("unknown key {0:?}; the function's keys are [{1}]")]
     Unknown(String, String),
-    /// A key without a default.
+    /// A required key is missing.
     #[error("{0} is required")]
     Missing(String),
-    /// A key, what it takes, and what was given.
+    /// The key, a description of the expected value, and the given value.
     #[error("{0}: expected {1}, not {2}")]
     Value(String, String, String),
 }
@@ -92,7 +92,7 @@ impl Config {
 }
 
 impl FunctionManifest {
-    /// Gives the valid settings their canonical spelling.
+    /// Rewrites the valid settings in canonical form.
     pub(crate) fn normalize(&self, settings: &mut Settings) {
         for parameter in &self.config {
             if let Some(value) = settings.get_mut(&parameter.name) {
@@ -101,7 +101,7 @@ impl FunctionManifest {
         }
     }
 
-    /// Gives the defaults their canonical spelling, which every release can read.
+    /// Rewrites the defaults in canonical form, which every release can read.
     #[must_use]
     pub fn with_canonical_defaults(mut self) -> Self {
         for parameter in &mut self.config {
@@ -120,7 +120,7 @@ impl Parameter {
         }
     }
 
-    /// The canonical form of a value, or the part of it that has none.
+    /// Returns the canonical form of a value, or the invalid part as the error.
     fn canonical(&self, value: &Value) -> Result<Value, Value> {
         let text = |value: &Value| match value {
             Value::String(text) => Ok(text.clone()),
@@ -137,7 +137,7 @@ impl Parameter {
         let mut list = Vec::new();
         for item in items {
             let text = text(item)?;
-            // 1,000 may be one number.
+            // Reject `1,000` as ambiguous: it may be one number or two.
             if self.kind == Type::Integers && text.split(',').skip(1).any(|part| part.starts_with('0')) {
                 return Err(item.clone());
             }
@@ -156,7 +156,7 @@ impl Parameter {
         Ok(list.into())
     }
 
-    /// The list items that a text stands for.
+    /// Expands a single value or a range into list items.
     fn expand(&self, text: &str) -> Option<Vec<Value>> {
         match (self.kind, AddressRange::parse(text), text.split_once('-')) {
             (Type::Prefixes, Some(range), _) => {
@@ -189,7 +189,7 @@ impl Parameter {
         ConfigError::Value(self.name.clone(), self.expected(), excerpt(&value.to_string()))
     }
 
-    /// Bytes of its member in the configuration struct.
+    /// The size in bytes of the parameter's member in the configuration struct.
     #[must_use]
     pub fn size(&self) -> usize {
         match self.kind {

@@ -1,4 +1,4 @@
-//! What a package declares about its function.
+//! The manifest of a function package.
 
 use std::collections::BTreeSet;
 
@@ -16,25 +16,25 @@ const ITEMS_MAX: usize = 16;
 #[serde(deny_unknown_fields)]
 #[schema(as = PackageManifest)]
 pub struct FunctionManifest {
-    /// The author's name for it.
+    /// The function's name, chosen by its author.
     #[schema(value_type = String)]
     pub name: Label,
-    /// The author's version.
+    /// The function's version, chosen by its author.
     pub version: String,
     /// The function ABI: 2.
     pub abi: u32,
-    /// Whether it has flow state.
+    /// Whether the function keeps per-connection state.
     pub hook: Hook,
-    /// For people.
+    /// A free-form description.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub description: String,
-    /// What it may do besides dropping packets.
+    /// The actions that the function may take besides dropping packets.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub capabilities: BTreeSet<Capability>,
-    /// The members of its configuration struct, in order.
+    /// The members of the function's configuration struct, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub config: Vec<Parameter>,
-    /// The names of its counters, in order.
+    /// The names of the function's counters, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub counters: Vec<String>,
 }
@@ -44,9 +44,9 @@ pub struct FunctionManifest {
 #[serde(rename_all = "lowercase")]
 #[schema(as = PackageHook)]
 pub enum Hook {
-    /// For every packet, without flow state.
+    /// Called for every packet, without per-connection state.
     Packet,
-    /// With flow state, until it is done with the connection.
+    /// Called with per-connection state, until the function is done with the connection.
     Flow,
 }
 
@@ -66,19 +66,19 @@ pub enum Capability {
 pub struct Parameter {
     /// The key.
     pub name: String,
-    /// Its type.
+    /// The type of the value.
     #[serde(rename = "type")]
     pub kind: ParameterType,
-    /// The lowest integer.
+    /// The minimum, for integers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min: Option<u64>,
-    /// The highest integer.
+    /// The maximum, for integers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max: Option<u64>,
-    /// Without one, the key is required.
+    /// The default value; the key is required if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default: Option<Value>,
-    /// For people.
+    /// A free-form description.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub description: String,
 }

@@ -14,30 +14,29 @@ use sha2::{Digest as _, Sha256};
 use super::manifest::FunctionManifest;
 
 const MAGIC: &[u8] = b"FABRICF1";
-/// A package fits one call between nodes.
+/// Maximum package size in bytes, so that a package fits in one RPC between nodes.
 pub const PACKAGE_MAX: usize = 512 * 1024;
 
 /// A parsed package, whose signature is valid if it has one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Package {
-    /// What it declares.
     pub manifest: FunctionManifest,
     /// The ELF file.
     pub object: Vec<u8>,
-    /// Who signed it.
+    /// The signer's public key; `None` if unsigned.
     pub signer: Option<Signer>,
 }
 
-/// Why bytes are no package.
+/// Why a package is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PackageError {
-    /// It lacks the magic number.
+    /// The magic number is missing.
     #[error("not a function package; `fabricctl function build` makes one")]
     Format,
-    /// It is larger than [`PACKAGE_MAX`].
+    /// The file is larger than [`PACKAGE_MAX`].
     #[error("the package is larger than 512 KiB")]
     TooLarge,
-    /// Its lengths do not add up.
+    /// The section lengths do not match the file size.
     #[error("the package is truncated or has trailing bytes")]
     Truncated,
     /// The signature does not match.
@@ -46,7 +45,7 @@ pub enum PackageError {
     /// The manifest is invalid.
     #[error("invalid manifest: {0}")]
     Manifest(String),
-    /// It has no signature, but needs one.
+    /// The package has no signature, but needs one.
     #[error("the package is unsigned; sign it with `fabricctl function sign`")]
     Unsigned,
 }
@@ -72,7 +71,7 @@ impl Package {
         })
     }
 
-    /// The file, signed if there is a key.
+    /// Serializes the package, and signs it if a key is given.
     #[must_use]
     pub fn encode(&self, key: Option<&SigningKey>) -> Vec<u8> {
         let manifest = serde_json::to_vec(&self.manifest).expect("a manifest has only string keys");

@@ -65,7 +65,7 @@ fn lists_become_trie_keys() {
 }
 
 #[test]
-fn settings_take_the_spellings_of_other_fields() {
+fn settings_accept_manifest_shorthands() {
     for (kind, written, clean) in [
         ("integer", json!("0x9"), json!(9)),
         ("integers", json!("1, 3-5"), json!([1, 3, 4, 5])),

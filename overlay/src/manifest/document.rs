@@ -24,7 +24,7 @@ struct Head {
     _status: IgnoredAny,
 }
 
-/// The object, and the version that it must have to be changed.
+/// Parses a document into its object and its optional expected version.
 pub(super) fn object(node: &Node) -> Result<(Object, Option<String>), Failure> {
     if node.entries().is_none() || node.get("apiVersion").or(node.get("metadata")).is_some() {
         return Err(Failure::custom(

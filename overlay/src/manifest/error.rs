@@ -1,4 +1,4 @@
-//! What is wrong with a manifest, and where.
+//! Manifest errors and their source locations.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,14 +9,14 @@ use crate::object::kind::UnknownKind;
 use crate::types::suggest;
 use crate::types::text::excerpt;
 
-/// Where something was written.
+/// A location in a manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
-    /// The file, or what stands for it.
+    /// The file name, or a label for another source.
     pub file: Arc<str>,
-    /// The document in it, from 1.
+    /// The document number, starting at 1.
     pub document: Option<usize>,
-    /// The line in the file, from 1.
+    /// The line number in the file, starting at 1.
     pub line: Option<usize>,
 }
 
@@ -46,14 +46,12 @@ impl fmt::Display for Place {
     }
 }
 
-/// One thing that is wrong with a manifest. Shown as `FILE: document N, line L: PATH: what`.
+/// An error in a manifest, displayed as `FILE: document N, line L: PATH: cause`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ManifestError {
-    /// Where.
     pub place: Place,
-    /// The field, as `spec.subnets[0]`; empty for the document as a whole.
+    /// The field path, such as `spec.subnets[0]`; empty for the whole document.
     pub path: String,
-    /// What.
     pub cause: Cause,
 }
 
@@ -74,44 +72,42 @@ impl std::error::Error for ManifestError {
     }
 }
 
-/// What can be wrong with a manifest.
+/// The cause of a manifest error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Cause {
-    /// Larger than is read.
+    /// The manifest exceeds the size limit.
     #[error("{0} bytes exceed the limit of {TEXT_MAX}; split the file")]
     TooLarge(usize),
-    /// More documents than are read.
+    /// The manifest exceeds the document limit.
     #[error("more than {DOCUMENTS_MAX} documents; split the file")]
     TooMany,
-    /// Brackets in brackets in brackets.
+    /// Lists or mappings exceed the nesting limit.
     #[error("nested too deeply")]
     TooDeep,
-    /// Not YAML or not JSON.
+    /// Invalid YAML or JSON.
     #[error("{0}")]
     Syntax(String),
-    /// A field that no object of the kind has.
+    /// A field that the schema does not have.
     #[error("there is no field `{given}`; {}", meant(given, nearest.as_deref(), known))]
     UnknownField {
-        /// As written.
         given: String,
-        /// The known one that is most like it, if one is near.
+        /// The most similar known field, if any is close.
         nearest: Option<String>,
-        /// All that are known there.
+        /// All fields that are valid at this position.
         known: Vec<String>,
     },
-    /// No such kind.
     #[error(transparent)]
     UnknownKind(#[from] UnknownKind),
-    /// Must be there.
+    /// A required field is missing.
     #[error("missing field `{0}`")]
     Missing(&'static str),
-    /// A Domain that says it is in another one.
+    /// A Domain's `domain` differs from its `name`.
     #[error("a Domain is its own domain: leave the field out or write {0:?}")]
     DomainOfDomain(String),
-    /// A value that cannot be; the text says why.
+    /// An invalid value, with the reason.
     #[error("{0}")]
     Value(String),
-    /// A kind's name in another spelling than manifests use. `parse` accepts any case and never returns it.
+    /// A kind name in non-canonical spelling. `parse` ignores case and never returns this.
     #[error("write the kind as {0}")]
     KindSpelling(Kind),
     /// A key that one mapping has twice.
@@ -141,7 +137,7 @@ fn duplicate_hint(key: &str) -> &'static str {
     }
 }
 
-/// An error within one document. It gains its path and line on the way out.
+/// An error within one document. Its path and line are filled in as it propagates.
 #[derive(Debug, thiserror::Error)]
 #[error("{cause}")]
 pub(super) struct Failure {

@@ -44,7 +44,7 @@ pub(super) fn read(text: &str, reader: &mut Reader) -> Result<(), Failure> {
 }
 
 struct Builder<'a> {
-    /// The text from the last node on, and its line.
+    /// The text from the start of the latest node, which is on `line`.
     rest: &'a str,
     line: usize,
     nodes: usize,

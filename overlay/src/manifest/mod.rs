@@ -1,8 +1,8 @@
-//! Manifests: what an operator writes, as YAML or JSON with many documents, to objects and back. Reading and writing
-//! agree: what [`to_yaml`] and [`to_json`] write, [`parse`] reads as the same objects.
+//! Parses and writes manifests: YAML or JSON with any number of documents. [`parse`] reads the output of [`to_yaml`]
+//! and [`to_json`] back as the same objects.
 //!
-//! A document has `kind`, `domain` (a Domain need not), `name` and `spec`, and may have the `version` that the object must
-//! have to be changed; a `status` is read over, so that the output of `get` can be applied.
+//! A document has `kind`, `domain` (optional for a Domain), `name` and `spec`. An optional `version` makes the change
+//! conditional on the object's current version. `status` is ignored, so that the output of `get` can be applied.
 
 mod document;
 pub mod error;
@@ -25,29 +25,28 @@ use crate::object::Object;
 
 pub use error::{Cause, ManifestError, Place};
 
-/// Largest text, in bytes.
+/// Maximum size of a manifest, in bytes.
 pub const TEXT_MAX: usize = 48 * 1024 * 1024;
-/// Most documents in one text.
+/// Maximum number of documents in a manifest.
 pub const DOCUMENTS_MAX: usize = 200_000;
-/// Most errors that are collected before reading stops.
+/// Parsing stops after this many errors.
 pub const ERRORS_MAX: usize = 100;
-/// Largest document without its status, in bytes, with aliases expanded.
+/// Maximum size of a document in bytes, with aliases expanded and without its status.
 const EXPANDED_MAX: usize = 256 * 1024;
 
-/// An object and where it was written.
+/// A parsed object with its source location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Document {
-    /// Where it begins.
+    /// Where the document begins.
     pub place: Place,
-    /// What.
     pub object: Object,
-    /// Which version of it the writer saw; whoever writes the object decides what that means.
+    /// The version that the object is expected to have. The caller enforces it.
     pub version: Option<String>,
     /// The addresses that were written with a prefix length, which the object does not keep.
     pub prefix_lengths: Vec<IpNet>,
 }
 
-/// Reads all documents of a text, or says what is wrong with each. `file` is what errors call it.
+/// Parses all documents, or returns the error of each invalid one. `file` names the source in errors.
 pub fn parse(file: &str, text: &str) -> Result<Vec<Document>, Vec<ManifestError>> {
     let mut reader = Reader::read(file, text, BTreeMap::new());
     if reader.errors.is_empty() {
@@ -73,7 +72,7 @@ pub fn parse(file: &str, text: &str) -> Result<Vec<Document>, Vec<ManifestError>
     Err(reader.errors)
 }
 
-/// Reads a text with one document of any type, in the same spellings as manifests.
+/// Parses a single document into any type, accepting the same shorthands as manifests.
 pub fn parse_as<T: DeserializeOwned>(file: &str, text: &str) -> Result<T, Box<ManifestError>> {
     let mut reader = Reader::read(file, text, [(1, None)].into());
     if let Some(error) = reader.errors.pop() {
@@ -124,7 +123,7 @@ pub fn to_json<'a>(objects: impl IntoIterator<Item = &'a Object>) -> String {
     serde_json::to_string_pretty(&objects).expect("strings, numbers, lists and maps of them have a JSON form")
 }
 
-/// Collects what is read.
+/// Collects the parsed documents and errors.
 struct Reader {
     file: Arc<str>,
     documents: Vec<Document>,
@@ -160,7 +159,7 @@ impl Reader {
         reader
     }
 
-    /// Takes the next document. An error ends the reading.
+    /// Processes the next document. Invalid objects are collected in `errors`; a returned error aborts parsing.
     fn take(&mut self, node: &Node) -> Result<(), Failure> {
         let fields = node
             .entries()

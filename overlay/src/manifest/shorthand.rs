@@ -1,4 +1,4 @@
-//! Other unambiguous spellings of values, by field name. Stored objects have only the canonical ones.
+//! Expands shorthand spellings of values, by field name. Stored objects have only the canonical forms.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use crate::types::range::{self, AddressRange};
 /// The longest list of addresses that any field takes.
 const RANGE_MAX: usize = 1024;
 
-/// What a field holds, or each item of its list.
+/// The type of a field's value, or of each item if it is a list.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Content {
     Address,
@@ -50,7 +50,7 @@ pub(super) fn text<'a>(field: &str, domain: &str, text: &'a str) -> Result<Cow<'
         }
         ("allowedAddresses", _) => None,
         (_, Content::Prefix) => {
-            // By 0.0.0.0 or ::, the writer may mean every address.
+            // Do not turn 0.0.0.0 or :: into a host prefix: the author may mean all addresses.
             let host = text.parse::<IpAddr>().ok().filter(|it| !it.is_unspecified());
             host.map(|it| IpNet::from(it).to_string())
         }
@@ -179,7 +179,7 @@ fn mac(text: &str) -> Option<String> {
         .then(|| [0, 2, 4, 6, 8, 10].map(|at| &digits[at..at + 2]).join(":"))
 }
 
-/// The items that one item of a field's list stands for.
+/// Expands one list item, such as a range or a comma-separated string, into the items that it stands for.
 pub(super) fn items(field: &str, item: &Node) -> Result<Vec<Node>, String> {
     let Some(text) = item.text().filter(|_| !matches!(field, "" | "config" | "default")) else {
         let rules = matches!(field, "ingress" | "egress").then(|| echo_rules(item).or_else(|| protocol_rules(item)));

@@ -96,7 +96,7 @@ fn documents_become_objects() {
 }
 
 #[test]
-fn what_is_written_is_read_again() {
+fn objects_round_trip_through_yaml_and_json() {
     let objects: Vec<Object> = parse("a", DEMO).unwrap().into_iter().map(|d| d.object).collect();
     for text in [to_yaml(&objects), to_json(&objects)] {
         let again: Vec<Object> = parse("b", &text).unwrap().into_iter().map(|d| d.object).collect();
@@ -110,7 +110,7 @@ fn what_is_written_is_read_again() {
 }
 
 #[test]
-fn a_status_is_read_over_and_a_domain_may_name_itself() {
+fn status_is_ignored_and_a_domain_may_name_itself() {
     let text = "kind: Domain\ndomain: red\nname: red\nstatus: {conditions: [{reason: X}], deep: {er: 1}}\n";
     assert_eq!(parse("x", text).unwrap().len(), 1);
     let json = r#"{"kind": "Domain", "name": "red", "spec": {}, "status": {"a": [1, {"b": null}]}}"#;
@@ -118,7 +118,7 @@ fn a_status_is_read_over_and_a_domain_may_name_itself() {
 }
 
 #[test]
-fn nothing_is_no_document() {
+fn empty_input_yields_no_documents() {
     for text in ["", "\n", "---\n---\n", "# a comment\n", "[]"] {
         assert_eq!(parse("x", text), Ok(vec![]), "{text:?}");
     }
@@ -235,7 +235,7 @@ fn errors_name_file_document_line_and_field() {
 }
 
 #[test]
-fn routers_and_policies_say_where_they_are_wrong() {
+fn router_and_policy_errors_name_the_field() {
     let policy = |rest: &str| format!("kind: SecurityPolicy\ndomain: red\nname: p\nspec:\n  appliesTo: {{}}\n{rest}");
     let ingress = |rule: &str| policy(&format!("  ingress:\n  - action: allow\n  - {rule}\n"));
     let egress = |rule: &str| policy(&format!("  egress:\n  - {rule}\n"));
@@ -338,7 +338,7 @@ fn routers_and_policies_say_where_they_are_wrong() {
 }
 
 #[test]
-fn null_is_no_selector_in_json_either() {
+fn json_null_is_rejected_in_policies() {
     let policy = |spec: &str| format!(r#"{{"kind": "SecurityPolicy", "domain": "red", "name": "p", "spec": {spec}}}"#);
     for (spec, path) in [
         (r#"{"appliesTo": null}"#, "spec.appliesTo"),
@@ -381,7 +381,7 @@ fn json_errors_have_lines_too() {
 }
 
 #[test]
-fn every_document_with_an_error_is_named() {
+fn every_invalid_document_is_reported() {
     let text = "kind: Domain\nname: Red\n---\nkind: Domain\nname: blue\n---\nkind: Domian\nname: x\n";
     let errors = errors(text);
     assert_eq!(errors.len(), 2, "{errors:?}");
@@ -392,7 +392,7 @@ fn every_document_with_an_error_is_named() {
 }
 
 #[test]
-fn size_depth_and_number_are_bounded() {
+fn size_depth_and_document_count_are_bounded() {
     let large = " ".repeat(TEXT_MAX + 1);
     assert!(error(&large).contains("split the file"));
     let many = "---\n".repeat(DOCUMENTS_MAX + 1);
@@ -417,7 +417,7 @@ fn size_depth_and_number_are_bounded() {
 }
 
 #[test]
-fn aliases_do_not_multiply() {
+fn alias_expansion_is_bounded() {
     let mut bomb = "kind: Domain\nname: red\nstatus:\n  a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
     for n in 1..30 {
         let list = vec![format!("*a{}", n - 1); 10].join(", ");
@@ -440,7 +440,7 @@ fn a_byte_order_mark_and_windows_line_ends_are_read() {
 }
 
 #[test]
-fn the_manual_of_manifests_has_every_kind() {
+fn fields_example_covers_every_kind() {
     let manual = include_str!("../../../deploy/examples/fields.yaml");
     let kinds: Vec<Kind> = parse("fields.yaml", manual)
         .unwrap()

@@ -1,4 +1,5 @@
-//! The tree of one document, whatever its syntax. Aliases share their nodes, and scalars stay text until a field gives them a type.
+//! The tree of one document, whatever its syntax. Aliases share their nodes, and scalars stay text until a field gives
+//! them a type.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -7,7 +8,7 @@ use super::Cause;
 use super::error::Failure;
 
 pub(super) const DEPTH_MAX: usize = 64;
-/// Most nodes in memory at a time.
+/// Maximum number of nodes in memory at a time.
 pub(super) const NODES_MAX: usize = 500_000;
 
 #[derive(Debug, Clone)]

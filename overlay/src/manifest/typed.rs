@@ -1,4 +1,5 @@
-//! Reads a tree as the types of a spec. The field's type decides what a scalar means, so `1.10` stays a label and `"1400"` is an MTU.
+//! Reads a tree as the types of a spec. The field's type decides what a scalar means, so `1.10` stays a label and
+//! `"1400"` is an MTU.
 
 use serde::de::value::StrDeserializer;
 use serde::de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor};
@@ -9,7 +10,7 @@ use super::shorthand;
 use super::tree::{Node, Value};
 use crate::types::quantity::{Unit, boolean};
 
-/// Most items of a list, after ranges are expanded.
+/// Maximum number of items in a list, after ranges are expanded.
 const ITEMS_MAX: usize = 65_536;
 
 #[derive(Clone, Copy)]
@@ -30,7 +31,7 @@ impl<'a> Typed<'a> {
         }
     }
 
-    /// Whether it is in a function's configuration, whose types only the function's manifest knows.
+    /// Whether the node is in a function's configuration, whose types are declared only in the function's manifest.
     fn is_setting(self) -> bool {
         matches!(self.field, "config" | "default")
     }

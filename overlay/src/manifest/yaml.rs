@@ -1,5 +1,5 @@
-//! Builds trees from the events of `granit-parser`, the parser of `serde-saphyr`. That crate's own deserializer needs the type before
-//! it reads a document, and `kind` may come last.
+//! Builds trees from the events of `granit-parser`, the parser of `serde-saphyr`. That crate's own deserializer needs
+//! the type before it reads a document, and `kind` may come last.
 
 use std::collections::HashMap;
 
@@ -16,7 +16,7 @@ struct Builder<'a> {
     nodes: usize,
 }
 
-/// A list at the top is a list of documents.
+/// Reads all YAML documents. Each item of a top-level list counts as a document.
 pub(super) fn read(text: &str, reader: &mut Reader) -> Result<(), Failure> {
     let mut builder = Builder {
         text,
@@ -63,7 +63,7 @@ impl<'a> Builder<'a> {
         self.next().and_then(|event| self.node(event, depth + 1))
     }
 
-    /// None at the end of a collection.
+    /// Builds the node that starts with this event. Returns `None` at the end of a collection.
     fn node(&mut self, (event, line): (Event<'a>, usize), depth: usize) -> Result<Option<Node>, Failure> {
         self.count(1, line)?;
         let (node, anchor) = match event {

@@ -1,31 +1,29 @@
-//! What a packet leaves behind in counters, besides its verdict (the head's last table).
+//! A packet's effect on drop and audit counters.
 
 use super::Reason;
 use crate::forwarding::{Direction, Rule};
 use crate::types::name::{DomainName, EndpointName, PolicyName};
 
-/// What is counted of a packet.
+/// The counter updates for one packet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Account {
-    /// For whom a drop is counted: nobody, a domain, or an endpoint of it.
+    /// The domain and endpoint that a drop is attributed to, as far as they are known.
     pub owner: Option<(DomainName, Option<EndpointName>)>,
-    /// Copies of a group frame that were not made, by whom each is counted for: the endpoint that would have got it, or the
-    /// sender where it was for another host. Each counts as a drop of the whole frame.
+    /// Flood copies that were not made. Each counts as a drop of the whole frame, for the local receiver or, if the
+    /// copy was for a remote host, for the sender.
     pub copies: Vec<(EndpointName, Reason)>,
-    /// The audit rules that it matched, in their order.
+    /// The audit rules that matched, in evaluation order.
     pub audits: Vec<Audit>,
-    /// The length of the IP packet that rules were asked about: what audits count in bytes.
+    /// The length of the evaluated IP packet, which audit rules add to their byte counters.
     pub length: usize,
 }
 
 /// An audit rule that a packet matched.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Audit {
-    /// Whose rule it is.
     pub policy: PolicyName,
-    /// In which of the policy's lists it is.
     pub direction: Direction,
-    /// Where it stands in that list.
+    /// The rule's index in the policy's `ingress` or `egress` list.
     pub number: u16,
 }
 

@@ -1,4 +1,4 @@
-//! A frame's whole way: from a port, through a tunnel if need be, to where it ends.
+//! Forwards a frame end to end: from its port, through a tunnel if needed, to its final verdict.
 
 use std::time::Duration;
 
@@ -8,11 +8,12 @@ use super::parse::{geneve, vxlan};
 use super::{Ingress, Model, Tunnelled, Verdict};
 use crate::object::kinds::domain::Encapsulation;
 
-/// Length of the headers before the inner frame that a UDP length counts.
+/// The length of the UDP and tunnel headers, which the UDP length includes.
 const UDP_TUNNEL: usize = 8 + 8;
 
 impl Model {
-    /// Where a workload's frame ends, and on which host: never in [`Verdict::Encapsulate`].
+    /// Returns the last host that processes a workload's frame, and its verdict, which is never
+    /// [`Verdict::Encapsulate`].
     #[must_use]
     pub fn journey(&mut self, ingress: &Ingress, frame: &[u8], now: Duration) -> (NodeId, Verdict) {
         match self.from_endpoint(ingress, frame, now) {

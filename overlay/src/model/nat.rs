@@ -1,8 +1,8 @@
 //! The reference model of gateways, NAT and load balancers, from sender to receiver.
 //!
-//! It knows no hosts, because the result must not depend on them. The datapath is free to choose ports and backends, so the
-//! model lists the permitted [`outcomes`] of a connection's first packet. [`Connections`] checks the choice and predicts all
-//! further packets.
+//! It does not model hosts, because the result must not depend on placement. The datapath is free to choose ports and
+//! backends, so the model lists the permitted [`outcomes`] of a connection's first packet. [`Connections`] checks the
+//! choice and predicts all further packets.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -25,25 +25,23 @@ pub type Ports = RangeInclusive<SocketAddr>;
 /// The name of a drop reason.
 pub type Dropped = &'static str;
 
-/// A packet's tuple as one party sends or receives it. An echo has its identifier as the initiator's port, and 0 as the other.
+/// A packet's tuple as one party sends or receives it. An echo has its identifier as the initiator's port, and 0 as the
+/// other.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Flow {
     /// The sender or receiver.
     pub party: Party,
-    /// The IP protocol.
     pub protocol: u8,
-    /// The source.
     pub source: SocketAddr,
-    /// The destination.
     pub destination: SocketAddr,
 }
 
-/// One way in which a connection may arrive.
+/// One permitted way for a connection's first packet to arrive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// What arrives. The source port changes if another connection has this tuple.
+    /// The tuple that the receiver sees. The source port changes if another connection has this tuple.
     pub flow: Flow,
-    /// With SNAT, the source is any free one of these instead.
+    /// With SNAT, the source may be any free address and port in these ranges instead.
     pub snat: Option<Vec<Ports>>,
 }
 
@@ -59,7 +57,8 @@ impl Flow {
     }
 }
 
-/// What may become of a connection's first packet in a domain with one router. `host` holds the ports of the sender's host in mode `host`.
+/// The permitted outcomes of a connection's first packet, in a domain with one router. `host` is the sending host's
+/// address and port range for gateway mode `host`.
 #[must_use]
 pub fn outcomes(domain: &Forwarding, host: &Ports, sent: &Flow) -> Vec<Result<Outcome, Dropped>> {
     let (gateway, to) = (domain.edge.gateways.values().next(), sent.destination.ip());
@@ -159,7 +158,7 @@ fn deliver(domain: &Forwarding, sent: &Flow, to: SocketAddr) -> Result<Outcome, 
         station(domain, to.ip()).ok_or("unknown_neighbour")?.endpoint.clone(),
     ));
     authorize(domain, sent, to)?;
-    // A backend that reaches itself sees the service's address.
+    // A backend that connects to itself sees the frontend address as the source.
     let source = if party == sent.party {
         (sent.destination.ip(), sent.source.port()).into()
     } else {
@@ -209,18 +208,19 @@ pub(super) fn is_routed(gateway: &Gateway, address: IpAddr) -> bool {
     gateway.spec.routed_prefixes.iter().any(|it| it.contains(address))
 }
 
-/// The open connections of all domains: what is received for what is sent, in both directions.
+/// The open connections of all domains. Maps each sent tuple to the received one, in both directions.
 #[derive(Debug, Default)]
 pub struct Connections(BTreeMap<Flow, Flow>);
 
 impl Connections {
-    /// What is received of an open connection's packet. Fragments and ICMP errors follow the same translation.
+    /// The tuple with which an open connection's packet arrives. Fragments and ICMP errors follow the same translation.
     #[must_use]
     pub fn translate(&self, sent: &Flow) -> Option<&Flow> {
         self.0.get(sent)
     }
 
-    /// Returns whether one of the outcomes permits what became of a first packet, and records the connection.
+    /// Records a connection, and returns whether the actual `result` of its first packet is among the permitted
+    /// outcomes.
     pub fn open(&mut self, sent: &Flow, outcomes: &[Result<Outcome, Dropped>], result: &Result<Flow, Dropped>) -> bool {
         let permitted = outcomes.iter().any(|outcome| match outcome {
             Ok(outcome) => self.permits(outcome, result),

@@ -1,4 +1,4 @@
-//! Table P: frames from a workload.
+//! Processes frames from a workload (checks P).
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -20,10 +20,10 @@ use super::{ARP, ETHERNET, Host, Ingress, Reason, Verdict, is_group};
 use crate::forwarding::{Forwarding, Place, Port, Segment, Station};
 use crate::types::name::Mac;
 
-/// What a tunnel adds to a frame's IP packet, without the outer IP header: Ethernet 14, UDP 8, VXLAN or Geneve 8.
+/// The tunnel overhead without the outer IP header: inner Ethernet 14, UDP 8, VXLAN or Geneve 8.
 const TUNNEL: usize = 14 + 8 + 8;
 
-/// What is known about the sender of a frame.
+/// The local endpoint that sends a frame, with its host and domain.
 #[derive(Debug)]
 pub(crate) struct Sender<'a> {
     pub(super) host: &'a Host,
@@ -35,7 +35,7 @@ pub(crate) struct Sender<'a> {
 }
 
 impl<'a> Sender<'a> {
-    /// P1.
+    /// Looks up the port, which must be programmed and not on standby (P1).
     pub(super) fn of(host: Option<&'a Host>, ingress: &'a Ingress) -> Result<Self, Reason> {
         let host = host.ok_or(Reason::UnknownPort)?;
         let domain = host.domains.get(&ingress.domain).ok_or(Reason::UnknownPort)?;
@@ -53,7 +53,7 @@ impl<'a> Sender<'a> {
         })
     }
 
-    /// P3: the same sender, speaking with the frame's source MAC if it holds that.
+    /// Switches to the frame's source MAC address, if the endpoint holds it (P3).
     pub(super) fn with_source(self, frame: &[u8]) -> Self {
         let source = frame.get(6..12).and_then(|source| self.held(source.try_into().ok()?));
         Self {
@@ -68,33 +68,33 @@ impl<'a> Sender<'a> {
         (station.endpoint == self.ingress.endpoint).then_some(mac)
     }
 
-    /// Whether a workload may answer ARP or ND for an address that nobody has exactly.
+    /// Whether the address is in any FDB entry's allowed prefixes, so that a workload may answer ARP or ND for it.
     pub(super) fn is_allowed(&self, address: IpAddr) -> bool {
         !owner::is_mapped(address) && Owner::by_prefix(self.domain, self.port.vni, address).is_some()
     }
 
-    /// The sender's station.
+    /// The sender's FDB key.
     pub(super) fn speaker(&self) -> Speaker {
         let (vni, mac) = (self.port.vni, self.mac);
         Speaker { vni, mac }
     }
 
-    /// Table S.
+    /// Whether the sender may use this source address.
     pub(super) fn may_use(&self, address: IpAddr) -> bool {
         self.speaker().may_use(self.domain, address)
     }
 
-    /// Whether it is exactly one of its own addresses.
+    /// Whether the address is one of the sender's own, not counting allowed prefixes.
     pub(super) fn has(&self, address: IpAddr) -> bool {
         self.owner(address).is_some_and(|owner| owner.mac() == self.mac)
     }
 
-    /// Who has exactly this address in the sender's segment.
+    /// The exact owner of an address in the sender's segment.
     pub(super) fn owner(&self, address: IpAddr) -> Option<Owner<'a>> {
         Owner::exact(self.domain, self.port.vni, address)
     }
 
-    /// Whether the MAC address is that of a station of the sender's segment at another host.
+    /// Whether the MAC address belongs to a remote endpoint in the sender's segment.
     pub(super) fn is_elsewhere(&self, mac: [u8; 6]) -> bool {
         let station = owner::station(self.domain, self.port.vni, mac);
         station.is_some_and(|(_, station)| station.place != Place::Here)
@@ -107,7 +107,7 @@ impl<'a> Sender<'a> {
             .ok_or(Reason::UnknownVni)
     }
 
-    /// P2 to P22.
+    /// Validates and forwards a frame (P2 to P22).
     pub(super) fn send(&self, memory: &mut Memory, frame: &[u8], now: Duration) -> Result<Verdict, Stop> {
         let ethernet = Ethernet2HeaderSlice::from_slice(frame).map_err(|_| Reason::Truncated)?;
         if ethernet.source() != self.mac.octets() {
@@ -158,7 +158,7 @@ impl<'a> Sender<'a> {
         self.leave(&ip, onward)
     }
 
-    /// P9.
+    /// Source address anti-spoofing (P9).
     fn check_source(&self, ip: &Ip<'_>, destination: [u8; 6]) -> Result<(), Reason> {
         if is_nameless(ip, destination) || self.may_use(ip.source) {
             Ok(())
@@ -167,14 +167,14 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Whether no station and no router of the segment has the MAC address.
+    /// Whether the MAC address is neither in the segment's FDB nor the router's.
     fn is_unknown(&self, mac: [u8; 6]) -> bool {
         let router = owner::router(self.domain, self.port.vni);
         let routed = router.is_some_and(|router| router.mac.octets() == mac);
         !routed && owner::station(self.domain, self.port.vni, mac).is_none() && mac != self.mac.octets()
     }
 
-    /// P14 and P15.
+    /// Routes or switches a unicast frame (P14, P15).
     fn onward(
         &self,
         passenger: &Passenger<'_>,
@@ -199,7 +199,7 @@ impl<'a> Sender<'a> {
         }))
     }
 
-    /// P16 and P17.
+    /// Applies conntrack and policy (P16, P17).
     fn admit(&self, memory: &mut Memory, passenger: &Passenger<'_>, onward: &Onward<'_>) -> Result<(), Reason> {
         let ip = passenger.ip;
         let source = End {
@@ -215,7 +215,7 @@ impl<'a> Sender<'a> {
         passenger.admit(memory, self.speaker(), source, destination)
     }
 
-    /// P18 to P22.
+    /// Checks the segment's MTU and outputs the frame (P18 to P22).
     fn leave(&self, ip: &Ip<'_>, onward: Onward<'_>) -> Result<Verdict, Stop> {
         let Onward {
             segment,
@@ -228,7 +228,7 @@ impl<'a> Sender<'a> {
         self.carry(segment, station, frame)
     }
 
-    /// P19 to P22.
+    /// Delivers a frame locally or encapsulates it (P19 to P22).
     pub(super) fn carry(&self, segment: &Segment, station: &Station, frame: Vec<u8>) -> Result<Verdict, Stop> {
         let Place::Host(to) = station.place else {
             return Ok(Verdict::Deliver {
@@ -248,13 +248,13 @@ impl<'a> Sender<'a> {
         })
     }
 
-    /// Whether there is a tunnel to a host, routed or not.
+    /// Whether there is a tunnel to a host, regardless of underlay routes.
     pub(super) fn has_tunnel(&self, to: NodeId) -> bool {
         let theirs = self.domain.hosts.get(&to);
         theirs.is_some_and(|theirs| self.host.tunnel_to(theirs).is_some())
     }
 
-    /// P20 and P21: the ends of the tunnel that carries so long a frame to a host.
+    /// Returns the tunnel's addresses, if the host is reachable and a frame of `length` bytes fits (P20, P21).
     pub(super) fn path(&self, to: NodeId, length: usize) -> Result<(IpAddr, IpAddr), Stop> {
         let theirs = self.domain.hosts.get(&to).filter(|_| !self.host.unrouted.contains(&to));
         let ends = theirs
@@ -271,7 +271,7 @@ impl<'a> Sender<'a> {
     }
 }
 
-/// Whether it is a message to a group from who has no address yet (P9).
+/// Whether the packet may have an unspecified source address: a broadcast or multicast DHCP, MLD or ND message (P9).
 pub(super) fn is_nameless(ip: &Ip<'_>, destination: [u8; 6]) -> bool {
     let permitted = match ip.source {
         IpAddr::V4(_) => ip.transport().is_some_and(Transport::is_dhcp4_request),

@@ -1,4 +1,4 @@
-//! Why a packet is dropped, under the names that the datapath counts it by.
+//! Drop reasons, with the names of the datapath's counters.
 
 macro_rules! reasons {
     ($($(#[doc = $text:literal])+ $name:ident = $label:literal;)+) => {
@@ -22,43 +22,43 @@ macro_rules! reasons {
 reasons! {
     /// The frame or one of its headers ends early.
     Truncated = "truncated";
-    /// A header contradicts itself.
+    /// A header has invalid or inconsistent fields.
     Malformed = "malformed";
-    /// The interface belongs to no endpoint that is programmed.
+    /// The interface has no programmed endpoint.
     UnknownPort = "unknown_port";
     /// Source MAC is not the endpoint's.
     SourceMac = "source_mac";
     /// Source address is not the endpoint's.
     SourceAddress = "source_address";
-    /// An ARP sender or an ND answer for an address that is not the endpoint's; any ND in a tunnel.
+    /// ARP or ND claims an address that is not the endpoint's, or tunnelled ND comes from the router's MAC.
     NeighbourSpoof = "neighbour_spoof";
-    /// Nobody has the address that ARP or ND asks for.
+    /// No endpoint has the requested address or the next hop.
     UnknownNeighbour = "unknown_neighbour";
-    /// Nobody has the destination MAC.
+    /// The destination MAC is unknown or the sender's own.
     UnknownDestination = "unknown_destination";
-    /// The destination address is another one's than the destination MAC.
+    /// The destination IP address and MAC address have different owners.
     DestinationAddress = "destination_address";
-    /// The workload reaches for the host's own side of its link.
+    /// The frame is addressed to the host side of the workload's link.
     HostLink = "host_link";
-    /// Broadcast or multicast that is not carried.
+    /// A BUM frame has no receiver, or has a reserved link-local destination.
     Multicast = "multicast";
-    /// An ethertype that is not carried.
+    /// A VLAN tag, or a non-IP frame under default deny.
     EtherType = "ether_type";
-    /// The domain's policy denies it.
+    /// A rule or the default policy denies the packet.
     Policy = "policy";
-    /// Larger than the network's MTU.
+    /// The packet exceeds the network or path MTU.
     Mtu = "mtu";
-    /// The tunnel's outer source is no host that is known here.
+    /// The outer source address is not a known host's.
     UnknownVtep = "unknown_vtep";
     /// The VNI is not in use here.
     UnknownVni = "unknown_vni";
     /// A VXLAN header without the I flag.
     VxlanFlags = "vxlan_flags";
-    /// An inner source that does not live at the host the tunnel came from.
+    /// The inner source is not attached at the sending host.
     WrongVtep = "wrong_vtep";
-    /// A tunnelled frame for a station that is not here (split horizon).
+    /// A tunnelled frame for an endpoint that is not on this host (split horizon).
     NotHere = "not_here";
-    /// No way to the host behind the tunnel.
+    /// No tunnel or underlay route to the remote host.
     NoRoute = "no_route";
     /// Outer CE on an inner packet that is not ECN-capable (RFC 6040 section 4.2).
     Ecn = "ecn";
@@ -66,17 +66,17 @@ reasons! {
     OuterFragment = "outer_fragment";
     /// A router advertisement or a DHCP server's answer.
     RogueServer = "rogue_server";
-    /// Somebody asks for his own address (duplicate address detection).
+    /// ARP or ND for the sender's own address (duplicate address detection).
     DadProbe = "dad_probe";
-    /// An answer to a question nobody asked.
+    /// An ARP or ND announcement or reply for an address that all hosts already know.
     Gratuitous = "gratuitous";
-    /// TCP flags that no stack sends together.
+    /// An invalid combination of TCP flags.
     TcpFlags = "tcp_flags";
     /// A later fragment whose first one was not seen or was dropped.
     FragmentState = "fragment_state";
     /// A first fragment without its upper-layer header, or a later one that would overwrite it (RFC 3128, RFC 8200).
     TinyFragment = "tiny_fragment";
-    /// An address that no packet of a workload may carry.
+    /// A loopback, unspecified or reserved address, or a source equal to the destination.
     Martian = "martian";
     /// TTL or hop limit ran out at the router.
     TtlExceeded = "ttl_exceeded";
@@ -84,32 +84,32 @@ reasons! {
     Unroutable = "unroutable";
     /// A blackhole route.
     Blackhole = "blackhole";
-    /// An ICMP error that quotes no connection of the domain, or an answer nobody asked for.
+    /// An ICMP error that quotes no tracked connection, or an unsolicited echo reply or TCP RST.
     Unrelated = "unrelated";
-    /// A Geneve header of another version.
+    /// An unsupported Geneve version.
     GeneveVersion = "geneve_version";
-    /// A Geneve option that must be understood, or options that contradict their length.
+    /// A critical Geneve option, or inconsistent option lengths.
     GeneveOption = "geneve_option";
     /// A Geneve control packet.
     GeneveControl = "geneve_control";
-    /// A Geneve payload that is no Ethernet frame.
+    /// A Geneve payload that is not Ethernet.
     GeneveProtocol = "geneve_protocol";
     /// A VXLAN header with a reserved bit set, on a strict host.
     VxlanReserved = "vxlan_reserved";
-    /// The outer UDP length is not what the outer IP length leaves for it.
+    /// The outer UDP and IP lengths disagree.
     OuterLength = "outer_length";
     /// The outer TTL or hop limit is 0.
     OuterTtl = "outer_ttl";
     /// The outer IPv4 header's checksum is wrong.
     OuterChecksum = "outer_checksum";
-    /// Left the host side of a workload's interface without our doing.
+    /// The host's own stack sent the frame on a workload's interface.
     NotForwarded = "not_forwarded";
-    /// More than the endpoint may cause.
+    /// The endpoint exceeded a quota.
     RateLimit = "rate_limit";
-    /// A path probe that is none.
+    /// An invalid path probe.
     ProbeMalformed = "probe_malformed";
-    /// An answer to a path probe that nobody here sent.
+    /// A reply that matches no outstanding path probe.
     ProbeUnexpected = "probe_unexpected";
-    /// For the router itself, which does not speak it.
+    /// The packet is addressed to the router, which does not serve its protocol or port.
     RouterPort = "router_port";
 }

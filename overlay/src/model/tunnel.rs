@@ -1,4 +1,4 @@
-//! Table T: packets from a tunnel.
+//! Processes packets from a tunnel (checks T).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -32,14 +32,14 @@ const ECT_1: u8 = 1;
 const ECT_0: u8 = 2;
 const CE: u8 = 3;
 
-/// Who sent an inner frame.
+/// The sender of an inner frame, according to its source MAC address.
 enum Origin {
     Station(Mac),
     Router,
 }
 
 impl Origin {
-    /// The station's MAC address.
+    /// The sending endpoint's MAC address; `None` for a routed frame.
     fn station(&self) -> Option<Mac> {
         match self {
             Self::Station(mac) => Some(*mac),
@@ -48,7 +48,7 @@ impl Origin {
     }
 }
 
-/// Where a tunnelled packet arrives.
+/// A tunnel packet with its receiving host, domain and VNI.
 struct Arrival<'a> {
     host: &'a Host,
     domain: &'a Forwarding,
@@ -101,7 +101,7 @@ pub(super) fn from_tunnel(
 }
 
 impl Arrival<'_> {
-    /// T6 to T21.
+    /// Validates and delivers the inner frame (T6 to T21).
     fn receive(&self, memory: &mut Memory, frame: &[u8], now: Duration) -> Result<Verdict, Reason> {
         let ethernet = Ethernet2HeaderSlice::from_slice(frame).map_err(|_| Reason::Truncated)?;
         let (destination, ether_type) = (ethernet.destination(), ethernet.ether_type().0);
@@ -149,7 +149,7 @@ impl Arrival<'_> {
         if owner::is_anothers(self.domain, self.vni, Some(mac), ip.destination) && !self.is_sent_on(&origin, &ip) {
             return Err(Reason::DestinationAddress);
         }
-        // `check_source` found it.
+        // `check_source` has already verified that the sender exists.
         let speaker = self.speaker(&origin, ip.source).ok_or(Reason::WrongVtep)?;
         let source = End {
             address: ip.source,
@@ -165,7 +165,7 @@ impl Arrival<'_> {
         self.deliver(station, frame, Some(&ip))
     }
 
-    /// T13: to everybody here whose rules let it in.
+    /// Floods an IP packet to the local ports whose ingress rules allow it (T13).
     fn everybody(
         &self,
         memory: &mut Memory,
@@ -192,7 +192,7 @@ impl Arrival<'_> {
         self.spread(memory, frame, Some(ip), Some((source, passenger.spoken())))
     }
 
-    /// A frame of which no rule speaks: to the one who has its address, or to everybody here.
+    /// Delivers or floods a frame that bypasses policy rules: non-IP, ARP or ND.
     fn plain(
         &self,
         memory: &mut Memory,
@@ -237,7 +237,7 @@ impl Arrival<'_> {
         })
     }
 
-    /// T20: the frame as it comes out of the tunnel.
+    /// Propagates the outer ECN field to the inner frame (T20).
     fn opened(&self, frame: &[u8], ip: Option<&Ip<'_>>) -> Result<Vec<u8>, Reason> {
         let Some(ip) = ip else { return Ok(frame.to_vec()) };
         let ecn = decapsulated(ip.ecn, self.tunnelled.ecn).ok_or(Reason::Ecn)?;
@@ -248,7 +248,7 @@ impl Arrival<'_> {
         })
     }
 
-    /// Who gets a frame for this MAC address; none if everybody does.
+    /// The local FDB entry for a destination MAC address, or `None` if the frame is flooded.
     fn receiver(&self, memory: &mut Memory, mac: [u8; 6]) -> Result<Option<(Mac, &Station)>, Reason> {
         if is_group(mac) {
             return Ok(None);
@@ -268,7 +268,7 @@ impl Arrival<'_> {
         self.domain.networks.values().find(|segment| segment.vni == self.vni)
     }
 
-    /// T7.
+    /// Checks that the inner source MAC address is the router's or belongs to the sending host (T7).
     fn origin(&self, mac: [u8; 6]) -> Result<Origin, Reason> {
         if owner::router(self.domain, self.vni).is_some_and(|router| router.mac.octets() == mac) {
             return Ok(Origin::Router);
@@ -278,7 +278,7 @@ impl Arrival<'_> {
         there.map(|(mac, _)| Origin::Station(mac)).ok_or(Reason::WrongVtep)
     }
 
-    /// T10.
+    /// Source address anti-spoofing (T10).
     fn check_source(&self, origin: &Origin, ip: &Ip<'_>, destination: [u8; 6]) -> Result<(), Reason> {
         let may = match origin {
             Origin::Station(mac) => {
@@ -289,7 +289,7 @@ impl Arrival<'_> {
         if may { Ok(()) } else { Err(Reason::WrongVtep) }
     }
 
-    /// T15 to T17.
+    /// Looks up the destination MAC address, which must be a local endpoint's (T15 to T17).
     fn destination(&self, mac: [u8; 6]) -> Result<(Mac, &Station), Reason> {
         if owner::router(self.domain, self.vni).is_some_and(|router| router.mac.octets() == mac) {
             return Err(Reason::NotHere);
@@ -303,7 +303,7 @@ impl Arrival<'_> {
         }
     }
 
-    /// The station that a frame from this address comes from; that of a routed one (table Q) is in a segment of its own.
+    /// The sender's FDB key. For a routed frame it is found by reverse path lookup, and may be in another segment.
     fn speaker(&self, origin: &Origin, source: IpAddr) -> Option<Speaker> {
         match origin {
             Origin::Station(mac) => Some(Speaker {
@@ -317,7 +317,7 @@ impl Arrival<'_> {
         }
     }
 
-    /// Whether it is the router that sends its destination to a next hop.
+    /// Whether the frame was routed to a next hop rather than to its final destination.
     fn is_sent_on(&self, origin: &Origin, ip: &Ip<'_>) -> bool {
         let router = owner::router(self.domain, self.vni).filter(|_| matches!(origin, Origin::Router));
         let route = router.and_then(|router| longest(&router.routes, ip.destination));
@@ -332,7 +332,7 @@ impl Arrival<'_> {
     }
 }
 
-/// The inner ECN field behind a tunnel (RFC 6040 figure 4); none if the packet must be dropped.
+/// The inner ECN field after decapsulation (RFC 6040 figure 4), or `None` if the packet must be dropped.
 fn decapsulated(inner: u8, outer: u8) -> Option<u8> {
     match (inner, outer) {
         (NOT_ECT, CE) => None,

@@ -1,4 +1,4 @@
-//! What becomes of a packet.
+//! The result of processing a packet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -9,63 +9,51 @@ use super::Reason;
 use crate::object::kinds::domain::Encapsulation;
 use crate::types::name::{DomainName, EndpointName, Vni};
 
-/// What becomes of a packet. Frames are as they leave; a sender may fill a short one up with zeros.
+/// The result of processing a packet. Frames are given as they leave; a sender may pad a short one with zeros.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// Not ours: whoever is next gets it as it is.
+    /// Not Fabric's traffic: passed unchanged to the next program or the kernel.
     Pass,
-    /// To a workload's port on this host.
+    /// Delivered to a workload's port on this host.
     Deliver {
-        /// Its domain.
         domain: DomainName,
-        /// The endpoint.
         endpoint: EndpointName,
-        /// What it gets.
         frame: Vec<u8>,
     },
-    /// Into the tunnel to a host.
+    /// Sent through the tunnel to another host.
     Encapsulate {
-        /// The host.
         to: NodeId,
-        /// Segment.
         vni: Vni,
-        /// Our tunnel address.
+        /// The local tunnel address.
         source: IpAddr,
-        /// The other host's.
+        /// The remote tunnel address.
         destination: IpAddr,
-        /// Of the domain.
         encapsulation: Encapsulation,
         /// The inner frame.
         frame: Vec<u8>,
     },
-    /// To many of a segment.
+    /// Replicated to several receivers in a segment.
     Flood {
-        /// Segment.
         vni: Vni,
-        /// Its domain.
         domain: DomainName,
         /// Endpoints of this host that get a copy.
         endpoints: BTreeSet<EndpointName>,
-        /// Hosts that get a copy through the tunnel, with its ends, ours first.
+        /// The hosts that get a copy, each with the local and remote tunnel address.
         hosts: BTreeMap<NodeId, (IpAddr, IpAddr)>,
-        /// Of the domain.
         encapsulation: Encapsulation,
-        /// What they get.
         frame: Vec<u8>,
     },
-    /// Back to the port it came from.
+    /// A reply is sent to the port that the packet came from.
     Reply(Vec<u8>),
-    /// Nowhere.
     Drop {
-        /// Why.
         reason: Reason,
-        /// The frame that tells the workload, if it is told: with the least quote that table I allows.
+        /// The ICMP error for the sender, if any. It quotes the minimum that the specification allows.
         error: Option<Vec<u8>>,
     },
 }
 
 impl Verdict {
-    /// Dropped, and nobody is told.
+    /// A drop without an ICMP error.
     #[must_use]
     pub fn dropped(reason: Reason) -> Self {
         Self::Drop { reason, error: None }

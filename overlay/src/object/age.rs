@@ -1,5 +1,7 @@
-//! Since when an object has what only one can have: a VNI, an address, a part of a subnet. The older object keeps it
-//! where two got it at once, and an edit makes none younger: a version says since when it has what the ones before it had.
+//! Tracks how long an object has held its exclusive resources: VNI, addresses and subnets.
+//!
+//! If two objects acquire the same resource concurrently, the older one keeps it. An edit must not reset that age, so a
+//! version that acquires nothing new carries the earlier timestamp forward.
 
 use membership::hlc::Stamp;
 use membership::record::{Body, Intent};
@@ -7,7 +9,7 @@ use membership::record::{Body, Intent};
 use super::body::{keep, kept_since};
 use super::{EndpointSpec, Kind, NetworkSpec, Spec};
 
-/// Since when an object has what this version says: when that was written, unless it says an earlier time.
+/// When the object acquired its resources: the version's timestamp, or an earlier one carried in its body.
 #[must_use]
 pub fn since(version: &Intent) -> Stamp {
     let can_keep = matches!(
@@ -18,8 +20,8 @@ pub fn since(version: &Intent) -> Stamp {
     kept.map_or(version.stamp, |since| since.min(version.stamp))
 }
 
-/// The body of an object that is written in place of these versions: with since when it has what it has, if that is longer
-/// than itself. Only releases that speak wire version 2 read that.
+/// Returns the body to write in place of the `replaced` versions. If it acquires no new resource, it carries the oldest
+/// of their timestamps. Reading such a body requires wire version 2.
 pub fn follow<'a>(replaced: impl IntoIterator<Item = &'a Intent>, kind: Kind, body: Body) -> Body {
     let Ok(spec) = Spec::decode(kind, &body) else {
         return body;
@@ -34,7 +36,7 @@ pub fn follow<'a>(replaced: impl IntoIterator<Item = &'a Intent>, kind: Kind, bo
     }
 }
 
-/// Whether all that only one object can have was there before.
+/// Whether `before` already held every exclusive resource of `after`.
 fn gains_nothing(before: &Spec, after: &Spec) -> bool {
     match (before, after) {
         (Spec::Network(before), Spec::Network(after)) => network(before, after),
@@ -42,7 +44,7 @@ fn gains_nothing(before: &Spec, after: &Spec) -> bool {
         (Spec::Gateway(before), Spec::Gateway(after)) => after
             .externals()
             .all(|(_, new)| before.externals().any(|(_, old)| old.contains(&new))),
-        // Of other kinds an edit is what it says.
+        // For other kinds, every edit resets the age.
         _ => false,
     }
 }
@@ -82,7 +84,7 @@ mod tests {
         }
     }
 
-    /// Each is written in place of the one before; since when the last has what it has, and whether it is read.
+    /// Writes the specs as successive versions, checks that each decodes, and returns the last one's `since` time.
     fn edited(kind: Kind, specs: &[&str]) -> u64 {
         let mut last: Option<Intent> = None;
         for (spec, millis) in specs.iter().zip(1..) {
@@ -96,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_makes_no_network_younger_but_another_number_or_subnet_does() {
+    fn only_a_new_vni_or_subnet_resets_network_age() {
         let first = "{subnets: [10.0.0.0/24], vni: 7}";
         let mtu = "{subnets: [10.0.0.0/24], vni: 7, mtu: 1400}";
         let flood = "{subnets: [10.0.0.0/24], vni: 7, unknownUnicast: flood}";
@@ -107,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_makes_no_endpoint_younger_but_a_further_address_does() {
+    fn only_a_new_address_resets_endpoint_age() {
         let first = "{network: lan, mac: '02:00:00:00:00:01', addresses: [10.0.0.5]}";
         let labels = "{network: lan, mac: '02:00:00:00:00:01', addresses: [10.0.0.5], labels: {a: b}}";
         let more = "{network: lan, mac: '02:00:00:00:00:01', addresses: [10.0.0.5, 10.0.0.6]}";
@@ -116,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_older_than_he_can_be() {
+    fn carried_timestamp_is_capped_at_write_time() {
         let spec = Spec::Network(NetworkSpec {
             description: Default::default(),
             subnets: vec!["10.0.0.0/24".parse().unwrap()].try_into().unwrap(),

@@ -46,7 +46,6 @@ impl<T, const MAX: usize> TryFrom<Vec<T>> for Bounded<T, MAX> {
 pub struct Ranged<const MIN: u16, const MAX: u16>(u16);
 
 impl<const MIN: u16, const MAX: u16> Ranged<MIN, MAX> {
-    /// The number.
     #[must_use]
     pub fn get(self) -> u16 {
         self.0

@@ -1,4 +1,4 @@
-//! What the module of each kind defines: its numbered fields, its references and its table columns.
+//! The trait through which each kind declares its numbered fields, references and table columns.
 
 use membership::id::Label;
 
@@ -6,9 +6,10 @@ use super::Kind;
 
 /// Implemented by the spec of every kind.
 pub(crate) trait Definition {
-    /// Every field of the manifest form. A field added after the kind's release must not be serialized while it is unset.
+    /// Every field of the manifest form. A field added after the kind's release must not be serialized while it is
+    /// unset.
     const FIELDS: &[Field];
-    /// The columns between the name and the conditions.
+    /// The columns of `fabricctl get` between the name and the conditions.
     const COLUMNS: &[Column];
 
     /// The objects that this one needs, besides its Domain. Deleting one of them requires a cascade.
@@ -29,7 +30,7 @@ pub struct Field {
 }
 
 impl Field {
-    /// A field that is as old as its kind.
+    /// A field that has existed since its kind was introduced.
     pub(crate) const fn new(number: u16, name: &'static str) -> Self {
         Self { number, name, since: 1 }
     }
@@ -58,6 +59,6 @@ pub enum Cell {
     Host,
     /// A load balancer's ports.
     ServicePorts,
-    /// How many of its backends are healthy.
+    /// The number of a load balancer's healthy backends.
     Healthy,
 }

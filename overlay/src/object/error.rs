@@ -1,4 +1,4 @@
-//! Why a field of an object cannot be what it was given.
+//! Validation errors for the fields of an object.
 
 use std::net::IpAddr;
 
@@ -9,31 +9,24 @@ use super::kinds::router::RouterError;
 use crate::types::prefix::Prefix;
 use crate::types::subnet::Subnet;
 
-/// Why a field does not exist with this content.
+/// Why a field's value is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
-    /// More than the limit.
+    /// A list has too many items.
     #[error("at most {max} {what} are allowed, not {given}")]
     TooMany {
-        /// Of what.
+        /// The plural name of the items.
         what: &'static str,
-        /// The limit.
         max: usize,
-        /// How many there were.
         given: usize,
     },
-    /// Longer than the limit.
+    /// A text is too long.
     #[error("at most {max} characters are allowed, not {given}")]
-    TooLong {
-        /// The limit.
-        max: usize,
-        /// How many there were.
-        given: usize,
-    },
+    TooLong { max: usize, given: usize },
     /// Characters that would garble a terminal.
     #[error("control characters are not allowed")]
     ControlCharacter,
-    /// Outside the supported range.
+    /// A packet rate outside the supported range.
     #[error("the rate is 1 to 1000000 packets per second, not {0}")]
     Rate(u32),
     /// A number outside its range.
@@ -42,59 +35,47 @@ pub enum SpecError {
     /// An invalid health check interval.
     #[error("expected a duration from 200ms to 1h, not {0:?}")]
     Interval(String),
-    /// A network without any.
     #[error("a network needs at least one subnet")]
     NoSubnet,
-    /// Two subnets of one network.
+    /// Two subnets of the same network overlap.
     #[error("{0} and {1} overlap")]
     SubnetsOverlap(Subnet, Subnet),
-    /// No workload can have it.
+    /// An address in a range that workloads cannot use.
     #[error("{0} cannot be a workload's address: {1}")]
     Address(IpAddr, &'static str),
-    /// Twice in one list.
     #[error("{0} is listed twice")]
     AddressTwice(IpAddr),
-    /// Twice in one list.
     #[error("{0} is listed twice")]
     HostTwice(Label),
-    /// Not a label's key.
+    /// An invalid label key.
     #[error(
         "a label's key is 1 to 63 characters of a-z, A-Z, 0-9, '.', '_', '-' and '/', with a letter or digit at both ends, not {0:?}"
     )]
     LabelKey(String),
-    /// Not a label's value.
+    /// An invalid label value, with its key.
     #[error("a label's value is at most 63 characters of a-z, A-Z, 0-9, '.', '_' and '-', not {value:?} (of {key:?})")]
-    LabelValue {
-        /// Its key.
-        key: String,
-        /// As written.
-        value: String,
-    },
-    /// Not a label's value.
+    LabelValue { key: String, value: String },
+    /// An invalid label value whose key is not known.
     #[error("a label's value is at most 63 characters of a-z, A-Z, 0-9, '.', '_' and '-', not {0:?}")]
     NoLabelValue(String),
-    /// A field with nothing behind it.
+    /// A field is present but null.
     #[error("it is empty: give a value ({{}} selects everything), or omit an optional field")]
     Null,
-    /// Twice in one list.
     #[error("{0} is listed twice")]
     PrefixTwice(Prefix),
-    /// Nothing can be sent from it.
+    /// An allowed address or prefix lies in a range that workloads cannot use.
     #[error("nothing can be sent from {0}: {1}")]
     Source(Prefix, &'static str),
-    /// A route to nobody.
     #[error("a route needs at least one next hop")]
     NoHop,
-    /// Of a SecurityPolicy.
     #[error(transparent)]
     Policy(#[from] PolicyError),
-    /// Of a Router.
     #[error(transparent)]
     Router(#[from] RouterError),
 }
 
 impl SpecError {
-    /// Refuses more than `max`.
+    /// Fails if `given` exceeds `max`.
     pub(super) fn limit(what: &'static str, max: usize, given: usize) -> Result<(), Self> {
         if given > max {
             Err(Self::TooMany { what, max, given })

@@ -1,4 +1,4 @@
-//! The kinds of object and how they are keyed among the records.
+//! Names of object kinds, and their record keys.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,24 +9,23 @@ use membership::record::Key;
 pub use super::table::Kind;
 use crate::types::suggest;
 
-/// The text names no kind.
+/// The error for an unknown kind name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("there is no kind {given:?}; {}kinds are {kinds}", meant(*nearest), kinds = Kind::ALL.map(Kind::as_str).join(", "))]
 pub struct UnknownKind {
-    /// As written.
     pub given: String,
-    /// The kind whose name is most like it, if one is near.
+    /// The kind with the most similar name, if any is close.
     pub nearest: Option<Kind>,
 }
 
 impl Kind {
-    /// Its name in manifests and as key kind of records.
+    /// The kind's name in manifests and record keys.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.info().name
     }
 
-    /// The name of many, in lower case.
+    /// The lower-case plural name.
     #[must_use]
     pub fn plural(self) -> &'static str {
         self.info().plural
@@ -38,7 +37,7 @@ impl Kind {
         Key::new(self.as_str(), name.as_str())
     }
 
-    /// The kind and name that a key stands for; none if it is no object's.
+    /// Parses a record key into kind and name. Returns `None` if it is not an object's key.
     #[must_use]
     pub fn of_key(key: &Key) -> Option<(Self, Label)> {
         let kind = Self::ALL.into_iter().find(|kind| kind.as_str() == &*key.kind)?;
@@ -46,7 +45,7 @@ impl Kind {
     }
 }
 
-/// As people type it: in any case, in singular or plural.
+/// Accepts the singular or plural name, ignoring case.
 impl FromStr for Kind {
     type Err = UnknownKind;
 
@@ -80,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_may_type_a_kind_in_any_case_and_number() {
+    fn kind_parses_in_any_case_and_as_plural() {
         for (text, kind) in [
             ("domain", Kind::Domain),
             ("Networks", Kind::Network),
@@ -107,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_stands_for_a_kind_and_a_name() {
+    fn key_round_trips_to_kind_and_name() {
         let name: Label = "web-1".parse().unwrap();
         for kind in Kind::ALL {
             assert_eq!(Kind::of_key(&kind.key(&name)), Some((kind, name.clone())));

@@ -1,5 +1,5 @@
-//! The objects an operator writes. A value of these types obeys every rule that can be checked on it alone (each field
-//! is of a type that can only exist valid); rules between objects are [`crate::admission`]'s.
+//! The objects that operators write. Their field types enforce all rules that concern a single object;
+//! [`crate::admission`] checks the rules between objects.
 
 pub mod age;
 pub mod body;
@@ -11,7 +11,7 @@ pub(crate) mod kinds;
 mod present;
 mod table;
 
-// Released paths.
+// Re-exports that keep the module paths of earlier releases valid.
 pub use self::kinds::domain;
 pub use self::kinds::endpoint;
 pub use self::kinds::network;
@@ -38,31 +38,29 @@ pub use error::SpecError;
 pub(crate) use table::kind_table;
 pub use table::{Info, Kind, Spec};
 
-/// One object. A `Domain`'s name is its domain.
+/// An object of any kind. For a `Domain`, `name` equals `domain`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Object {
-    /// The domain it belongs to.
     pub domain: Label,
     /// Unique within (domain, kind).
     pub name: Label,
-    /// What it says; its variant is the object's kind.
+    /// The content. Its variant determines the object's kind.
     pub spec: Spec,
 }
 
 impl Object {
-    /// Its kind.
     #[must_use]
     pub fn kind(&self) -> Kind {
         self.spec.kind()
     }
 
-    /// The replication scope it is in.
+    /// The replication scope that holds the object.
     #[must_use]
     pub fn scope(&self) -> Scope {
         Scope::Domain(self.domain.clone())
     }
 
-    /// Its key in that scope.
+    /// The object's record key within its scope.
     #[must_use]
     pub fn key(&self) -> Key {
         self.kind().key(&self.name)

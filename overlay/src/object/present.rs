@@ -1,5 +1,5 @@
-//! A field that is written has a value: `from:` with nothing behind it is a slip of the pen, and to read it as if the
-//! field were not there would let anybody in.
+//! Deserializers that reject null. A bare `from:` is probably a mistake, and treating it as omitted would allow any
+//! peer.
 
 use serde::{Deserialize, Deserializer, de::Error as _};
 
@@ -10,7 +10,7 @@ pub(super) fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(deserializ
     Option::deserialize(deserializer)?.ok_or_else(|| D::Error::custom(SpecError::Null))
 }
 
-/// The same for a field that may be left out.
+/// Reads a field that may be omitted, but must not be null.
 pub(super) fn optional<'de, T: Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
     present(deserializer).map(Some)
 }

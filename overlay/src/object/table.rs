@@ -8,8 +8,8 @@ use utoipa::{PartialSchema, ToSchema};
 
 use super::definition::{Column, Definition, Field};
 
-/// Passes the table to another macro. A row names the kind, its spec, and its collection in the catalogue. An object may
-/// refer only to kinds above its own.
+/// Passes the table to another macro. A row names the kind, its spec, and its collection in the catalogue. An object
+/// may refer only to kinds above its own.
 macro_rules! kind_table {
     ($generate:ident) => {
         $generate! {
@@ -89,7 +89,7 @@ macro_rules! kind_table {
 }
 pub(crate) use kind_table;
 
-/// What the table and a kind's module say about it.
+/// A kind's metadata, from its table row and its `Definition`.
 #[derive(Debug)]
 pub struct Info {
     /// The name in manifests and record keys.
@@ -98,7 +98,7 @@ pub struct Info {
     pub plural: &'static str,
     /// Abbreviations, the preferred one first.
     pub short: &'static [&'static str],
-    /// One line for people.
+    /// A one-line description for users.
     pub description: &'static str,
     /// The cluster version that introduced the kind.
     pub since: u16,

@@ -9,25 +9,26 @@ use super::hash::Hash;
 use super::name::{DomainName, EndpointName, Mac, RouterName};
 use super::subnet::Subnet;
 
-/// How many addresses are looked at for one endpoint in one subnet before it counts as full.
+/// Maximum number of candidate addresses tried for an endpoint before the subnet counts as full.
 pub const PROBES_MAX: usize = 4096;
 
 /// The 128 highest interface ids of an IPv6 subnet are reserved anycast addresses (RFC 2526 section 2).
 const RESERVED_ANYCAST: u128 = 128;
 
-/// The key that an address is claimed under: `address/NETWORK/ADDRESS`, exclusive within the domain's scope.
+/// The claim key of an address: `address/NETWORK/ADDRESS`, exclusive within the domain's scope.
 #[must_use]
 pub fn claim_key(network: &Label, address: IpAddr) -> String {
     format!("address/{network}/{address}")
 }
 
-/// The key that a tunnel address is claimed under: `tunnel/ADDRESS`, exclusive within the system scope.
+/// The claim key of a tunnel address: `tunnel/ADDRESS`, exclusive within the system scope.
 #[must_use]
 pub fn tunnel_key(address: IpAddr) -> String {
     format!("tunnel/{address}")
 }
 
-/// The MAC addresses for an endpoint, best first: locally administered unicast (IEEE 802c, first octet x2, x6, xa, xe).
+/// Candidate MAC addresses for an endpoint, in order of preference. All are locally administered unicast (IEEE 802c,
+/// first octet x2, x6, xa, xe).
 pub fn macs<'a>(domain: &'a DomainName, endpoint: &'a EndpointName) -> impl Iterator<Item = Mac> + 'a {
     (0..PROBES_MAX).map(|attempt| {
         let hash = Hash::of("mac", &[domain.as_str(), endpoint.as_str(), &attempt.to_string()]);
@@ -41,8 +42,8 @@ pub fn router_mac(domain: &DomainName, router: &RouterName) -> Mac {
     Mac::local(Hash::of("router", &[domain.as_str(), router.as_str()]).six())
 }
 
-/// The IPv6 addresses for an endpoint in a subnet, best first: as RFC 7217 an interface id that says nothing of the
-/// MAC, but from the endpoint's names, so that every node computes the same.
+/// Candidate IPv6 addresses for an endpoint, in order of preference. As in RFC 7217, the interface ID does not reveal
+/// the MAC address. It is hashed from the domain and endpoint names, so every node computes the same list.
 pub fn ipv6<'a>(
     domain: &'a DomainName,
     endpoint: &'a EndpointName,
@@ -65,8 +66,8 @@ pub fn ipv6<'a>(
     })
 }
 
-/// The IPv4 addresses for an endpoint in a subnet in the order to claim them, without those that are `taken`: every
-/// address of the subnet once, from a start and by a stride that the names give, at most [`PROBES_MAX`] looked at.
+/// Candidate IPv4 addresses for an endpoint in claim order, skipping `taken` ones. The start and stride are hashed from
+/// the names. Each address is visited at most once, and at most [`PROBES_MAX`] are visited.
 pub fn ipv4<'a>(
     domain: &DomainName,
     endpoint: &EndpointName,
@@ -75,7 +76,7 @@ pub fn ipv4<'a>(
 ) -> impl Iterator<Item = Ipv4Addr> + 'a {
     let hash = Hash::of("ipv4", &[domain.as_str(), endpoint.as_str(), &subnet.to_string()]).wide();
     let size = 1u64 << (32 - u32::from(subnet.prefix_len()));
-    // A power of two and an odd stride have no divisor in common, so all addresses are met before one comes again.
+    // The size is a power of two and the stride is odd, so they are coprime and the sequence covers every address.
     let (start, stride) = (hash as u64 % size, ((hash >> 64) as u64 % size) | 1);
     let probes = PROBES_MAX.min(usize::try_from(size).unwrap_or(PROBES_MAX));
     let base = u64::from(u32::from(subnet.network()));
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn taken_ones_are_left_out_and_the_order_stays() {
+    fn taken_addresses_are_skipped_without_reordering() {
         let order = all("10.0.0.0/24", &[]);
         let without_first = all("10.0.0.0/24", &[&order[0].to_string()]);
         assert_eq!(without_first, order[1..]);
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn another_endpoint_starts_elsewhere() {
+    fn endpoints_start_at_different_addresses() {
         let (domain, _) = names();
         let net: Ipv4Net = "10.0.0.0/16".parse().unwrap();
         let firsts: BTreeSet<Ipv4Addr> = (0..50)
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_claim_key_names_network_and_address() {
+    fn claim_key_contains_network_and_address() {
         let lan: Label = "lan".parse().unwrap();
         assert_eq!(claim_key(&lan, "10.0.0.7".parse().unwrap()), "address/lan/10.0.0.7");
         assert_eq!(claim_key(&lan, "fd00::7".parse().unwrap()), "address/lan/fd00::7");

@@ -1,4 +1,4 @@
-//! Derives numbers from names.
+//! Deterministic hashes of names.
 //!
 //! SHA-256 over length-prefixed parts, so that two different lists of names never give the same input.
 
@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 pub(crate) struct Hash([u8; 32]);
 
 impl Hash {
-    /// The digest; `purpose` keeps numbers made for different ends apart.
+    /// Hashes `parts`. `purpose` provides domain separation between different uses.
     pub(crate) fn of(purpose: &str, parts: &[&str]) -> Self {
         let mut sha = Sha256::new();
         for part in std::iter::once(&purpose).chain(parts) {
@@ -19,18 +19,18 @@ impl Hash {
         Self(sha.finalize().into())
     }
 
-    /// Its first 64 bits.
+    /// The first 64 bits, little-endian.
     pub(crate) fn number(self) -> u64 {
         self.wide() as u64
     }
 
-    /// Its first 128 bits, the first 64 of them lowest.
+    /// The first 128 bits, little-endian.
     pub(crate) fn wide(self) -> u128 {
         let [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p, ..] = self.0;
         u128::from_le_bytes([a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p])
     }
 
-    /// Its first bytes.
+    /// The first six bytes.
     pub(crate) fn six(self) -> [u8; 6] {
         let [a, b, c, d, e, f, ..] = self.0;
         [a, b, c, d, e, f]
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_do_not_run_into_each_other() {
+    fn part_boundaries_and_purpose_change_the_hash() {
         let hashes = [
             Hash::of("mac", &["a", "bc"]),
             Hash::of("mac", &["ab", "c"]),

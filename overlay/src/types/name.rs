@@ -1,6 +1,4 @@
-//! Validated names and numbers.
-//!
-//! A value of one of these types is valid.
+//! Names, VNIs, MTUs and MAC addresses, validated on construction.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -10,7 +8,7 @@ use ipnet::IpNet;
 use membership::id::{IdError, Label};
 use serde::{Deserialize, Serialize};
 
-/// A virtual domain's name; names its replication scope as well.
+/// A domain's name, which is also the name of its replication scope.
 pub type DomainName = Label;
 /// A network's name, unique within its domain.
 pub type NetworkName = Label;
@@ -21,7 +19,7 @@ pub type PolicyName = Label;
 /// An endpoint's name, unique within its domain.
 pub type EndpointName = Label;
 
-/// Why a value does not exist.
+/// Why a value is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ValueError {
     /// Not a DNS label.
@@ -33,7 +31,7 @@ pub enum ValueError {
     /// Not six hexadecimal octets.
     #[error("a MAC address is six octets such as 02:00:5e:10:00:01, not {0:?}")]
     MacSyntax(String),
-    /// A group address or all zeros.
+    /// A multicast, broadcast or all-zero MAC address.
     #[error("{0} is not a unicast MAC address")]
     MacNotUnicast(String),
     /// Not an IP prefix.
@@ -45,26 +43,25 @@ pub enum ValueError {
     /// Neither an address nor a prefix.
     #[error("an address or a prefix is written as 10.0.0.5, fd00::5, 10.0.0.0/24 or fd00::/64, not {0:?}")]
     SourceSyntax(String),
-    /// IPv4 in the clothes of IPv6 (RFC 4291 section 2.5.5.2).
+    /// An IPv4-mapped IPv6 prefix (RFC 4291 section 2.5.5.2).
     #[error("{0} is IPv4 mapped into IPv6; write it as IPv4")]
     Mapped(IpNet),
-    /// Bits behind the prefix length.
+    /// The prefix has host bits set.
     #[error("{given} has host bits set; the prefix is {network}")]
     HostBits {
-        /// As written.
         given: IpNet,
-        /// The prefix it is in.
+        /// The prefix with its host bits cleared.
         network: IpNet,
     },
-    /// A prefix no tenant can live in.
+    /// The prefix has an unsupported length or lies in a reserved range.
     #[error("{0} cannot be a subnet: {1}")]
     SubnetUnusable(IpNet, &'static str),
-    /// Too small or too large.
+    /// The MTU is out of range.
     #[error("an MTU is a number from {min} to {max}, not {0}", min = Mtu::MIN, max = Mtu::MAX)]
     Mtu(u64),
 }
 
-/// A VXLAN network identifier (RFC 7348 section 5), 24 bits. 0 and the top 4096 values are the fabric's own.
+/// A VXLAN network identifier (RFC 7348 section 5), 24 bits. 0 and the top 4096 values are reserved for Fabric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u64", into = "u64")]
 pub struct Vni(u32);
@@ -75,7 +72,6 @@ impl Vni {
     /// Highest VNI a network can have.
     pub const MAX: u32 = (1 << 24) - 4096 - 1;
 
-    /// The number.
     #[must_use]
     pub fn get(self) -> u32 {
         self.0
@@ -105,8 +101,8 @@ impl fmt::Display for Vni {
     }
 }
 
-/// The largest IP packet of a network, in bytes. IPv6 needs 1280 (RFC 8200 section 5); the largest jumbo frames in use
-/// carry some 9220 bytes of IP, less the tunnel's 70.
+/// A network's IP MTU, in bytes. IPv6 needs at least 1280 (RFC 8200 section 5). The upper limit is the largest common
+/// jumbo frame, about 9220 bytes of IP, minus 70 bytes of tunnel overhead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u64", into = "u64")]
 pub struct Mtu(u16);
@@ -116,16 +112,16 @@ impl Mtu {
     pub const MIN: u16 = 1280;
     /// Largest MTU a network can have.
     pub const MAX: u16 = 9150;
-    /// What a tunnel adds at most: IPv6 40, UDP 8, VXLAN 8, inner Ethernet 14.
+    /// Worst-case tunnel overhead: IPv6 40, UDP 8, VXLAN 8, inner Ethernet 14.
     pub const TUNNEL_OVERHEAD: u16 = 40 + 8 + 8 + 14;
 
-    /// The number of bytes.
+    /// The MTU in bytes.
     #[must_use]
     pub fn get(self) -> u16 {
         self.0
     }
 
-    /// What an underlay of `underlay` bytes carries of a tunnelled packet, held within the limits of an MTU.
+    /// The overlay MTU for an underlay MTU, clamped to the valid range.
     #[must_use]
     pub fn inside(underlay: u16) -> Self {
         Self(
@@ -165,7 +161,7 @@ impl fmt::Display for Mtu {
 pub struct Mac([u8; 6]);
 
 impl Mac {
-    /// A locally administered unicast address (IEEE 802c: first octet x2, x6, xa, xe) of these bits.
+    /// Turns six bytes into a locally administered unicast address (IEEE 802c: first octet x2, x6, xa, xe).
     pub(crate) fn local([first, b, c, d, e, f]: [u8; 6]) -> Self {
         Self([(first & 0xfc) | 0x02, b, c, d, e, f])
     }
@@ -176,7 +172,7 @@ impl Mac {
         self.0
     }
 
-    /// The link-local address that an interface with this MAC gives itself (modified EUI-64, RFC 4291 appendix A).
+    /// The IPv6 link-local address derived from this MAC address (modified EUI-64, RFC 4291 appendix A).
     #[must_use]
     pub fn link_local(self) -> Ipv6Addr {
         let [a, b, c, d, e, f] = self.0;
@@ -250,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mac_is_unicast_and_written_in_one_way() {
+    fn mac_must_be_unicast_and_colon_separated() {
         assert_eq!(
             "02:00:5E:10:00:01".parse::<Mac>().unwrap().to_string(),
             "02:00:5e:10:00:01"
@@ -279,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn the_link_local_address_is_the_one_of_rfc_4291_appendix_a() {
+    fn link_local_address_follows_rfc_4291() {
         let mac: Mac = "34:56:78:9a:bc:de".parse().unwrap();
         assert_eq!(
             mac.link_local(),
@@ -288,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_out_of_range_do_not_exist() {
+    fn out_of_range_vni_and_mtu_are_rejected() {
         for vni in [0, (1 << 24) - 4096, 1 << 24, u64::MAX] {
             assert_eq!(Vni::try_from(vni), Err(ValueError::Vni(vni)));
         }

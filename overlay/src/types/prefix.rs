@@ -16,26 +16,24 @@ use super::subnet::unusable_address;
 pub struct Prefix(IpNet);
 
 impl Prefix {
-    /// The prefix.
     #[must_use]
     pub fn net(self) -> IpNet {
         self.0
     }
 
-    /// Whether the address is in it.
     #[must_use]
     pub fn contains(self, address: IpAddr) -> bool {
         self.0.contains(&address)
     }
 
-    /// The address, if it holds just one.
+    /// The address, if this is a host prefix (/32 or /128).
     #[must_use]
     pub fn single(self) -> Option<IpAddr> {
         (self.0.prefix_len() == self.0.max_prefix_len()).then(|| self.0.addr())
     }
 
-    /// Why none of its addresses can be a workload's, if so: the blocks of such addresses are prefixes, so one of them
-    /// holds all of this one if it holds its first and its last address.
+    /// Returns the reason if the whole prefix lies in a range that workloads cannot use. Those ranges are prefixes too,
+    /// so checking the first and last address is enough.
     #[must_use]
     pub fn unusable(self) -> Option<&'static str> {
         let [first, last] = [self.0.network(), self.0.broadcast()].map(unusable_address);
@@ -103,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_of_any_length_has_no_host_bits() {
+    fn prefix_accepts_any_length_but_no_host_bits() {
         for text in ["0.0.0.0/0", "::/0", "10.0.0.0/8", "10.0.0.5/32", "fd00::5/128", "::/64"] {
             assert_eq!(text.parse::<Prefix>().unwrap().to_string(), text);
         }
@@ -122,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_that_no_workload_can_have_an_address_of_is_unusable() {
+    fn prefix_inside_a_reserved_range_is_unusable() {
         let unusable = |text: &str| text.parse::<Prefix>().unwrap().unusable();
         for text in [
             "0.0.0.0/0",

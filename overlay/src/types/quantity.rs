@@ -1,4 +1,4 @@
-//! Numbers, rates, sizes and durations as people write them: `1_000`, `50e6`, `50 Mbit/s`, `64KiB`, `5m`.
+//! Parses human-readable numbers, rates, sizes and durations: `1_000`, `50e6`, `50 Mbit/s`, `64KiB`, `5m`.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ impl Unit {
         }
     }
 
-    /// The value, if it is a whole number of this unit.
+    /// Parses a value. Returns `None` unless it is a whole number of this unit.
     #[must_use]
     pub fn parse(self, text: &str) -> Option<u64> {
         let text = text.trim();
@@ -59,7 +59,7 @@ impl Unit {
         })
     }
 
-    /// How a message names values of this unit.
+    /// Describes the accepted values, for error messages.
     #[must_use]
     pub fn example(self) -> &'static str {
         match self {
@@ -82,7 +82,7 @@ impl Unit {
         let number = number.replace('_', "");
         let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((&number, "0"));
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-        // 1.000 is a thousand in much of the world.
+        // Reject `1.000` as ambiguous: many locales use the dot as a thousands separator.
         if fraction.len() == 3 && factor == 1 && mantissa == number {
             return None;
         }

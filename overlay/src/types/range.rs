@@ -1,10 +1,11 @@
-//! Addresses and address ranges as people write them.
+//! Parses addresses and address ranges in user input.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpAddrRange, IpNet, Ipv4AddrRange, Ipv4Subnets, Ipv6AddrRange, Ipv6Subnets};
 
-/// One address, also with its subnet's prefix length or in brackets. A prefix without host bits is no address.
+/// Parses one address, optionally in brackets or with its subnet's prefix length. Rejects a subnet such as
+/// `10.0.0.0/24`.
 pub(crate) fn address(text: &str) -> Option<IpAddr> {
     let text = text.trim();
     let bare = text
@@ -18,7 +19,7 @@ pub(crate) fn address(text: &str) -> Option<IpAddr> {
     bare.parse().ok().or_else(with_length)
 }
 
-/// The addresses from a first to a last one, of one family.
+/// An inclusive range of addresses of one family.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum AddressRange {
     V4(Ipv4Addr, Ipv4Addr),

@@ -9,36 +9,36 @@ use serde::{Deserialize, Serialize};
 
 use super::name::ValueError;
 
-/// An IPv4 prefix of /8 to /30 or an IPv6 prefix of /32 to /120, without host bits, in unicast space that hosts do not
-/// keep for themselves.
+/// An IPv4 prefix of /8 to /30 or an IPv6 prefix of /32 to /120, without host bits, outside the loopback, link-local,
+/// multicast and reserved ranges.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Subnet(IpNet);
 
-/// Why a workload cannot have an address of a subnet.
+/// Why an address cannot be assigned to a workload in a subnet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unusable {
     /// Not in the prefix.
     #[error("is outside of it")]
     Outside,
-    /// All host bits zero: the network's (IPv4), the routers' anycast address (RFC 4291 section 2.6.1).
+    /// All host bits are zero: the IPv4 network address, or the IPv6 Subnet-Router anycast address (RFC 4291 section
+    /// 2.6.1).
     #[error("is the address of the subnet itself")]
     Network,
     /// All host bits one (IPv4).
     #[error("is the broadcast address of its subnet")]
     Broadcast,
-    /// The first usable address.
+    /// The router address, which is the first usable one.
     #[error("is the router address of its subnet")]
     Gateway,
 }
 
-/// Longest and shortest prefix lengths by family: shorter is a typing error, longer has no room for two workloads and
-/// a gateway (IPv4) or for computed interface ids (IPv6).
+/// Allowed prefix lengths. A shorter prefix is probably a typo. A longer one has no room for a workload and the router
+/// (IPv4), or for hashed interface IDs (IPv6).
 const IPV4_LENGTHS: std::ops::RangeInclusive<u8> = 8..=30;
 const IPV6_LENGTHS: std::ops::RangeInclusive<u8> = 32..=120;
 
 impl Subnet {
-    /// The prefix.
     #[must_use]
     pub fn net(self) -> IpNet {
         self.0
@@ -62,7 +62,7 @@ impl Subnet {
         }
     }
 
-    /// The first usable address, kept for the gateway.
+    /// The router address: the first usable address of the subnet.
     #[must_use]
     pub fn gateway(self) -> IpAddr {
         match self.0 {
@@ -71,19 +71,17 @@ impl Subnet {
         }
     }
 
-    /// Whether the address is in the prefix.
     #[must_use]
     pub fn contains(self, address: IpAddr) -> bool {
         self.0.contains(&address)
     }
 
-    /// Whether the two have an address in common.
     #[must_use]
     pub fn overlaps(self, other: Self) -> bool {
         self.0.contains(&other.0) || other.0.contains(&self.0)
     }
 
-    /// Whether a workload may have the address, and why not.
+    /// Checks that the address can be assigned to a workload.
     pub fn admits(self, address: IpAddr) -> Result<(), Unusable> {
         if !self.contains(address) {
             Err(Unusable::Outside)
@@ -122,12 +120,11 @@ fn unusable(net: IpNet) -> Option<&'static str> {
     if !lengths.contains(&net.prefix_len()) {
         return Some(why);
     }
-    // At these lengths a prefix is either inside such a block or apart from it, but for 0.0.0.0/8 to /30, which start
-    // at the block's start as well; so its first address decides.
+    // At the allowed lengths, checking the first address is enough to tell whether a subnet lies in a reserved range.
     unusable_address(net.network())
 }
 
-/// Why no workload can have the address wherever it is, if so.
+/// Returns the reason if the address is in a range that no workload can use.
 pub(crate) fn unusable_address(address: IpAddr) -> Option<&'static str> {
     match address {
         IpAddr::V4(a) if a.octets()[0] == 0 => Some("0.0.0.0/8 means \"this host\""),
@@ -190,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_tenant_can_live_in_is_no_subnet() {
+    fn malformed_and_reserved_subnets_are_rejected() {
         let table = [
             ("10.0.0.0", "is an IPv4 or IPv6 prefix"),
             ("ten", "is an IPv4 or IPv6 prefix"),
@@ -223,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_of_its_own_is_admitted_and_no_other() {
+    fn only_host_addresses_are_assignable() {
         let table = [
             ("10.0.0.0/24", "10.0.0.2", Ok(())),
             ("10.0.0.0/24", "10.0.0.254", Ok(())),
@@ -248,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn overlap_is_containment_either_way() {
+    fn subnets_overlap_if_one_contains_the_other() {
         assert!(subnet("10.0.0.0/8").overlaps(subnet("10.1.0.0/16")));
         assert!(subnet("10.1.0.0/16").overlaps(subnet("10.0.0.0/8")));
         assert!(!subnet("10.1.0.0/16").overlaps(subnet("10.2.0.0/16")));

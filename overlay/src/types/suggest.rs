@@ -1,11 +1,9 @@
 //! Suggests the known word closest to a misspelt one.
-//!
-//! Pure; refuses to guess where none is near.
 
-/// Least likeness that makes a suggestion, from 0 (nothing in common) to 1 (the same).
+/// Minimum similarity for a suggestion, from 0 (nothing in common) to 1 (identical).
 const LIKENESS_MIN: f64 = 0.5;
 
-/// The known word that is most like the given one, in any case; none if no one is half like it.
+/// The most similar known word, ignoring case, or `None` if no word is similar enough.
 pub(crate) fn nearest<'a>(given: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let given = given.to_lowercase();
     let likeness = |word: &str| strsim::normalized_damerau_levenshtein(&given, &word.to_lowercase());
@@ -22,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_near_word_is_suggested() {
+    fn only_similar_words_are_suggested() {
         let head = ["kind", "domain", "name", "spec", "status"];
         for (given, wanted) in [
             ("naem", Some("name")),

@@ -1,9 +1,10 @@
-//! Text as people save it, and as it is safe to show.
+//! Decodes text files, and escapes user input for display.
 
-/// Characters of user input that a message repeats.
+/// Maximum number of characters of user input quoted in a message.
 const EXCERPT_MAX: usize = 400;
 
-/// Decodes UTF-8 or UTF-16 and removes a byte order mark. Without one, a NUL byte at the start tells UTF-16.
+/// Decodes UTF-8 or UTF-16 and removes a byte order mark. Without a mark, a NUL in the first two bytes indicates
+/// UTF-16.
 #[must_use]
 pub fn decode(bytes: Vec<u8>) -> Option<String> {
     let utf16 = |unit: fn([u8; 2]) -> u16| {

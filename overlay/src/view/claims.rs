@@ -15,20 +15,21 @@ use crate::object::Kind;
 use crate::types::address::claim_key;
 use crate::types::name::{DomainName, EndpointName, NetworkName};
 
-/// Who holds an address of a network, for which endpoint.
+/// A verified address claim: the claiming host and the endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Held {
     stamp: Stamp,
     origin: NodeId,
     pub(crate) endpoint: EndpointName,
-    /// The latest list of anchors that proves it.
+    /// The version of the latest anchor list that validates the claim.
     list: u64,
 }
 
-/// The valid claims of a domain, one for each address: should two hosts hold one, that of the later list of anchors counts,
-/// then the older, then the lower id.
-/// `may_have` says whether an endpoint can have an address of a network: what is claimed for another one counts for
-/// nothing, least of all against who has the address.
+/// Returns the winning valid claim for each address of a domain. The later anchor list wins, then the older claim, then
+/// the lower node ID.
+///
+/// `may_have` tells whether an endpoint can have an address in a network. Claims that fail it are ignored, so they
+/// cannot displace the real holder.
 pub(crate) fn held(
     domain: &DomainName,
     facts: &[&Fact],
@@ -74,16 +75,16 @@ fn read(
     Some(((network, said.address), held))
 }
 
-/// Whether an endpoint can have an address of a network as far as a view tells: what cannot be read may be on any.
+/// Whether an endpoint is in this network. An endpoint that cannot be decoded may be in any.
 pub(crate) fn may_have(view: &View, endpoint: &EndpointName, network: &NetworkName) -> bool {
     let seen = view.endpoints.get(endpoint);
     let is_unreadable = || view.unreadable.contains_key(&(Kind::Endpoint, endpoint.to_string()));
     seen.map_or_else(is_unreadable, |seen| seen.spec.network == *network)
 }
 
-/// Gives each endpoint at most one claimed address for each subnet in which it has no fixed one: that of the host where
-/// it is attached before any other, then the older. What an object fixes cannot be had by claim: operators are believed
-/// before hosts.
+/// Gives each endpoint at most one claimed address per subnet without a static one. Claims by the endpoint's current
+/// host come first, then older claims. Claims for any endpoint's static address are ignored: configuration overrides
+/// allocation.
 pub(crate) fn assign(view: &mut View, held: BTreeMap<(NetworkName, IpAddr), Held>) {
     let fixed = fixed(view);
     let mut claims: Vec<((NetworkName, IpAddr), Held)> =
@@ -115,7 +116,7 @@ pub(crate) fn assign(view: &mut View, held: BTreeMap<(NetworkName, IpAddr), Held
     }
 }
 
-/// The endpoint that a fact claims an address for, true or not.
+/// The endpoint named in an address claim, without verifying the claim.
 pub(crate) fn claimant(fact: &Fact) -> Option<EndpointName> {
     if &*fact.key.kind != ADDRESS_CLAIM_KIND {
         return None;
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_former_claim_of_an_endpoint_that_cannot_have_the_address_beats_nobody() {
+    fn stale_claim_does_not_displace_a_valid_one() {
         let mut objects = vec![
             object("{kind: Domain, name: red, spec: {}}"),
             object("{kind: Network, domain: red, name: lan, spec: {subnets: [10.0.0.0/24], vni: 7}}"),
@@ -206,24 +207,24 @@ mod tests {
             let view = View::of(&domain, objects, &facts, &cluster, &|_| Some(1)).unwrap();
             view.endpoints[&"web".parse::<EndpointName>().unwrap()].claimed.len()
         };
-        assert_eq!(of_web(&objects), 1, "it is deleted");
+        assert_eq!(of_web(&objects), 1, "the former holder is deleted");
         objects.push(object(
             "{kind: Endpoint, domain: red, name: former, spec: {network: other}}",
         ));
-        assert_eq!(of_web(&objects), 1, "it is on another network");
+        assert_eq!(of_web(&objects), 1, "the former holder is on another network");
         objects.pop();
         objects.push(object(
             "{kind: Endpoint, domain: red, name: former, spec: {network: lan}}",
         ));
-        assert_eq!(of_web(&objects), 0, "the older one counts");
+        assert_eq!(of_web(&objects), 0, "the older claim wins");
         let unreadable = objects.last_mut().unwrap().body.as_mut().unwrap();
         unreadable.version = u16::MAX;
-        assert_eq!(of_web(&objects), 0, "what cannot be read has what it had");
+        assert_eq!(of_web(&objects), 0, "an undecodable endpoint keeps its claim");
     }
 
-    /// Whoever was the only anchor once can still sign for that time, and says when it claimed what it claims.
+    /// A node that was once the only anchor can still sign claims under that old anchor list, with any timestamp.
     #[test]
-    fn of_two_proofs_that_of_the_later_anchors_counts() {
+    fn claim_signed_by_the_later_anchor_list_wins() {
         let objects = [
             object("{kind: Domain, name: red, spec: {}}"),
             object("{kind: Network, domain: red, name: lan, spec: {subnets: [10.0.0.0/24], vni: 7}}"),
@@ -240,6 +241,9 @@ mod tests {
                 .is_empty()
         };
         assert!(has("web", 1) && !has("thief", 1));
-        assert!(has("thief", 7) && !has("web", 7), "of one list the older counts");
+        assert!(
+            has("thief", 7) && !has("web", 7),
+            "same anchor list: the older claim wins"
+        );
     }
 }

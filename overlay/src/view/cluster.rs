@@ -1,4 +1,4 @@
-//! What all views share: tunnel endpoints, node names and VNI owners.
+//! Cluster-wide state that all views share: tunnel endpoints, node names and VNI owners.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,16 +20,15 @@ use crate::object::{Kind, Spec};
 use crate::types::address::tunnel_key;
 use crate::types::name::Vni;
 
-/// The cluster as the views of its domains need it.
+/// The cluster-wide inputs of a domain's view.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Cluster {
-    /// Tunnel ends, each address at one host only.
+    /// Each host's tunnel endpoint. No two hosts share an address.
     pub hosts: BTreeMap<NodeId, Vtep>,
-    /// Hosts that say they have a tunnel address which is another host's: they have no tunnel end.
+    /// Hosts that published another host's tunnel address, with that address and its owner. They are not in `hosts`.
     pub clashes: BTreeMap<NodeId, (IpAddr, NodeId)>,
-    /// What the nodes are called.
     pub names: BTreeMap<NodeId, Label>,
-    /// Who has which VNI.
+    /// The network that owns each VNI.
     pub vnis: Owners,
     /// Tunnel and advertised addresses of all nodes.
     pub addresses: Arc<BTreeSet<IpAddr>>,
@@ -38,9 +37,9 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Reads the facts of the system scope and the shown networks of all domains. Several domains' views can be made
-    /// from one value; a change of a Network, of a [`Vtep`], of a [`TunnelClaim`] or of the members makes it stale for
-    /// every domain. `verify` says whether a claim has its witnesses.
+    /// Reads the facts of the system scope and the shown networks of all domains. The result serves the views of all
+    /// domains until a Network, a [`Vtep`], a [`TunnelClaim`] or the membership changes. `verify` checks a claim's
+    /// signatures.
     pub fn of<'a>(
         names: BTreeMap<NodeId, Label>,
         system: impl IntoIterator<Item = &'a Fact>,
@@ -68,7 +67,7 @@ impl Cluster {
         }
     }
 
-    /// The same, from the replica. `names` are the members' (what a node is called, membership knows).
+    /// Like [`Self::of`], but reads the records from the replica. `names` comes from the membership layer.
     #[must_use]
     pub fn from_replica(
         replica: &Replica,
@@ -84,8 +83,8 @@ impl Cluster {
     }
 }
 
-/// One tunnel address at two hosts would let either speak for the other. Who claimed it has it; only among hosts that did
-/// not does the one have it that said it first, for each sets its own clock.
+/// Resolves duplicate tunnel addresses, which would let one host impersonate another. A verified claim wins. The
+/// earlier timestamp decides only for unclaimed addresses, because each host sets its own clock.
 fn tunnel_ends<'a>(
     system: impl IntoIterator<Item = &'a Fact>,
     verify: &dyn Fn(&Claim) -> Option<u64>,
@@ -111,9 +110,9 @@ fn tunnel_ends<'a>(
     (hosts, clashes)
 }
 
-/// Who claimed which address, of those that say they have it: what a host has left is free before the anchors know it.
-/// Of two proofs, one of which is of a host that gave the address back, that of the later list of anchors counts, then the
-/// older, then the lower id.
+/// The holder of each claimed tunnel address. A claim counts only while its host publishes the address, so an abandoned
+/// address is free before the anchors release it. If two claims verify, the later anchor list wins, then the older
+/// claim, then the lower node ID.
 fn claimed(
     facts: &[&Fact],
     said: &[(Stamp, NodeId, Vtep)],
@@ -137,7 +136,7 @@ fn claimed(
     holders
 }
 
-/// A claim that is for what the fact says, and its origin's.
+/// Decodes a tunnel claim, if it matches the fact's key and origin.
 fn claim(fact: &Fact) -> Option<TunnelClaim> {
     if &*fact.key.kind != TUNNEL_CLAIM_KIND {
         return None;
@@ -208,7 +207,7 @@ mod tests {
         }
     }
 
-    /// A host says that its tunnels end here.
+    /// A host's VTEP fact.
     fn end(origin: NodeId, millis: u64, address: &str, underlay_mtu: u16) -> Fact {
         let said = Vtep {
             ipv4: Some(address.parse().unwrap()),
@@ -219,7 +218,7 @@ mod tests {
         fact(origin, millis, Vtep::key(), &said)
     }
 
-    /// A host says that `holder` claimed an address.
+    /// A tunnel claim fact that `origin` publishes and that names `holder`.
     fn claimed(origin: NodeId, millis: u64, address: &str, holder: NodeId) -> Fact {
         let address = address.parse().unwrap();
         let claim = Claim {
@@ -232,12 +231,12 @@ mod tests {
         fact(origin, millis, said.key(), &said)
     }
 
-    /// Who has a tunnel end, and who is said to clash with whom; only `proven` has its witnesses.
+    /// Returns the hosts with a usable VTEP, and the conflicts as (loser, owner). Only claims of `proven` hosts verify.
     fn ends(facts: &[Fact], proven: &[NodeId]) -> (Vec<NodeId>, Vec<(NodeId, NodeId)>) {
         let verify = |claim: &Claim| proven.contains(&claim.holder).then_some(1);
         let cluster = Cluster::of(BTreeMap::new(), facts, [], &verify);
         let reversed = Cluster::of(BTreeMap::new(), facts.iter().rev(), [], &verify);
-        assert_eq!(cluster, reversed, "in whatever order it is read");
+        assert_eq!(cluster, reversed, "the order of facts must not matter");
         let clashes = cluster.clashes.iter().map(|(node, (_, holder))| (*node, *holder));
         (cluster.hosts.keys().copied().collect(), clashes.collect())
     }
@@ -245,7 +244,7 @@ mod tests {
     const ADDRESS: &str = "192.0.2.1";
 
     #[test]
-    fn a_forged_early_stamp_takes_no_claimed_tunnel_address() {
+    fn backdated_vtep_cannot_take_a_claimed_address() {
         let (victim, hostile) = (host(1), host(2));
         let mut facts = vec![
             end(victim, 1000, ADDRESS, 1500),
@@ -253,7 +252,7 @@ mod tests {
             end(hostile, 0, ADDRESS, 1500),
         ];
         assert_eq!(ends(&facts, &[victim]), (vec![victim], vec![(hostile, victim)]));
-        // Nor does a claim that is somebody else's, or that nobody witnessed.
+        // Another host's claim, or an unsigned one, does not help either.
         facts.push(claimed(hostile, 0, ADDRESS, victim));
         assert_eq!(ends(&facts, &[victim]), (vec![victim], vec![(hostile, victim)]));
         facts.pop();
@@ -262,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn who_says_his_claimed_address_again_keeps_it() {
+    fn republished_vtep_keeps_its_claimed_address() {
         let (right, misconfigured) = (host(1), host(2));
         let again = [
             end(misconfigured, 5, ADDRESS, 1500),
@@ -273,11 +272,11 @@ mod tests {
     }
 
     #[test]
-    fn without_claims_the_first_has_it_and_an_address_that_was_left_is_free() {
+    fn oldest_unclaimed_vtep_wins_and_abandoned_address_is_free() {
         let (first, second) = (host(1), host(2));
         let mut facts = vec![end(second, 5, ADDRESS, 1500), end(first, 2, ADDRESS, 1500)];
         assert_eq!(ends(&facts, &[]), (vec![first], vec![(second, first)]));
-        // The first got another address; its claim is not given back yet.
+        // The first host moves to another address, but has not released its claim yet.
         facts[1] = end(first, 7, "192.0.2.9", 1500);
         facts.push(claimed(first, 3, ADDRESS, first));
         let mut both = vec![first, second];

@@ -1,4 +1,5 @@
-//! A domain's edge as read from the replica: gateways, floating IPs and load balancers, and the hosts' facts about them.
+//! A domain's edge as read from the replica: gateways, floating IPs and load balancers, and the hosts' facts about
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -20,33 +21,30 @@ use crate::types::prefix::overlap;
 
 /// The first cluster version with these kinds and facts.
 pub const SINCE: u16 = 5;
-/// The kind of [`PortBlocks`].
+/// The key kind of [`PortBlocks`].
 pub const PORT_BLOCKS_KIND: &str = "PortBlocks";
-/// The kind of [`Checks`].
+/// The key kind of [`Checks`].
 pub const CHECKS_KIND: &str = "HealthChecks";
-/// The kind of [`Drained`].
+/// The key kind of [`Drained`].
 pub const DRAINED_KIND: &str = "Drained";
 const FIRST_PORT: u16 = 1024;
 
-/// The objects, oldest first, and the port blocks.
+/// A domain's gateways, floating IPs and load balancers, each oldest first, and its SNAT port blocks.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SeenEdge {
-    /// Gateways.
     pub gateways: BTreeMap<(Stamp, Label), SeenGateway>,
-    /// Floating IPs.
     pub floating_ips: BTreeMap<(Stamp, Label), FloatingIPSpec>,
-    /// Load balancers.
     pub balancers: BTreeMap<(Stamp, Label), Arc<LoadBalancerSpec>>,
-    /// The latest list of each endpoint, with its time and author. A former host's list applies until the new host has copied it.
+    /// Each endpoint's latest port blocks, with their timestamp and publishing host. After a migration, the old host's
+    /// list applies until the new host has copied it.
     pub blocks: BTreeMap<EndpointName, ((Stamp, NodeId), PortBlocks)>,
     /// Tunnel and advertised addresses of all nodes.
     pub node_addresses: Arc<BTreeSet<IpAddr>>,
 }
 
-/// A Gateway in its cluster.
+/// A Gateway with its nodes resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SeenGateway {
-    /// The object.
     pub spec: GatewaySpec,
     /// The IDs of its nodes; `None` for one that is no member or has no tunnel address.
     pub nodes: Vec<Option<NodeId>>,
@@ -64,13 +62,12 @@ pub struct PortBlocks(pub Vec<PortBlock>);
 /// Consecutive ports of an SNAT address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortBlock {
-    /// The address.
     pub address: IpAddr,
     /// The first port.
     pub first: u16,
     /// The number of ports.
     pub size: u16,
-    /// It gets no new connections, and is returned when it has none.
+    /// The block takes no new connections, and is released when its last one ends.
     pub retiring: bool,
 }
 
@@ -78,7 +75,7 @@ pub struct PortBlock {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Checks(pub BTreeMap<IpAddr, bool>);
 
-/// A node's fact in the system scope: other gateway nodes take precedence.
+/// A node's fact in the system scope: whether it is drained, so that other gateway nodes take precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drained(pub bool);
 
@@ -98,8 +95,8 @@ impl SeenEdge {
         self.blocks.values().flat_map(|(_, blocks)| &blocks.0)
     }
 
-    /// Of a host's unused claims, the port blocks that it may keep for a while: at most its share of each address's free blocks,
-    /// so that the other hosts still find some.
+    /// Selects the unused port block claims that a host may keep in reserve: at most its share of each address's free
+    /// blocks, so that other hosts can still allocate.
     #[must_use]
     pub fn spare_claims<'a>(&self, unused: &[&'a str], hosts: usize) -> Vec<&'a str> {
         let mut spare = Vec::new();
@@ -117,7 +114,8 @@ impl SeenEdge {
 }
 
 impl PortBlock {
-    /// All blocks of a family in the order in which an endpoint tries them: address by address, each from a hashed position.
+    /// All blocks of a family in the order in which an endpoint tries them: address by address, each from a hashed
+    /// position.
     pub fn candidates(gateway: &GatewaySpec, endpoint: &EndpointName, v4: bool) -> impl Iterator<Item = Self> + use<> {
         let hash = Hash::of("ports", &[endpoint.as_str()]).number() as usize;
         let mut addresses: Vec<_> = gateway
@@ -139,20 +137,20 @@ impl PortBlock {
         })
     }
 
-    /// Its ports.
+    /// The block as a range of socket addresses.
     #[must_use]
     pub fn ports(&self) -> RangeInclusive<SocketAddr> {
         (self.address, self.first).into()
             ..=(self.address, self.first.saturating_add(self.size.saturating_sub(1))).into()
     }
 
-    /// Whether the gateway has this block.
+    /// Whether the block matches the gateway's SNAT addresses and block size.
     #[must_use]
     pub fn belongs_to(&self, gateway: &GatewaySpec) -> bool {
         self.size == gateway.block_size() && gateway.snat_addresses.contains(&self.address)
     }
 
-    /// The key under which anchors witness it.
+    /// The key under which the block is claimed from the anchors.
     #[must_use]
     pub fn claim_key(&self) -> String {
         format!("ports:{}:{}+{}", self.address, self.first, self.size)

@@ -1,6 +1,6 @@
 //! The facts that hosts publish: tunnel endpoints, attachments and claims.
 //!
-//! Whether a fact is believed is decided in [`crate::view`].
+//! [`crate::view`] decides whether a fact takes effect.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
@@ -24,48 +24,48 @@ pub const ATTACHMENT_KIND: &str = "Attachment";
 pub const ADDRESS_CLAIM_KIND: &str = "AddressClaim";
 /// Key kind of [`TunnelClaim`], in the system scope; the key's name is the address.
 pub const TUNNEL_CLAIM_KIND: &str = "TunnelClaim";
-/// Most move stamps that an attachment carries.
+/// Maximum number of migration timestamps in an attachment.
 pub const MOVES_MAX: usize = 5;
-/// Longest name of an interface (IFNAMSIZ less the zero).
+/// Maximum length of an interface name: IFNAMSIZ minus the terminating NUL.
 const INTERFACE_NAME_MAX: usize = 15;
-/// Version of the bodies of facts, but of those that say otherwise.
+/// The default body version of facts.
 const VERSION: u16 = 1;
 
-/// Why a fact's content cannot be.
+/// Why a fact is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FactError {
-    /// Not readable.
+    /// The body cannot be decoded.
     #[error(transparent)]
     Body(#[from] BodyError),
-    /// A path or another value that has no form as bytes.
+    /// A value, such as a non-UTF-8 path, cannot be serialized.
     #[error("cannot be written: {0}")]
     Write(postcard::Error),
-    /// A tunnel end nobody can send to.
+    /// A VTEP has no port or no address.
     #[error("a tunnel endpoint needs a port and an address")]
     NoTunnelEnd,
     /// Not usable as a tunnel address.
     #[error("{0} cannot be a tunnel address: {1}")]
     TunnelAddress(IpAddr, &'static str),
-    /// More move stamps than are kept.
+    /// More than [`MOVES_MAX`] migration timestamps.
     #[error("at most {MOVES_MAX} moves are kept, not {0}")]
     Moves(usize),
-    /// Not an interface's name.
+    /// An invalid interface name.
     #[error("an interface's name is 1 to {INTERFACE_NAME_MAX} bytes without '/', ':' and blanks, not {0:?}")]
     Interface(String),
-    /// Not absolute.
+    /// The namespace path is not absolute.
     #[error("a namespace is given by an absolute path such as /run/netns/web, not {0}")]
     NamespacePath(PathBuf),
 }
 
 /// The content of a fact.
 pub trait Content: Serialize + DeserializeOwned {
-    /// Version of its bodies. What a release does not know counts for it as not said.
+    /// The body version. Nodes ignore facts of a version that they do not know.
     const FORM: u16 = VERSION;
 
-    /// Whether such a thing can be.
+    /// Validates the content.
     fn check(&self) -> Result<(), FactError>;
 
-    /// The body of a record that says this.
+    /// Validates the content and encodes it as a record body.
     fn encode(&self) -> Result<Body, FactError> {
         self.check()?;
         let bytes = postcard::to_stdvec(self).map_err(FactError::Write)?;
@@ -75,7 +75,7 @@ pub trait Content: Serialize + DeserializeOwned {
         })
     }
 
-    /// Reads the body of a record.
+    /// Decodes and validates a record body.
     fn decode(body: &Body) -> Result<Self, FactError> {
         if body.version != Self::FORM {
             return Err(BodyError::Version(body.version).into());
@@ -86,7 +86,7 @@ pub trait Content: Serialize + DeserializeOwned {
     }
 }
 
-/// A host's end of the tunnels (VTEP: RFC 7348 section 2).
+/// A host's tunnel endpoint (VTEP: RFC 7348 section 2).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vtep {
     /// Its IPv4 tunnel address.
@@ -99,66 +99,63 @@ pub struct Vtep {
     pub underlay_mtu: u16,
 }
 
-/// Where a workload's packets enter the fabric.
+/// The interface that connects a workload to Fabric.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Binding {
-    /// An interface that somebody else made, as a VM's tap.
+    /// An existing interface, such as a VM's tap.
     Interface {
         /// Its name in the host's namespace.
         name: String,
     },
-    /// A veth that the node makes into a network namespace and sets up inside.
+    /// A veth pair that the node creates, with one end configured inside a network namespace.
     Namespace {
-        /// The namespace's file, as `/run/netns/web`.
+        /// The namespace's file, such as `/run/netns/web`.
         path: PathBuf,
-        /// Name of the interface inside.
+        /// The interface name inside the namespace.
         interface: String,
     },
 }
 
-/// "This endpoint is here." The highest counter wins, of equal ones the lower node id; `attach` alone raises it.
+/// A host's fact that an endpoint is attached to it. The highest counter wins, then the lower node ID. Only `attach`
+/// raises the counter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attachment {
-    /// How often the endpoint was attached, on whatever host.
+    /// How often the endpoint has been attached, on any host.
     pub counter: u64,
-    /// When the last moves were, newest last, at most five.
+    /// The times of the last five migrations at most, newest last.
     pub moves: Vec<Stamp>,
-    /// How it is attached.
     pub binding: Binding,
 }
 
-/// "This endpoint was here, and is nowhere." Said in place of an [`Attachment`], under its key, as long as another host that
-/// has not heard that it lost the endpoint says a lower word, which would count again.
+/// A host's fact that an endpoint was detached. It replaces the [`Attachment`] under the same key while another host
+/// still publishes a stale attachment with a lower counter, which would otherwise take effect again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Detachment {
-    /// That of the attachment which it ends. What that one won against does not count.
+    /// The counter of the attachment that ended. Attachments that lost to that one stay invalid.
     pub counter: u64,
 }
 
-/// "This allocated address belongs to this endpoint."
+/// A host's fact that an allocated address belongs to an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddressClaim {
     /// The endpoint's network.
     pub network: String,
-    /// The endpoint that has it.
     pub endpoint: String,
-    /// The address.
     pub address: IpAddr,
-    /// The anchors' word that this host may give it out.
+    /// The anchors' signed proof that this host may assign the address.
     pub claim: Claim,
 }
 
-/// "This tunnel address is mine." Apart from the [`Vtep`], which is said without asking anybody.
+/// A host's fact that it owns a tunnel address. It is separate from the [`Vtep`], which is published without a quorum.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TunnelClaim {
-    /// The address.
     pub address: IpAddr,
-    /// The anchors' word that no other host can have it.
+    /// The anchors' signed proof that this host holds the address exclusively.
     pub claim: Claim,
 }
 
 impl Vtep {
-    /// The key of a host's tunnel end, in the system scope.
+    /// The key of a host's VTEP fact, in the system scope.
     #[must_use]
     pub fn key() -> Key {
         Key::new(VTEP_KIND, VTEP_NAME)
@@ -169,7 +166,7 @@ impl Vtep {
         self.ipv4.map(IpAddr::V4).into_iter().chain(self.ipv6.map(IpAddr::V6))
     }
 
-    /// The addresses that a tunnel from here to the other end runs between (ours, theirs): IPv4 if both have it.
+    /// The local and remote addresses of the tunnel to `other`, preferring IPv4.
     #[must_use]
     pub fn path_to(&self, other: &Self) -> Option<(IpAddr, IpAddr)> {
         let ipv4 = self.ipv4.zip(other.ipv4).map(|(a, b)| (a.into(), b.into()));
@@ -279,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_is_read() {
+    fn facts_round_trip() {
         let vtep = vtep(Some("192.0.2.1"), Some("2001:db8::1"));
         assert_eq!(Vtep::decode(&vtep.encode().unwrap()), Ok(vtep));
         let namespace = Binding::Namespace {
@@ -301,13 +298,13 @@ mod tests {
         let said = detachment.encode().unwrap();
         assert!(
             Attachment::decode(&said).is_err(),
-            "for who does not know it nothing is there"
+            "a detachment must not decode as an attachment"
         );
         assert_eq!(Detachment::decode(&said), Ok(detachment));
     }
 
     #[test]
-    fn what_cannot_be_is_neither_said_nor_read() {
+    fn invalid_facts_fail_to_encode_and_decode() {
         let mut newer = vtep(Some("192.0.2.1"), None).encode().unwrap();
         newer.version = 2;
         assert_eq!(Vtep::decode(&newer), Err(FactError::Body(BodyError::Version(2))));

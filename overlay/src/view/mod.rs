@@ -1,6 +1,8 @@
-//! One domain as this node sees it: objects, where endpoints are, which hosts there are. Made from the replica only.
-//! What hosts say is believed only as far as they may say it: an attachment of an endpoint that exists, on a host it
-//! allows; an address whose claim the anchors witnessed.
+//! Builds a domain's view from the replica: its objects, the endpoints' locations and the hosts.
+//!
+//! Facts are validated first. An attachment counts only if the endpoint exists and allows that host, and an address
+//! claim only if the anchors signed it. Of an object's concurrent versions, the *shown* one is the one with the latest
+//! timestamp.
 
 pub(crate) mod claims;
 pub mod cluster;
@@ -32,102 +34,96 @@ use crate::object::{
 use crate::types::address;
 use crate::types::name::{DomainName, EndpointName, NetworkName, PolicyName, RouterName, Vni};
 
-/// One domain, seen from anywhere: two nodes with the same replica have the same view.
+/// The state of one domain. Nodes with the same replica have the same view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
-    /// Which domain.
     pub domain: DomainName,
-    /// Its Domain object.
+    /// The spec of the Domain object.
     pub spec: DomainSpec,
-    /// When the shown version of that was written.
+    /// The timestamp of the Domain object's shown version.
     pub stamp: Stamp,
-    /// Its networks.
     pub networks: BTreeMap<NetworkName, SeenNetwork>,
-    /// Its endpoints.
     pub endpoints: BTreeMap<EndpointName, SeenEndpoint>,
-    /// Its routers.
     pub routers: BTreeMap<RouterName, SeenRouter>,
-    /// Its policies: of each all concurrent versions, the shown one first.
+    /// All concurrent versions of each policy, the shown one first.
     pub policies: BTreeMap<PolicyName, Vec<PolicyVersion>>,
-    /// Every host's tunnel end.
+    /// Every host's tunnel endpoint.
     pub hosts: BTreeMap<NodeId, Vtep>,
-    /// Objects whose record this release cannot read, and why.
+    /// The objects that this release cannot decode, with the error.
     pub unreadable: BTreeMap<(Kind, String), String>,
     /// Gateways, floating IPs and load balancers.
     pub edge: SeenEdge,
-    /// Its functions.
     pub functions: BTreeMap<Label, FunctionSpec>,
-    /// Its chains.
     pub chains: BTreeMap<Label, ChainSpec>,
 }
 
-/// A network as seen.
+/// A network in a view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SeenNetwork {
-    /// Its object.
     pub spec: NetworkSpec,
-    /// Since when it has its VNI and subnets.
+    /// When the network acquired its VNI and subnets.
     pub stamp: Stamp,
-    /// The older network that has its VNI, if any: this one is denied.
+    /// An older network with the same VNI. If set, this network is not applied.
     pub vni_taken_by: Option<(DomainName, NetworkName, Vni)>,
 }
 
-/// Which of two hosts' words about the place of an endpoint counts: the highest counter, then the lower node id.
+/// Ranks competing attachments of an endpoint: the higher counter wins, then the lower node ID.
 pub type Precedence = (u64, Reverse<NodeId>);
 
-/// That of a host's word with this counter.
+/// The precedence of a host's attachment or detachment with this counter.
 #[must_use]
 pub const fn precedence(counter: u64, host: NodeId) -> Precedence {
     (counter, Reverse(host))
 }
 
-/// An endpoint as seen.
+/// An endpoint in a view, with the facts about it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SeenEndpoint {
-    /// Its object.
     pub spec: EndpointSpec,
-    /// Since when it has its fixed addresses and the like.
+    /// When the endpoint acquired its MAC address, static addresses and allowed addresses.
     pub stamp: Stamp,
-    /// Addresses claimed for it and confirmed by the anchors: at most one in each subnet where it has no fixed one.
+    /// Allocated addresses that the anchors confirmed: at most one in each subnet without a static address.
     pub claimed: Vec<IpAddr>,
-    /// Who says it is there: the word with the highest [`Precedence`].
+    /// The attachment with the highest [`Precedence`], and its host.
     pub attachment: Option<(NodeId, Attachment)>,
-    /// The highest word that it was detached, said where a lower one stood: attachments below do not count.
+    /// The precedence of the highest detachment. Attachments below it are ignored.
     pub detached: Option<Precedence>,
-    /// Hosts that say it is there and that it does not allow.
+    /// Hosts that published an attachment, but are not in `allowedHosts`.
     pub refused: BTreeSet<NodeId>,
-    /// The hosts that expect it to migrate there.
+    /// The hosts with a standby port, waiting for the endpoint to migrate to them.
     pub standby: BTreeMap<NodeId, Binding>,
-    /// The addresses that its host saw it announce.
+    /// The addresses that the endpoint's host learned from its traffic.
     pub learned: Learned,
 }
 
-/// A router as seen.
+/// A router in a view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SeenRouter {
-    /// Its object.
     pub spec: RouterSpec,
-    /// When its shown version was written.
+    /// The timestamp of the shown version.
     pub stamp: Stamp,
-    /// How many concurrent versions it has.
+    /// The number of concurrent versions.
     pub versions: usize,
 }
 
 /// One of the concurrent versions of a policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PolicyVersion {
-    /// What it says.
+    /// A valid spec.
     Says(SecurityPolicySpec),
-    /// It was deleted while others changed it.
+    /// A deletion that was concurrent with an edit.
     Deleted,
     /// It was written by a later release, or is damaged.
     Unreadable,
 }
 
 impl View {
-    /// The view of a domain, from all concurrent versions of its objects and from its facts; none if it has no Domain
-    /// object. Of most kinds the shown version counts; a Domain denies if a version of it does, a SecurityPolicy is
-    /// decided by all its versions. `verify` says whether a claim has its witnesses.
+    /// Builds a view from all versions of a domain's objects and from its facts. Returns `None` without a Domain
+    /// object.
+    ///
+    /// Most kinds use only the shown version. A Domain defaults to deny if any of its versions does, and a
+    /// SecurityPolicy keeps all versions. `verify` checks a claim's signatures and returns the version of the anchor
+    /// list that signed it.
     pub fn of<'a>(
         domain: &DomainName,
         intents: impl IntoIterator<Item = &'a Intent>,
@@ -172,7 +168,7 @@ impl View {
         Some(view)
     }
 
-    /// The same, from the replica.
+    /// Like [`Self::of`], but reads the records from the replica.
     pub fn from_replica(
         replica: &Replica,
         domain: &DomainName,
@@ -204,7 +200,7 @@ impl View {
         }
     }
 
-    /// The Domain, by its shown version; it denies if another version does.
+    /// Reads the Domain's shown version. The default policy becomes deny unless all versions allow.
     fn domain(&mut self, versions: &[&Intent]) -> Option<DomainSpec> {
         let shown = versions.first()?;
         match self.read(Kind::Domain, &self.domain.clone(), shown)? {
@@ -219,7 +215,7 @@ impl View {
         }
     }
 
-    /// An object of which the shown version counts.
+    /// Adds an object of a kind that uses only its shown version.
     fn see(&mut self, kind: Kind, name: Label, versions: &[&Intent], cluster: &Cluster) {
         let Some(shown) = versions.first() else { return };
         let stamp = since(shown);
@@ -278,7 +274,7 @@ impl View {
         }
     }
 
-    /// A policy with all its versions; none if all are deletions.
+    /// Adds a policy with all its versions, unless all are deletions.
     fn policy(&mut self, name: PolicyName, versions: &[&Intent]) {
         let version = |intent: &&Intent| match (&intent.body, self.read(Kind::SecurityPolicy, &name, intent)) {
             (None, _) => PolicyVersion::Deleted,
@@ -291,7 +287,7 @@ impl View {
         }
     }
 
-    /// What a version says; notes if it cannot be read. None for a deletion as well.
+    /// Decodes a version, recording any error in `unreadable`. Returns `None` for an error or a deletion.
     fn read(&mut self, kind: Kind, name: &Label, version: &Intent) -> Option<Spec> {
         match Spec::decode(kind, version.body.as_ref()?) {
             Ok(spec) => Some(spec),
@@ -333,7 +329,7 @@ impl View {
         }
     }
 
-    /// The hosts that have one of its endpoints or gateways.
+    /// The hosts that have an attached endpoint of the domain or are its gateway nodes.
     #[must_use]
     pub fn involved_hosts(&self) -> BTreeSet<NodeId> {
         let gateways = self
@@ -348,8 +344,8 @@ impl View {
             .collect()
     }
 
-    /// IPv4 subnets in which an endpoint has neither a fixed nor a claimed address: what the host that attaches it has
-    /// to claim.
+    /// The IPv4 subnets in which an endpoint has neither a static nor a claimed address. The attaching host must claim
+    /// one in each.
     #[must_use]
     pub fn unaddressed(&self, endpoint: &EndpointName) -> Vec<Ipv4Net> {
         let Some(seen) = self.endpoints.get(endpoint) else {
@@ -364,8 +360,8 @@ impl View {
             .collect()
     }
 
-    /// The addresses to claim for an endpoint in a subnet of its network, best first: those of the subnet that it `had`, if any.
-    /// What others of the network have fixed or claimed is left out; whether anybody else holds one, the anchors say.
+    /// Candidate addresses to claim for an endpoint, starting with its previous addresses (`had`). Skips addresses
+    /// known to be in use in the network; the anchors decide whether a candidate is really free.
     pub fn candidates<'a>(
         &'a self,
         endpoint: &'a EndpointName,
@@ -398,7 +394,7 @@ impl View {
             .collect()
     }
 
-    /// `endpoint` only decides the order.
+    /// The unused addresses of a subnet. `endpoint` only seeds their order.
     fn free_addresses<'a>(
         &'a self,
         network: Option<&'a NetworkName>,
@@ -440,7 +436,7 @@ impl View {
 }
 
 impl SeenEndpoint {
-    /// Its addresses, fixed and claimed.
+    /// The endpoint's static and claimed addresses.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.spec.addresses.iter().chain(&self.claimed).copied()
     }

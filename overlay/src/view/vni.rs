@@ -1,6 +1,6 @@
 //! VNI ownership across all domains.
 //!
-//! The older network keeps a number that two were given.
+//! If two networks have the same VNI, the older one keeps it.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,12 @@ use membership::id::Label;
 use crate::types::hash::Hash;
 use crate::types::name::{DomainName, NetworkName, Vni};
 
-/// A network of any domain and since when it has its VNI.
+/// A network that has a VNI.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Owner {
-    /// Older is stronger.
+    /// When the network acquired the VNI. The earliest wins.
     pub stamp: Stamp,
-    /// Its domain.
     pub domain: DomainName,
-    /// Its name.
     pub network: NetworkName,
 }
 
@@ -26,7 +24,8 @@ pub struct Owner {
 pub struct Owners(BTreeMap<Vni, Owner>);
 
 impl Owners {
-    /// Decides over all networks of all domains: the older stamp, then the lower (domain, network), has a VNI.
+    /// Resolves ownership among the networks of all domains: the older timestamp wins, then the lower (domain,
+    /// network).
     pub fn of(networks: impl IntoIterator<Item = (Vni, Owner)>) -> Self {
         let mut owners = Self::default();
         for (vni, owner) in networks {
@@ -43,20 +42,19 @@ impl Owners {
         }
     }
 
-    /// Who has it.
     #[must_use]
     pub fn get(&self, vni: Vni) -> Option<&Owner> {
         self.0.get(&vni)
     }
 
-    /// Who has it, if that is another network than this one.
+    /// The owner of a VNI, unless it is the given network.
     #[must_use]
     pub fn other(&self, vni: Vni, domain: &Label, network: &Label) -> Option<&Owner> {
         self.get(vni)
             .filter(|owner| (&owner.domain, &owner.network) != (domain, network))
     }
 
-    /// A VNI for a network: the first that nobody has, from where the hash of its names points. None if all are used.
+    /// Picks a free VNI by linear probing from the hash of the names. Returns `None` if all are in use.
     #[must_use]
     pub fn choose(&self, domain: &Label, network: &Label) -> Option<Vni> {
         let count = u64::from(Vni::MAX - Vni::MIN) + 1;
@@ -86,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_older_then_the_lower_name_has_it_in_whatever_order() {
+    fn older_network_then_lower_name_owns_the_vni() {
         let (old, b, c) = (owner(1, "z", "z"), owner(2, "a", "b"), owner(2, "a", "c"));
         let one = Owners::of([
             (vni(7), b.clone()),
@@ -107,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vni_is_chosen_by_name_and_probed_for() {
+    fn choose_hashes_the_name_and_skips_used_vnis() {
         let [red, blue, lan]: [Label; 3] = ["red", "blue", "lan"].map(|n| n.parse().unwrap());
         let mut owners = Owners::default();
         let first = owners.choose(&red, &lan).unwrap();

@@ -17,10 +17,10 @@ pub const SINCE: u16 = 4;
 pub const STANDBY_KIND: &str = "Standby";
 /// Key kind of [`Learned`], likewise.
 pub const LEARNED_KIND: &str = "Learned";
-/// The most entries that an endpoint keeps. They must fit one record.
+/// Maximum number of learned entries per endpoint. They must fit in one record.
 pub const LEARNED_MAX: usize = 384;
 
-/// This host expects the endpoint to migrate here.
+/// A host's fact that it expects an endpoint to migrate to it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standby {
     /// The interface on which the guest will appear.
@@ -31,7 +31,7 @@ pub struct Standby {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Learned(pub Vec<Announcement>);
 
-/// One use of a MAC address. Compilation decides whether the endpoint is entitled to it.
+/// A MAC address seen in an endpoint's traffic. Compilation decides whether the endpoint may use it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announcement {
     /// The frame's source.
@@ -81,7 +81,8 @@ impl Content for Learned {
 }
 
 impl View {
-    /// Reads a fact of this module. Attachments must be settled, because only an endpoint's host learns for it.
+    /// Reads a standby or learned-address fact. Attachments must be resolved first, because only the endpoint's current
+    /// host may publish learned addresses.
     pub(super) fn read_workload_fact(&mut self, fact: &Fact, cluster: &Cluster) -> Option<()> {
         let kind = [STANDBY_KIND, LEARNED_KIND]
             .into_iter()

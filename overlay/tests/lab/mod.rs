@@ -1,4 +1,4 @@
-//! Views from a readable form: hosts, objects and what hosts say, by names.
+//! Builds replica records from a readable YAML description of hosts, objects and facts.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -17,11 +17,11 @@ use serde::Deserialize;
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct Input {
-    /// The domain to look at.
+    /// The domain to compile.
     pub(crate) domain: Label,
-    /// Nodes, by name; their ids are their names filled up with 2s.
+    /// The nodes by name. A node's ID is its name padded with 2s.
     pub(crate) hosts: BTreeMap<String, Option<HostInput>>,
-    /// Manifests with a `stamp`; with `edited` they were written again then.
+    /// Manifests, each with a `stamp` (its creation time) and optionally `edited` (the time of a later write).
     pub(crate) objects: Vec<serde_norway::Mapping>,
     #[serde(default)]
     pub(crate) attachments: Vec<AttachmentInput>,
@@ -53,7 +53,7 @@ pub(crate) struct AttachmentInput {
     pub(crate) counter: u64,
     pub(crate) interface: Option<String>,
     pub(crate) namespace: Option<String>,
-    /// The host had it with this counter, and says that it is nowhere.
+    /// The host has detached the endpoint, which it held with this counter.
     #[serde(default)]
     pub(crate) detached: bool,
 }
@@ -67,9 +67,9 @@ pub(crate) struct ClaimInput {
     pub(crate) address: IpAddr,
     #[serde(default)]
     pub(crate) stamp: u64,
-    /// What the claim is for, if not for the address.
+    /// Overrides the claim's key, which defaults to that of the address.
     pub(crate) key: Option<String>,
-    /// Who holds the claim, if not the host.
+    /// Overrides the claim's holder, which defaults to the host.
     pub(crate) holder: Option<String>,
     #[serde(default)]
     pub(crate) unwitnessed: bool,
@@ -78,7 +78,7 @@ pub(crate) struct ClaimInput {
 pub(crate) fn node(name: &str) -> NodeId {
     format!("{name:2<12}")
         .parse()
-        .expect("a node's name is up to 12 of a-z and 2-7")
+        .expect("a node name has up to 12 characters from a-z and 2-7")
 }
 
 pub(crate) fn stamp(millis: u64) -> Stamp {
@@ -87,15 +87,15 @@ pub(crate) fn stamp(millis: u64) -> Stamp {
 
 impl Input {
     pub(crate) fn read(text: &str) -> Self {
-        serde_norway::from_str(text).expect("an input is of this form")
+        serde_norway::from_str(text).expect("a valid test input")
     }
 
-    /// The objects as records, as any node would have them.
+    /// The objects as intent records.
     pub(crate) fn intents(&self) -> Vec<Intent> {
         self.objects.iter().map(intent).collect()
     }
 
-    /// What the hosts say, the system scope included.
+    /// The hosts' facts, including those of the system scope.
     pub(crate) fn facts(&self) -> Vec<Fact> {
         let vteps = self.hosts.iter().filter_map(|(name, host)| vtep(name, host.as_ref()?));
         let attachments = self.attachments.iter().map(|said| attachment(&self.domain, said));
@@ -178,7 +178,7 @@ fn attachment(domain: &Label, said: &AttachmentInput) -> Fact {
             path: path.into(),
             interface: "eth0".to_owned(),
         },
-        _ => panic!("{said:?}: an interface or a namespace"),
+        _ => panic!("{said:?}: needs either an interface or a namespace"),
     };
     let content = Attachment {
         counter: said.counter,

@@ -1,4 +1,4 @@
-//! A routed domain for these tests, as [`Forwarding`]s: two networks that a router joins, on two hosts.
+//! A test domain built directly as [`Forwarding`]s: two networks joined by a router, on two hosts.
 //!
 //! | endpoint | network | host | addresses | groups |
 //! |---|---|---|---|---|
@@ -8,8 +8,8 @@
 //! | store | dmz (8) | beta | 10.0.1.6, fd01::6 | 1 |
 //! | gate | dmz (8) | beta | 10.0.1.7, fd01::7; behind it 10.9.0.0/16, fd09::/32 | 2 |
 //!
-//! The router's routes: both networks, 10.9.0.0/16 and fd09::/32 via gate, 10.8.0.0/16 nowhere, 10.7.0.0/16 via nobody,
-//! 10.6.0.0/16 via web, 10.3.0.0/16 via no hop at all.
+//! The router has connected routes for both networks, 10.9.0.0/16 and fd09::/32 via gate, a blackhole for 10.8.0.0/16,
+//! 10.7.0.0/16 via an unassigned address, 10.6.0.0/16 via web, and 10.3.0.0/16 without next hops.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -29,7 +29,7 @@ pub(crate) const ROUTER: &str = "02:00:00:00:00:01";
 pub(crate) const LAN: u64 = 7;
 pub(crate) const DMZ: u64 = 8;
 
-/// An endpoint: name, number of its network, last part of its addresses, host, groups, prefixes behind it.
+/// An endpoint: name, VNI, last part of its addresses, host, groups, and the prefixes behind it.
 type Who = (
     &'static str,
     u64,
@@ -47,10 +47,10 @@ const ALL: [Who; 5] = [
     ("gate", DMZ, 7, "beta", &[2], &["10.9.0.0/16", "fd09::/32"]),
 ];
 
-/// A change of the domain, on every host.
+/// A modification of the domain, applied on every host.
 pub(crate) type Change<'a> = &'a dyn Fn(&mut Forwarding);
 
-/// The hosts, after a change.
+/// A model of both hosts, with a modification applied.
 pub(crate) fn campus(change: Change<'_>) -> Model {
     let mut model = Model::of(["alpha", "beta"].map(|host| {
         let domains = [(label("red"), forwarding(host))].into();
@@ -66,7 +66,7 @@ pub(crate) fn campus(change: Change<'_>) -> Model {
     model
 }
 
-/// Changes the domain everywhere.
+/// Applies a modification on both hosts.
 pub(crate) fn alter(model: &mut Model, change: Change<'_>) {
     for host in ["alpha", "beta"] {
         let host = model.host_mut(node(host)).unwrap();
@@ -74,7 +74,7 @@ pub(crate) fn alter(model: &mut Model, change: Change<'_>) {
     }
 }
 
-/// Everything is denied but what these rules allow.
+/// Sets default deny with these rules.
 pub(crate) fn only(rules: &[Rule]) -> impl Fn(&mut Forwarding) + use<> {
     let rules = rules.to_vec();
     move |domain| {
@@ -225,7 +225,8 @@ pub(crate) fn net(text: &str) -> IpNet {
     text.parse().unwrap()
 }
 
-/// A verdict in a word or two.
+/// A short description of a verdict. `by HOST in VNI` means tunnelled, and `and told` means that an ICMP error was
+/// sent.
 pub(crate) fn outcome(verdict: &Verdict) -> String {
     match verdict {
         Verdict::Pass => "pass".to_owned(),

@@ -1,4 +1,4 @@
-//! Tables C and K as sequences: who sends what, when, and what becomes of it.
+//! Connection tracking (tables C and K in the `overlay::model` docs), tested with timed packet sequences.
 
 use overlay::forwarding::{Action, Rule};
 
@@ -6,7 +6,7 @@ use crate::campus::{at, campus, only, outcome, port};
 use crate::policy::{into, out};
 use crate::talk::{ACK, FIN, HIGH, RST, SYN, Talk, WEB};
 
-/// Web (and nobody else) may open connections to app.
+/// Allows only web to open connections to app.
 fn one_way() -> Vec<Rule> {
     let subject = |group, rule: Rule| Rule {
         subject: Some(group),
@@ -39,11 +39,11 @@ fn play(name: &str, rules: &[Rule], steps: Vec<Step>) {
 }
 
 #[test]
-fn tcp() {
+fn tcp_connections_follow_flags_and_timeouts() {
     let there = |flags| forth().tcp(HIGH, WEB, flags);
     let here = |flags| back().tcp(WEB, HIGH, flags);
     play(
-        "a connection",
+        "a full connection",
         &one_way(),
         vec![
             (0, "app", here(SYN), "policy"),
@@ -60,12 +60,12 @@ fn tcp() {
         ],
     );
     play(
-        "nobody answers",
+        "an unanswered SYN",
         &one_way(),
         vec![(0, "web", there(SYN), "to app"), (60, "app", here(SYN | ACK), "policy")],
     );
     play(
-        "picked up in the middle",
+        "a connection picked up midstream",
         &one_way(),
         vec![
             (0, "app", here(ACK), "policy"),
@@ -75,7 +75,7 @@ fn tcp() {
         ],
     );
     play(
-        "alone, the initiator establishes nothing",
+        "the initiator alone cannot establish a connection",
         &one_way(),
         vec![
             (0, "web", there(FIN | ACK), "to app"),
@@ -97,7 +97,7 @@ fn tcp() {
         ],
     );
     play(
-        "the same ports again",
+        "port reuse",
         &one_way(),
         vec![
             (0, "web", there(SYN), "to app"),
@@ -113,10 +113,10 @@ fn tcp() {
 }
 
 #[test]
-fn datagrams() {
+fn datagram_replies_need_a_live_matching_flow() {
     let (there, here) = (forth().udp(HIGH, WEB, 8), back().udp(WEB, HIGH, 8));
     play(
-        "a question and answers",
+        "a request and its replies",
         &one_way(),
         vec![
             (0, "app", here.clone(), "policy"),
@@ -142,7 +142,7 @@ fn datagrams() {
 }
 
 #[test]
-fn echoes() {
+fn echo_replies_need_a_matching_request() {
     play(
         "ping",
         &one_way(),
@@ -158,7 +158,7 @@ fn echoes() {
     );
     let other = |talk: Talk| talk.icmp(13, 0, [0; 4], &[0; 12]);
     play(
-        "no echo has no connection",
+        "ICMP other than echo is not tracked",
         &one_way(),
         vec![
             (0, "web", other(forth()), "to app"),
@@ -168,7 +168,7 @@ fn echoes() {
 }
 
 #[test]
-fn both_hosts_keep_their_own() {
+fn each_host_tracks_the_connection_itself() {
     let mut model = campus(&only(&one_way()));
     let frame = Talk::routed("web", "10.0.0.5", "10.0.1.6").tcp(HIGH, WEB, SYN);
     let (_, verdict) = model.journey(&port("web"), &frame, at(0));

@@ -1,4 +1,4 @@
-//! Tables E and I: ICMP errors, of workloads and of the fabric.
+//! ICMP errors that workloads send and that Fabric generates (tables E and I in the `overlay::model` docs).
 
 use std::net::IpAddr;
 
@@ -31,13 +31,13 @@ fn back(v6: bool) -> Talk {
 }
 
 #[test]
-fn errors_of_workloads_quote_a_connection() {
+fn workload_errors_must_quote_a_tracked_connection() {
     for (v6, unreachable) in [(false, 3), (true, 1)] {
         let question = forth(v6).udp(HIGH, WEB, 8);
         let error = |about: &[u8]| back(v6).error(unreachable, 3, about);
         let mut model = campus(&|_| ());
         let mut send = |who: &str, frame: &[u8]| outcome(&model.from_endpoint(&port(who), frame, at(0)));
-        assert_eq!(send("app", &error(&question)), "unrelated", "nobody asked");
+        assert_eq!(send("app", &error(&question)), "unrelated", "no connection exists yet");
         assert_eq!(send("web", &question), "to app");
         assert_eq!(send("web", &forth(v6).echo(4, false)), "to app");
         let header = if v6 { 54 } else { 34 };
@@ -66,24 +66,30 @@ fn errors_of_workloads_quote_a_connection() {
     }
 }
 
-/// What becomes of a frame that beta's host sends to web's in a tunnel.
+/// The outcome at alpha of a frame that beta tunnels to it in `lan`.
 fn arrives(model: &mut Model, frame: &[u8]) -> String {
     let packet = tunnelled("192.0.2.2", "192.0.2.1", 8, 7, frame);
     outcome(&model.from_underlay(node("alpha"), &packet, at(0)))
 }
 
 #[test]
-fn errors_come_from_who_has_business_with_the_connection() {
+fn errors_are_accepted_only_from_the_connection_path() {
     let to_app = Talk::routed("web", "10.0.0.5", "10.0.1.5").udp(HIGH, WEB, 8);
     let beyond = Talk::routed("web", "10.0.0.5", "10.9.1.1").udp(HIGH, WEB, 8);
     let table = [
-        ("the other end", "app", "10.0.1.5", &to_app, true),
-        ("nobody's business", "store", "10.0.1.6", &to_app, false),
-        ("a router, but not on the way", "gate", "10.9.1.1", &to_app, false),
-        ("another than the router", "store", "10.0.1.6", &beyond, false),
-        ("the router before the end", "gate", "10.0.1.7", &beyond, true),
-        ("one behind that", "gate", "10.9.0.1", &beyond, true),
-        ("the end behind it", "gate", "10.9.1.1", &beyond, true),
+        ("the peer", "app", "10.0.1.5", &to_app, true),
+        ("an uninvolved endpoint", "store", "10.0.1.6", &to_app, false),
+        ("a router that is not on the path", "gate", "10.9.1.1", &to_app, false),
+        (
+            "an endpoint that is not the next hop",
+            "store",
+            "10.0.1.6",
+            &beyond,
+            false,
+        ),
+        ("the next hop", "gate", "10.0.1.7", &beyond, true),
+        ("a router behind the next hop", "gate", "10.9.0.1", &beyond, true),
+        ("the peer behind the next hop", "gate", "10.9.1.1", &beyond, true),
     ];
     for (row, who, source, about, passes) in table {
         let mut model = campus(&|_| ());
@@ -107,7 +113,7 @@ fn errors_come_from_who_has_business_with_the_connection() {
         assert_eq!(
             says,
             if passes { "to web" } else { "unrelated" },
-            "{row}, asked by the other host"
+            "{row}, checked by the receiving host"
         );
     }
     let store_carries = |domain: &mut Forwarding| {
@@ -120,11 +126,11 @@ fn errors_come_from_who_has_business_with_the_connection() {
     assert_eq!(
         arrives(&mut model, &carried),
         "to web",
-        "an appliance that may send web's packets on"
+        "an appliance that is allowed to forward web's packets"
     );
 }
 
-/// Type, code, the four bytes behind the checksum, source, and what is quoted.
+/// Parses an ICMP error into its type, code, rest of header, source address and quoted packet.
 fn read(frame: &[u8]) -> (u8, u8, [u8; 4], IpAddr, Vec<u8>) {
     let seen = SlicedPacket::from_ethernet(frame).unwrap();
     match (seen.net.unwrap(), seen.transport.unwrap()) {
@@ -175,7 +181,7 @@ fn without_router(domain: &mut Forwarding) {
 }
 
 #[test]
-fn the_fabric_tells_what_is_wrong() {
+fn generated_icmp_errors_are_correct() {
     let mtu = |mtu: u16| u32::from(mtu).to_be_bytes();
     let web = |source: &str, destination: &str| Talk::routed("web", source, destination);
     let l2 = |size| Talk::direct("web", "10.0.0.5", "db", "10.0.0.6").udp(HIGH, WEB, size);
@@ -222,14 +228,14 @@ fn the_fabric_tells_what_is_wrong() {
         ),
         ("P18", l2(1403), (3, 4, mtu(1430), "10.0.0.1")),
         (
-            "a few bytes",
+            "a short payload",
             web("10.0.0.5", "10.5.0.1").protocol(99),
             (3, 0, [0; 4], "10.0.0.1"),
         ),
     ];
     let model = campus(&|_| ());
     for (row, frame, (kind, code, rest, source)) in table {
-        let error = told(&model, "web", &frame).unwrap_or_else(|| panic!("{row}: nothing"));
+        let error = told(&model, "web", &frame).unwrap_or_else(|| panic!("{row}: no ICMP error"));
         assert_eq!((&error[..6], &error[6..12]), (&frame[6..12], &frame[..6]), "{row}");
         let least = if frame[12] == 8 { 28 } else { 48 };
         let quote = frame[14..][..least].to_vec();
@@ -245,7 +251,7 @@ fn the_fabric_tells_what_is_wrong() {
 }
 
 #[test]
-fn the_path_may_be_narrower_than_the_network() {
+fn underlay_mtu_limits_tunnelled_packets() {
     let mut model = campus(&|domain| {
         for segment in domain.networks.values_mut() {
             segment.mtu = 9000;
@@ -266,7 +272,7 @@ fn the_path_may_be_narrower_than_the_network() {
 }
 
 #[test]
-fn nobody_is_told_about_these() {
+fn no_icmp_error_for_errors_redirects_or_later_fragments() {
     let model = campus(&|_| ());
     let error = Talk::routed("web", "10.0.0.5", "10.5.0.1").error(3, 3, &forth(false).udp(HIGH, WEB, 8));
     let redirect = Talk::routed("web", "fd00::5", "fd05::1").icmp(137, 0, [0; 4], &[0; 32]);
@@ -282,7 +288,7 @@ fn nobody_is_told_about_these() {
 }
 
 #[test]
-fn a_hundred_errors_a_second() {
+fn icmp_errors_are_limited_to_100_per_second() {
     let mut model = campus(&|_| ());
     let frame = Talk::routed("web", "10.0.0.5", "10.5.0.1").tcp(HIGH, WEB, ACK);
     let mut count = |second: u64| {

@@ -1,7 +1,8 @@
 //! The hosts and workloads of these tests.
 //!
-//! Red and blue have the same subnets, addresses and MACs. Alpha has red's web and blue's web, beta red's db, gamma red's
-//! cache; gamma is reached over IPv6 only. Green denies; it has two endpoints on alpha and one on beta.
+//! Red and blue have the same subnets, addresses and MACs. Alpha hosts red's and blue's web, beta red's db, and gamma
+//! red's cache. Gamma has only an IPv6 tunnel address. Green denies by default, and has two endpoints on alpha and one
+//! on beta.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -61,7 +62,7 @@ pub(crate) fn fabric() -> Model {
     let inputs: Vec<lab::Input> = domains.iter().map(|text| lab::Input::read(text)).collect();
     let intents: Vec<_> = inputs.iter().flat_map(lab::Input::intents).collect();
     let facts: Vec<_> = inputs.iter().flat_map(lab::Input::facts).collect();
-    // Each input tells the same hosts; one telling is enough.
+    // All inputs list the same hosts, so the first one's facts suffice.
     let system: Vec<_> = inputs[0].facts();
     let cluster = Cluster::of(inputs[0].names(), &system, &intents, &|_| Some(1));
     let mut hosts: BTreeMap<_, Host> = BTreeMap::new();
@@ -106,12 +107,12 @@ pub(crate) fn deliver(domain: &str, endpoint: &str, frame: &[u8]) -> Verdict {
     }
 }
 
-/// What becomes of a frame, were it the first.
+/// The verdict for a frame from a workload. Uses a copy of the model, so no state is kept.
 pub(crate) fn sent(model: &Model, ingress: &Ingress, frame: &[u8]) -> Verdict {
     model.clone().from_endpoint(ingress, frame, Duration::ZERO)
 }
 
-/// What becomes of a packet from the underlay, were it the first.
+/// The verdict for a packet from the underlay. Uses a copy of the model, so no state is kept.
 pub(crate) fn received(model: &Model, host: NodeId, packet: &[u8]) -> Verdict {
     model.clone().from_underlay(host, packet, Duration::ZERO)
 }

@@ -1,4 +1,4 @@
-//! Tables B and L, and what of A, N and T leads there.
+//! Flooding of BUM frames, and non-IP frames (tables B and L in the `overlay::model` docs).
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ use crate::talk::{HIGH, Talk, WEB};
 
 const UNKNOWN: [u8; 6] = [2, 0, 0, 0, 0x77, 0x77];
 
-/// Web, and app beside it, are here, db is elsewhere: all in one network.
+/// Puts web and app (on alpha) and db (on beta) in one network.
 fn lan(change: impl Fn(&mut Forwarding)) -> Model {
     let mut model = campus(&|_| ());
     alter(&mut model, &|domain| {
@@ -41,13 +41,13 @@ fn flooding(domain: &mut Forwarding) {
     domain.networks.get_mut(&label("lan")).unwrap().flood = true;
 }
 
-/// A packet of web to this address, in a frame to this MAC address.
+/// A UDP packet from web with this destination MAC and IP address.
 fn packet(to: [u8; 6], destination: &str) -> Vec<u8> {
     let frame = Talk::direct("web", "10.0.0.5", "db", destination).udp(HIGH, WEB, 8);
     [&to[..], &frame[6..]].concat()
 }
 
-/// The same, but not IP.
+/// A non-IP frame from web.
 fn other(to: [u8; 6]) -> Vec<u8> {
     with(&packet(to, "10.0.0.6"), &[(12, 0x88), (13, 0xcc)])
 }
@@ -55,7 +55,7 @@ fn other(to: [u8; 6]) -> Vec<u8> {
 const ALL: &str = "to [\"app\"] and 1 hosts";
 
 #[test]
-fn everybody_gets_what_rules_let_through() {
+fn policy_applies_to_broadcast_and_each_local_copy() {
     let broadcast = packet(BROADCAST, "255.255.255.255");
     let deny = |domain: &mut Forwarding, rules: &[Rule]| {
         domain.default_policy = DefaultPolicy::Deny;
@@ -78,7 +78,7 @@ fn everybody_gets_what_rules_let_through() {
         ("not here", vec![to_group.clone(), of_db], "to [] and 1 hosts"),
         ("no egress", vec![of_web], "policy"),
         (
-            "a group's address is in no group",
+            "a broadcast address matches no peer group",
             vec![Rule {
                 peer: Peer::Group(1),
                 ..out(Action::Allow)
@@ -102,11 +102,16 @@ fn everybody_gets_what_rules_let_through() {
 }
 
 #[test]
-fn who_gets_a_frame() {
+fn destination_and_flood_setting_select_the_receivers() {
     let db = mac_of("db").octets();
     let table = [
-        ("B a group", packet([1, 0, 0x5e, 0, 0, 0xfb], "224.0.0.251"), ALL, ALL),
-        ("M1 in a frame for one", packet(db, "224.0.0.251"), "martian", "martian"),
+        ("B multicast", packet([1, 0, 0x5e, 0, 0, 0xfb], "224.0.0.251"), ALL, ALL),
+        (
+            "M1 multicast in a unicast frame",
+            packet(db, "224.0.0.251"),
+            "martian",
+            "martian",
+        ),
         ("B3", packet(BROADCAST, "10.0.0.66"), ALL, ALL),
         (
             "B1a",
@@ -115,7 +120,7 @@ fn who_gets_a_frame() {
             "destination_address",
         ),
         (
-            "B1a a router's",
+            "B1a the router's address",
             packet(BROADCAST, "10.0.0.1"),
             "destination_address",
             "destination_address",

@@ -1,4 +1,4 @@
-//! Table F: fragments, as sequences.
+//! Fragment tracking (table F in the `overlay::model` docs), tested with packet sequences.
 
 use overlay::forwarding::{Action, Protocol, Rule};
 use overlay::model::Model;
@@ -39,7 +39,7 @@ fn send(model: &mut Model, when: u64, frame: &[u8]) -> String {
 }
 
 #[test]
-fn later_ones_follow_the_first() {
+fn later_fragments_need_an_allowed_first_fragment() {
     for v6 in [false, true] {
         let talk = talk(v6);
         let (first, later) = (
@@ -53,18 +53,22 @@ fn later_ones_follow_the_first() {
         assert_eq!(
             send(&mut model, 29, &talk.fragment(UDP, 2, 2, false, &[0; 9])),
             "fragment_state",
-            "of another"
+            "a fragment of another datagram"
         );
         assert_eq!(send(&mut model, 30, &later), "fragment_state", "too late");
         let denied = talk.fragment(UDP, 3, 0, true, &udp(WEB + 1));
         assert_eq!(send(&mut model, 40, &denied), "policy");
         let later = talk.fragment(UDP, 3, 2, false, &[0; 9]);
-        assert_eq!(send(&mut model, 40, &later), "fragment_state", "of a denied one");
+        assert_eq!(
+            send(&mut model, 40, &later),
+            "fragment_state",
+            "a fragment of a denied datagram"
+        );
     }
 }
 
 #[test]
-fn later_ones_overwrite_no_header() {
+fn later_fragments_cannot_overwrite_the_transport_header() {
     let mut syn = [0; 24];
     syn[13] = 2;
     let table = [(TCP, syn.to_vec(), 3), (132, vec![0; 16], 2), (UDP, udp(WEB), 1)];
@@ -84,7 +88,7 @@ fn later_ones_overwrite_no_header() {
 }
 
 #[test]
-fn tiny_ones() {
+fn first_fragment_must_hold_the_whole_transport_header() {
     let icmp6 = 58;
     let table = [
         ("F0 UDP", UDP, 0, 7, "tiny_fragment"),
@@ -105,7 +109,7 @@ fn tiny_ones() {
     assert_eq!(
         send(&mut campus(&|_| ()), 0, &whole),
         "truncated",
-        "an atomic fragment is none"
+        "an atomic fragment is treated as a whole packet"
     );
     let whole = talk(true).fragment(UDP, 1, 0, false, &udp(WEB));
     assert_eq!(send(&mut campus(&only(&web_only())), 0, &whole), "to app");

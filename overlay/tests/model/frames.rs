@@ -1,4 +1,4 @@
-//! Packets, made by etherparse and then bent, not by our own header code.
+//! Test packets, built with etherparse instead of our own header code and then modified.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -7,7 +7,7 @@ use etherparse::{Ipv4HeaderSlice, PacketBuilder};
 use crate::fabric::{WEB, mac};
 
 pub(crate) const BROADCAST: [u8; 6] = [0xff; 6];
-/// Last part of the address of the workload with a MAC address; of any other it is db's.
+/// The last address octet of the workload with this MAC address. Defaults to db's.
 fn last_of(mac: [u8; 6]) -> u8 {
     match mac {
         [2, 0, 0, 0, 0, last @ 5..=7] => last,
@@ -15,7 +15,7 @@ fn last_of(mac: [u8; 6]) -> u8 {
     }
 }
 
-/// UDP over IPv4, to the address of who has the MAC address, or to db.
+/// A UDP packet over IPv4 to the workload that owns the MAC address `to`, or else to db.
 pub(crate) fn udp4(to: [u8; 6], from: &str, source: [u8; 4], port: u16, payload: usize) -> Vec<u8> {
     let mut targets = [last_of(to), 6, 5].into_iter();
     let target = four(targets.find(|last| *last != source[3]).unwrap());
@@ -38,7 +38,7 @@ pub(crate) fn udp6(to: [u8; 6], from: &str, source: &str, port: u16, payload: us
     frame
 }
 
-/// ICMPv6 of a type and with a body, from an address.
+/// An ICMPv6 message from web to all nodes.
 pub(crate) fn icmp6(to: [u8; 6], source: &str, kind: u8, body: &[u8]) -> Vec<u8> {
     let source: Ipv6Addr = source.parse().unwrap();
     let target: Ipv6Addr = "ff02::1".parse().unwrap();
@@ -98,14 +98,14 @@ pub(crate) fn with(frame: &[u8], changes: &[(usize, u8)]) -> Vec<u8> {
     frame
 }
 
-/// The IPv4 frame with the right checksum in its header.
+/// Recomputes the frame's IPv4 header checksum.
 pub(crate) fn summed(mut frame: Vec<u8>) -> Vec<u8> {
     let header = Ipv4HeaderSlice::from_slice(&frame[14..]).unwrap().to_header();
     frame[24..26].copy_from_slice(&header.calc_header_checksum().to_be_bytes());
     frame
 }
 
-/// The IPv6 frame with extension headers of a kind before its upper layer.
+/// Inserts `count` IPv6 extension headers of one type before the upper-layer header.
 pub(crate) fn extended(frame: &[u8], kind: u8, count: usize) -> Vec<u8> {
     let (mut extensions, upper) = (Vec::new(), frame[20]);
     for n in 0..count {

@@ -1,4 +1,4 @@
-//! Geneve: tables T3 to T6 of a domain that has it.
+//! Geneve decapsulation (rows T3 to T6 in the `overlay::model` docs) and encapsulation.
 
 use overlay::model::Verdict;
 use overlay::object::domain::Encapsulation;
@@ -9,7 +9,7 @@ use crate::frames::{tunnelled, with};
 use crate::lab::node;
 use crate::talk::{HIGH, Talk, WEB};
 
-/// Where the Geneve header and the inner frame stand in a packet over IPv4.
+/// The offsets of the Geneve header and the inner frame in an IPv4 tunnel packet.
 const HEADER: usize = 14 + 20 + 8;
 const INNER: usize = HEADER + 8;
 
@@ -31,7 +31,7 @@ fn geneve(vni: u32, options: &[u8], inner: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn packets_from_the_underlay() {
+fn geneve_packets_from_the_underlay_are_validated() {
     let inner = Talk::direct("db", "10.0.0.6", "web", "10.0.0.5").udp(HIGH, WEB, 8);
     let lan = LAN as u32;
     let good = geneve(lan, &[], &inner);
@@ -85,7 +85,7 @@ fn packets_from_the_underlay() {
 }
 
 #[test]
-fn it_is_how_the_domain_sends() {
+fn geneve_domain_encapsulates_with_geneve() {
     let mut model = campus(&|domain| domain.encapsulation = Encapsulation::Geneve);
     let frame = Talk::routed("web", "fd00::5", "fd01::6").udp(HIGH, WEB, 8);
     let Verdict::Encapsulate { encapsulation, .. } = sent(&model, &port("web"), &frame) else {

@@ -1,4 +1,5 @@
-//! Whose groups count, and table D: what is sent to one workload's MAC address and another one's IP address.
+//! Which endpoint's groups a rule matches, and packets whose destination MAC and IP address belong to different
+//! workloads (table D in the `overlay::model` docs).
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use crate::lab::node;
 use crate::policy::{into, out};
 use crate::talk::{ACK, HIGH, SYN, Talk, WEB};
 
-/// Denies what these rules match.
+/// Sets these rules, and keeps default allow.
 fn but(rules: &[Rule]) -> impl Fn(&mut Forwarding) + use<> {
     let rules = rules.to_vec();
     move |domain| domain.rules = rules.clone()
@@ -25,14 +26,14 @@ fn to_group(group: u16) -> Rule {
     }
 }
 
-/// What becomes of a frame that beta's host sends in a tunnel to app's.
+/// The outcome at alpha of a frame that beta tunnels to it in `dmz`.
 fn arrives(model: &Model, frame: &[u8]) -> String {
     let packet = tunnelled("192.0.2.2", "192.0.2.1", 8, DMZ as u32, frame);
     outcome(&received(model, node("alpha"), &packet))
 }
 
 #[test]
-fn nobody_gets_what_is_for_another_one() {
+fn destination_address_of_another_endpoint_is_dropped() {
     let model = campus(&|_| ());
     let anothers = "destination_address";
     let table = [
@@ -41,11 +42,11 @@ fn nobody_gets_what_is_for_another_one() {
         ("gate's, IPv6", "fd01::7", anothers),
         ("gate's link-local", "fe80::ff:fe00:807", anothers),
         ("the router's", "10.0.1.1", anothers),
-        ("nobody's", "10.0.1.99", "by beta in 8"),
-        ("nobody's link-local", "fe80::99", "by beta in 8"),
-        ("what is behind gate", "10.9.1.1", "by beta in 8"),
-        ("what is in another segment", "10.0.0.5", "by beta in 8"),
-        ("what is nowhere", "198.51.100.1", "by beta in 8"),
+        ("unassigned", "10.0.1.99", "by beta in 8"),
+        ("unassigned link-local", "fe80::99", "by beta in 8"),
+        ("behind gate", "10.9.1.1", "by beta in 8"),
+        ("in another network", "10.0.0.5", "by beta in 8"),
+        ("outside the domain", "198.51.100.1", "by beta in 8"),
     ];
     for (row, to, expected) in table {
         let from = if to.contains(':') { "fd01::5" } else { "10.0.1.5" };
@@ -57,12 +58,16 @@ fn nobody_gets_what_is_for_another_one() {
         } else {
             "multicast"
         };
-        assert_eq!(outcome(&sent(&model, &port("app"), &frame)), all, "{row} for everybody");
+        assert_eq!(
+            outcome(&sent(&model, &port("app"), &frame)),
+            all,
+            "{row} as a broadcast"
+        );
     }
 }
 
 #[test]
-fn a_host_that_lies_gets_nothing_through() {
+fn receiving_host_also_checks_the_destination_address() {
     let model = campus(&|_| ());
     let from = |to: &str| if to.contains(':') { "fd01::6" } else { "10.0.1.6" };
     for (to, expected) in [
@@ -85,9 +90,10 @@ fn a_host_that_lies_gets_nothing_through() {
     assert_eq!(arrives(&model, &routed("10.0.1.7")), "destination_address");
 }
 
-/// Where nobody may open a connection to app, store's host could hand it packets as answers to another one's.
+/// Even if ingress to app is denied, a remote host could otherwise pass off packets to it as replies for another
+/// address.
 #[test]
-fn an_answer_to_one_is_not_for_another() {
+fn reply_to_another_endpoints_address_is_dropped() {
     let only_out = Rule {
         peer: Peer::Group(1),
         ..into(Action::Deny)
@@ -112,7 +118,7 @@ fn an_answer_to_one_is_not_for_another() {
 }
 
 #[test]
-fn rules_ask_for_who_sends_and_who_gets_it() {
+fn rules_match_the_groups_of_the_actual_sender_and_receiver() {
     let of = |group| Rule {
         subject: Some(group),
         ..out(Action::Deny)
@@ -128,22 +134,32 @@ fn rules_ask_for_who_sends_and_who_gets_it() {
     let on = "by beta in 8";
     let table = [
         (
-            "nobody's address, his MAC",
+            "gate's MAC with an unassigned address",
             to_group(2),
             app("gate", "10.0.1.99"),
             "policy",
         ),
-        ("his address and MAC", to_group(2), app("gate", "10.0.1.7"), "policy"),
-        ("what is behind him", to_group(2), app("gate", "10.9.1.1"), "policy"),
-        ("what is behind another", to_group(2), app("store", "10.9.1.1"), on),
-        ("the one who gets it", to_group(1), app("store", "10.9.1.1"), "policy"),
+        ("gate's MAC and address", to_group(2), app("gate", "10.0.1.7"), "policy"),
+        ("an address behind gate", to_group(2), app("gate", "10.9.1.1"), "policy"),
         (
-            "an address of one's own choice",
+            "an address behind gate, sent to store",
+            to_group(2),
+            app("store", "10.9.1.1"),
+            on,
+        ),
+        (
+            "the actual receiver's group",
+            to_group(1),
+            app("store", "10.9.1.1"),
+            "policy",
+        ),
+        (
+            "a self-assigned link-local source",
             of(1),
             app("gate", "fe80::88"),
             "policy",
         ),
-        ("another's rule", of(2), app("gate", "fe80::88"), on),
+        ("another group's rule", of(2), app("gate", "fe80::88"), on),
     ];
     for (row, rule, frame, expected) in table {
         assert_eq!(
@@ -159,20 +175,20 @@ fn rules_ask_for_who_sends_and_who_gets_it() {
         ..into(Action::Deny)
     };
     let table = [
-        ("who gets it", of_receiver(1), &from, "policy"),
-        ("who does not", of_receiver(2), &from, "to app"),
-        ("who sends it", from_group(1), &from, "policy"),
-        ("who sends from behind", from_group(2), &behind, "policy"),
-        ("who does not send", from_group(1), &behind, "to app"),
+        ("the receiver's group", of_receiver(1), &from, "policy"),
+        ("not the receiver's group", of_receiver(2), &from, "to app"),
+        ("the sender's group", from_group(1), &from, "policy"),
+        ("a source behind the sender", from_group(2), &behind, "policy"),
+        ("not the sender's group", from_group(1), &behind, "to app"),
     ];
     for (row, rule, frame, expected) in table {
         assert_eq!(arrives(&campus(&but(&[rule])), frame), expected, "{row}");
     }
 }
 
-/// 10.0.1.6 is store's, but a route says that app comes before it.
+/// 10.0.1.6 belongs to store, but a host route makes app its next hop.
 #[test]
-fn the_router_may_send_it_to_another_one() {
+fn route_may_send_an_endpoints_address_to_another_next_hop() {
     let before_store = |domain: &mut Forwarding| {
         let hops = BTreeSet::from([(label("dmz"), "10.0.1.5".parse().unwrap())]);
         let router = domain.routers.get_mut(&label("core")).unwrap();
@@ -184,7 +200,15 @@ fn the_router_may_send_it_to_another_one() {
     let from_beta = Talk::from_router("app", "10.0.0.6", "10.0.1.6").udp(HIGH, WEB, 8);
     assert_eq!(arrives(&model, &from_beta), "to app");
     let lies = [&mac_of("app").octets()[..], &mac_of("store").octets(), &from_beta[12..]].concat();
-    assert_eq!(arrives(&model, &lies), "wrong_vtep", "only the router's are routed");
+    assert_eq!(
+        arrives(&model, &lies),
+        "wrong_vtep",
+        "only frames from the router's MAC count as routed"
+    );
     alter(&mut model, &but(&[to_group(1)]));
-    assert_eq!(outcome(&sent(&model, &port("web"), &routed)), "policy", "app gets it");
+    assert_eq!(
+        outcome(&sent(&model, &port("web"), &routed)),
+        "policy",
+        "the rule matches the group of app, the receiver"
+    );
 }

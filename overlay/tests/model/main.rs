@@ -1,6 +1,14 @@
-//! The reference model, row by row of its tables: frames of workloads in `port` and `neighbours`, packets of the underlay
-//! in `underlay` and `geneve`, the router in `routing`, what hosts remember in `connections`, `fragments` and `errors`, rules
-//! in `policy`, who gets what everybody gets in `floods`, whose groups count and table D in `identity`. Every row says what becomes of one packet.
+//! Tests the reference model against the decision tables in its module docs. Labels such as `P9` name their rows.
+//!
+//! | module | covers |
+//! |---|---|
+//! | `port`, `neighbours` | frames from workloads |
+//! | `underlay`, `geneve` | packets from the underlay |
+//! | `routing` | the router |
+//! | `connections`, `fragments`, `errors` | connection tracking, fragments and ICMP errors |
+//! | `policy` | rule evaluation |
+//! | `floods` | BUM frames |
+//! | `identity` | group matching and destination address checks |
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

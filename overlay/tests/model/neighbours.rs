@@ -1,4 +1,4 @@
-//! Tables A and N: ARP and neighbour discovery from a workload.
+//! ARP and neighbour discovery from a workload (tables A and N in the `overlay::model` docs).
 
 use std::net::Ipv6Addr;
 
@@ -8,7 +8,7 @@ use crate::fabric::{DB, HOST_SIDE, LINK_LOCAL, WEB, drop, fabric, mac, sent, web
 use crate::frames::{BROADCAST, advertisement, arp, extended, four, solicitation, with};
 
 #[test]
-fn arp_from_a_workload() {
+fn workload_arp_is_validated_and_answered() {
     let request = arp(BROADCAST, 1, (WEB, four(5)), four(6));
     let table = [
         ("A1", request[..41].to_vec(), drop(Reason::Truncated)),
@@ -107,7 +107,7 @@ fn arp_from_a_workload() {
 }
 
 #[test]
-fn neighbour_discovery_from_a_workload() {
+fn workload_neighbour_discovery_is_validated() {
     let good = solicitation("fd00::5", "fd00::6");
     let host = mac(HOST_SIDE).link_local().to_string();
     let table = [
@@ -154,12 +154,12 @@ fn neighbour_discovery_from_a_workload() {
     let asked = sent(&model, &tap, &solicitation(LINK_LOCAL, &host));
     assert!(
         matches!(asked, Verdict::Flood { .. }),
-        "nobody knows a link-local address: {asked:?}"
+        "an unknown link-local target must be flooded: {asked:?}"
     );
 }
 
 #[test]
-fn advertisements_are_right() {
+fn generated_neighbour_advertisements_are_correct() {
     let model = fabric();
     let all_nodes = ([0x33, 0x33, 0, 0, 0, 1], "ff02::1".parse::<Ipv6Addr>().unwrap(), 0x20);
     let to_asker = |address: &str| (mac(WEB).octets(), address.parse::<Ipv6Addr>().unwrap(), 0x60);

@@ -1,4 +1,4 @@
-//! Rules: table C6 and what stands behind it.
+//! Policy rule evaluation (row C6 in the `overlay::model` docs).
 
 use overlay::forwarding::{Action, Direction, Peer, Protocol, Rule};
 use overlay::model::Model;
@@ -29,14 +29,14 @@ pub(crate) fn into(action: Action) -> Rule {
     rule(Direction::Ingress, action)
 }
 
-/// Web (group 0) sends UDP to app (group 1), which is on its host: both are asked.
+/// Sends UDP from web (group 0) to app (group 1) on the same host, so both egress and ingress rules are evaluated.
 fn web_to_app(model: &Model) -> String {
     let frame = Talk::routed("web", "10.0.0.5", "10.0.1.5").udp(HIGH, WEB, 8);
     outcome(&sent(model, &port("web"), &frame))
 }
 
 #[test]
-fn rules_of_both_ends_are_asked() {
+fn packet_needs_both_egress_and_ingress_to_allow_it() {
     use Action::{Allow, Audit, Deny};
     let subject = |group, rule: Rule| Rule {
         subject: Some(group),
@@ -62,7 +62,7 @@ fn rules_of_both_ends_are_asked() {
             false,
         ),
         (
-            "a group of nobody",
+            "an empty group",
             vec![subject(200, any_out.clone()), any_in.clone()],
             false,
         ),
@@ -80,7 +80,7 @@ fn rules_of_both_ends_are_asked() {
             true,
         ),
         (
-            "a peer's group of nobody",
+            "an empty peer group",
             vec![peer(Peer::Group(200), any_out.clone()), any_in.clone()],
             false,
         ),
@@ -137,7 +137,7 @@ fn rules_of_both_ends_are_asked() {
         ),
         ("a later deny", vec![any_out.clone(), any_in.clone(), out(Deny)], true),
         (
-            "an earlier deny of another",
+            "an earlier deny for another group",
             vec![subject(1, out(Deny)), any_out.clone(), any_in.clone()],
             true,
         ),
@@ -157,7 +157,7 @@ fn rules_of_both_ends_are_asked() {
 }
 
 #[test]
-fn versions_of_a_policy_agree_or_decide_nothing() {
+fn concurrent_policy_versions_allow_only_if_all_allow() {
     use Action::{Allow, Audit, Deny};
     let of = |version, action| Rule {
         version,
@@ -176,7 +176,7 @@ fn versions_of_a_policy_agree_or_decide_nothing() {
         ("both allow", vec![of(0, Allow), of(1, Allow)], true),
         ("one allows", vec![of(0, Allow)], false),
         (
-            "one allows, the other speaks of something else",
+            "one allows, the other does not match",
             vec![of(0, Allow), tcp(of(1, Allow))],
             false,
         ),
@@ -190,11 +190,7 @@ fn versions_of_a_policy_agree_or_decide_nothing() {
             vec![of(0, Allow), next(Allow)],
             true,
         ),
-        (
-            "one denies behind the other's allow",
-            vec![of(0, Allow), of(1, Deny)],
-            false,
-        ),
+        ("one allows, the other denies", vec![of(0, Allow), of(1, Deny)], false),
         (
             "one denies, the next policy allows",
             vec![of(1, Deny), next(Allow)],
@@ -211,12 +207,12 @@ fn versions_of_a_policy_agree_or_decide_nothing() {
             true,
         ),
         (
-            "a version that stands before another run",
+            "out-of-order versions start a new run",
             vec![of(1, Allow), of(0, Allow), of(1, Deny)],
             false,
         ),
         (
-            "the next policy is not asked",
+            "the next policy is not evaluated",
             vec![of(0, Allow), of(1, Allow), next(Deny)],
             true,
         ),
@@ -229,7 +225,7 @@ fn versions_of_a_policy_agree_or_decide_nothing() {
 }
 
 #[test]
-fn types_of_icmp() {
+fn icmp_rules_match_type_and_code() {
     let only_icmp = |kind, code| {
         let protocol = Protocol::Icmp(kind, code);
         campus(&only(&[
@@ -256,7 +252,7 @@ fn types_of_icmp() {
             "to app",
         ),
         (
-            "a timestamp by another rule",
+            "a timestamp under an echo rule",
             Some(8),
             None,
             v4.icmp(13, 0, [0; 4], &[0; 12]),
@@ -274,7 +270,7 @@ fn types_of_icmp() {
 }
 
 #[test]
-fn groups_of_what_is_behind_a_station_are_its_own() {
+fn prefixes_behind_an_endpoint_share_its_groups() {
     let to_gate = |group| Rule {
         peer: Peer::Group(group),
         ..out(Action::Allow)
@@ -293,7 +289,7 @@ fn groups_of_what_is_behind_a_station_are_its_own() {
 }
 
 #[test]
-fn a_change_of_policy_hits_connections() {
+fn policy_change_applies_to_established_connections() {
     let mut model = campus(&|_| ());
     let forth = Talk::routed("web", "10.0.0.5", "10.0.1.5");
     let back = Talk::routed("app", "10.0.1.5", "10.0.0.5");
@@ -317,7 +313,7 @@ fn a_change_of_policy_hits_connections() {
         assert_eq!(
             step(&mut model, "app", back.tcp(WEB, HIGH, ACK)),
             "policy",
-            "it is no connection of its own"
+            "a reply must not open a connection of its own"
         );
     }
     alter(&mut model, &allow);

@@ -1,4 +1,4 @@
-//! Table P, and H with it: frames from a workload.
+//! Port security and IP header checks for frames from a workload (tables P and H in the `overlay::model` docs).
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::frames::{BROADCAST, SOLICITED_NODE, arp, extended, four, icmp6, udp4,
 use crate::lab;
 
 #[test]
-fn frames_from_a_workload() {
+fn workload_frames_are_validated_and_forwarded() {
     let db = mac(DB).octets();
     let good = udp4(db, WEB, four(5), 2000, 8);
     let good6 = udp6(db, WEB, "fd00::5", 2000, 8);
@@ -108,9 +108,13 @@ fn frames_from_a_workload() {
             drop(Reason::FragmentState),
         ),
         ("P10 DHCPv6", dhcp6, drop(Reason::RogueServer)),
-        ("P10 546 in IPv4 is nothing", udp4(db, WEB, four(5), 546, 8), to_beta(7)),
         (
-            "P5a what no bridge passes on",
+            "P10 port 546 is not special in IPv4",
+            udp4(db, WEB, four(5), 546, 8),
+            to_beta(7),
+        ),
+        (
+            "P5a a reserved link-local MAC address",
             udp4([1, 0x80, 0xc2, 0, 0, 14], WEB, four(5), 2000, 8),
             drop(Reason::Multicast),
         ),
@@ -179,7 +183,7 @@ fn frames_from_a_workload() {
     }
 }
 
-/// With what is carried.
+/// Sets the inner frame of an `Encapsulate` verdict.
 fn carrying(mut verdict: Verdict, what: &[u8]) -> Verdict {
     if let Verdict::Encapsulate { frame, .. } = &mut verdict {
         *frame = what.to_vec();
@@ -188,7 +192,7 @@ fn carrying(mut verdict: Verdict, what: &[u8]) -> Verdict {
 }
 
 #[test]
-fn ports_that_are_none() {
+fn frames_from_unknown_ports_are_dropped() {
     let (model, frame) = (fabric(), udp4(mac(DB).octets(), WEB, four(5), 2000, 8));
     let nowhere = [
         Ingress {
@@ -210,7 +214,7 @@ fn ports_that_are_none() {
 }
 
 #[test]
-fn policy_denies_packets_but_not_neighbours() {
+fn default_deny_drops_packets_but_still_answers_arp() {
     let model = fabric();
     let frame = |to: &str| udp4(mac(to).octets(), WEB, four(5), 2000, 8);
     assert_eq!(sent(&model, &web("green"), &frame(DB)), drop(Reason::Policy));
@@ -224,7 +228,7 @@ fn policy_denies_packets_but_not_neighbours() {
 }
 
 #[test]
-fn a_way_goes_through_both_hosts() {
+fn frames_cross_both_hosts_within_their_domain() {
     let mut model = fabric();
     let mut way = |ingress: &Ingress, frame: &[u8]| model.journey(ingress, frame, Duration::ZERO);
     let frame = udp4(mac(DB).octets(), WEB, four(5), 2000, 8);
@@ -237,7 +241,7 @@ fn a_way_goes_through_both_hosts() {
         way(&web("red"), &over_ipv6),
         (lab::node("gamma"), deliver("red", "cache", &over_ipv6))
     );
-    // Blue has nobody behind these addresses, though red has.
+    // These addresses are attached in red, but not in blue.
     assert_eq!(
         way(&web("blue"), &frame),
         (lab::node("alpha"), drop(Reason::UnknownDestination))
@@ -252,7 +256,7 @@ fn a_way_goes_through_both_hosts() {
 }
 
 #[test]
-fn reasons_have_different_names() {
+fn drop_reasons_have_unique_names() {
     let names: std::collections::BTreeSet<&str> = Reason::ALL.iter().map(|reason| reason.name()).collect();
     assert_eq!(names.len(), Reason::ALL.len());
 }

@@ -1,4 +1,4 @@
-//! Table R: what the router does, and table Q: what it may have done.
+//! The router, and source checks for routed frames from other hosts (tables R and Q in the `overlay::model` docs).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,7 +27,7 @@ fn udp(destination: &str) -> Vec<u8> {
 }
 
 #[test]
-fn frames_for_the_router() {
+fn router_answers_forwards_or_drops_frames() {
     let echo = web("10.0.0.1").echo(1, false);
     let mut options = with(&echo, &[(14, 0x46), (17, echo[17] + 4)]);
     options.splice(34..34, [1, 1, 1, 0]);
@@ -90,7 +90,7 @@ fn frames_for_the_router() {
 }
 
 #[test]
-fn a_routed_frame_is_right() {
+fn routing_rewrites_macs_ttl_and_checksum() {
     let model = campus(&|_| ());
     for (frame, hops, checksum) in [(udp("10.0.1.5"), 22, Some(24)), (udp("fd01::5"), 21, None)] {
         let Verdict::Deliver { frame: routed, .. } = sent(&model, &port("web"), &frame) else {
@@ -99,7 +99,7 @@ fn a_routed_frame_is_right() {
         let mut expected = [&mac_of("app").octets()[..], &mac(ROUTER).octets(), &frame[12..]].concat();
         expected[hops] = 63;
         if let Some(at) = checksum {
-            // One less in the upper byte of a word is one more in the sum's.
+            // Decrementing the upper byte of a word increments the upper byte of the checksum.
             expected[at] = expected[at].wrapping_add(1);
         }
         assert_eq!(routed, expected);
@@ -112,7 +112,7 @@ fn a_routed_frame_is_right() {
 }
 
 #[test]
-fn an_echo_reply_is_right() {
+fn router_echo_reply_is_correct() {
     let model = campus(&|_| ());
     for (frame, address) in [
         (web("10.0.1.1").hops(9).echo(1, false), 4),
@@ -149,7 +149,7 @@ fn an_echo_reply_is_right() {
 }
 
 #[test]
-fn flows_are_spread_over_hops_and_stay_on_them() {
+fn ecmp_spreads_flows_and_keeps_each_on_one_hop() {
     let hops = ["10.0.1.5", "10.0.1.6", "10.0.1.7"].map(|hop| (label("dmz"), hop.parse().unwrap()));
     let model = campus(&move |domain| {
         let router = domain.routers.get_mut(&label("core")).unwrap();
@@ -180,21 +180,28 @@ fn flows_are_spread_over_hops_and_stay_on_them() {
             other => panic!("{other:?}"),
         }
     });
-    assert_eq!(fragments[0], fragments[1], "all of one datagram");
+    assert_eq!(
+        fragments[0], fragments[1],
+        "fragments of one datagram must take the same hop"
+    );
 }
 
 #[test]
-fn who_may_send_a_routed_frame() {
+fn routed_frame_must_come_from_the_host_of_its_source() {
     let to_web = |source: &str| Talk::from_router("web", source, "10.0.0.5").udp(WEB, HIGH, 8);
     let table = [
         ("Q1 of store", to_web("10.0.1.6"), "to web"),
         ("Q1 of db, in the same network", to_web("10.0.0.6"), "to web"),
-        ("Q1 of somebody here", to_web("10.0.1.5"), "wrong_vtep"),
-        ("Q1 of nobody", to_web("10.0.1.77"), "wrong_vtep"),
+        ("Q1 of a local endpoint", to_web("10.0.1.5"), "wrong_vtep"),
+        ("Q1 of an unassigned address", to_web("10.0.1.77"), "wrong_vtep"),
         ("Q1 of the router", to_web("10.0.1.1"), "wrong_vtep"),
         ("Q2", to_web("10.9.0.1"), "to web"),
-        ("Q2 via nobody", to_web("10.7.0.1"), "wrong_vtep"),
-        ("Q2 via who does not own it", to_web("10.6.0.1"), "wrong_vtep"),
+        ("Q2 via an unassigned address", to_web("10.7.0.1"), "wrong_vtep"),
+        (
+            "Q2 via an endpoint that does not own the prefix",
+            to_web("10.6.0.1"),
+            "wrong_vtep",
+        ),
         ("Q3 blackhole", to_web("10.8.0.1"), "wrong_vtep"),
         ("Q3 no route", to_web("10.5.0.1"), "wrong_vtep"),
         ("T15", with(&to_web("10.0.1.6"), &[(4, 0), (5, 1)]), "not_here"),
@@ -207,7 +214,7 @@ fn who_may_send_a_routed_frame() {
 }
 
 #[test]
-fn the_gateway_is_a_neighbour_but_nobody_may_be_it() {
+fn workload_cannot_spoof_the_router_or_foreign_prefixes() {
     let model = campus(&|_| ());
     let spoofed = Talk::direct("web", "10.0.0.1", "db", "10.0.0.6").udp(HIGH, WEB, 8);
     assert_eq!(outcome(&sent(&model, &port("web"), &spoofed)), "source_address");

@@ -1,4 +1,4 @@
-//! Packets between the endpoints of [`crate::campus`], made by etherparse.
+//! Builds packets between the endpoints of [`crate::campus`] with etherparse.
 
 use std::net::IpAddr;
 
@@ -11,11 +11,11 @@ pub(crate) const FIN: u8 = 0x01;
 pub(crate) const SYN: u8 = 0x02;
 pub(crate) const RST: u8 = 0x04;
 pub(crate) const ACK: u8 = 0x10;
-/// A port in the middle of nowhere, and one that is served.
+/// An ephemeral client port, and a server port.
 pub(crate) const HIGH: u16 = 40_000;
 pub(crate) const WEB: u16 = 80;
 
-/// Who sends from which address to which: through the router, or straight to somebody.
+/// A packet builder for a source and destination, addressed either to the router or directly to an endpoint.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Talk {
     macs: ([u8; 6], [u8; 6]),
@@ -42,7 +42,7 @@ impl Talk {
         }
     }
 
-    /// As the router passes it on, to somebody.
+    /// Packets as the router forwards them to an endpoint.
     pub(crate) fn from_router(to: &str, source: &str, destination: &str) -> Self {
         let macs = (mac(ROUTER).octets(), mac_of(to).octets());
         Self {
@@ -119,7 +119,7 @@ impl Talk {
         frame
     }
 
-    /// A fragment of a datagram: eight times `offset` bytes in, with `more` to come.
+    /// A fragment with the identification `number`. `offset` is in units of eight bytes.
     pub(crate) fn fragment(self, protocol: u8, number: u16, offset: u16, more: bool, data: &[u8]) -> Vec<u8> {
         let place = IpFragOffset::try_new(offset).unwrap();
         let ether_type: [u8; 2];

@@ -1,4 +1,4 @@
-//! Table T: packets from the underlay.
+//! Decapsulation of packets from the underlay (table T in the `overlay::model` docs).
 
 use overlay::model::{Reason, Verdict};
 
@@ -10,7 +10,7 @@ const BETA: &str = "192.0.2.2";
 const ALPHA: &str = "192.0.2.1";
 
 #[test]
-fn packets_from_the_underlay() {
+fn vxlan_packets_from_the_underlay_are_validated() {
     let to_web = mac(WEB).octets();
     let inner = udp4(to_web, DB, four(6), 2000, 8);
     let from_beta = |inner: &[u8]| tunnelled(BETA, ALPHA, 8, 7, inner);
@@ -56,7 +56,7 @@ fn packets_from_the_underlay() {
         ("T2a over IPv6", with(&good6, &[(21, 0)]), drop(Reason::OuterTtl)),
         ("T2b", with(&good, &[(24, !good[24])]), drop(Reason::OuterChecksum)),
         (
-            "T3 what is there",
+            "T3 a partial VXLAN header",
             good[..14 + 20 + 8 + 7].to_vec(),
             drop(Reason::Truncated),
         ),
@@ -92,7 +92,7 @@ fn packets_from_the_underlay() {
             drop(Reason::OuterLength),
         ),
         (
-            "behind the IP packet",
+            "trailing bytes after the IP packet",
             [&good[..], &[0; 3]].concat(),
             deliver("red", "web", &[&inner[..], &[0; 3]].concat()),
         ),
@@ -139,7 +139,7 @@ fn packets_from_the_underlay() {
             drop(Reason::WrongVtep),
         ),
         (
-            "T7b ARP that tells what is known",
+            "T7b an ARP reply for a known address",
             from_beta(&arp_inner),
             drop(Reason::Gratuitous),
         ),
@@ -175,8 +175,12 @@ fn packets_from_the_underlay() {
             from_beta(&own_choice),
             deliver("red", "web", &own_choice),
         ),
-        ("T12 of what is known", from_beta(&na), drop(Reason::Gratuitous)),
-        ("T12 of another's", from_beta(&spoof), drop(Reason::NeighbourSpoof)),
+        ("T12 for a known address", from_beta(&na), drop(Reason::Gratuitous)),
+        (
+            "T12 for another endpoint's address",
+            from_beta(&spoof),
+            drop(Reason::NeighbourSpoof),
+        ),
         (
             "T16",
             from_beta(&udp4(mac(NOBODY).octets(), DB, four(6), 2000, 8)),
@@ -197,7 +201,7 @@ fn packets_from_the_underlay() {
         ("T21", good.clone(), deliver("red", "web", &inner)),
         ("T21 IPv6", from_beta(&inner6), deliver("red", "web", &inner6)),
         (
-            "T1 the family that the tunnel to the host is not in",
+            "T1 not the address family of the tunnel to that host",
             tunnelled("2001:db8::2", "2001:db8::1", 8, 7, &inner),
             drop(Reason::UnknownVtep),
         ),
@@ -226,7 +230,7 @@ fn packets_from_the_underlay() {
 }
 
 #[test]
-fn a_strict_host_refuses_reserved_bits() {
+fn strict_host_drops_reserved_vxlan_bits() {
     let inner = udp4(mac(WEB).octets(), DB, four(6), 2000, 8);
     let good = tunnelled(BETA, ALPHA, 8, 7, &inner);
     let header = 14 + 20 + 8;
@@ -236,7 +240,7 @@ fn a_strict_host_refuses_reserved_bits() {
         assert_eq!(
             received(&model, lab::node("alpha"), &good),
             deliver("red", "web", &inner),
-            "nothing is reserved in it"
+            "a packet without reserved bits"
         );
         for (at, byte) in [(0, 0x88), (0, 0x09), (1, 1), (2, 1), (3, 0x80), (7, 1)] {
             let expected = if strict {

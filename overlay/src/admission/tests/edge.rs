@@ -5,7 +5,7 @@ use super::{Catalogue, apply, red, shown};
 const NAT: &str = "router: core, mode: nat, nodes: [a], interface: ext0, nextHops: [203.0.113.1]";
 const WEB: &str = "ports: [{port: 80}], backends: {selector: {}}";
 
-/// Applies objects written as `KIND DOMAIN NAME FIELDS`, with the two constants by name.
+/// Applies objects written as `KIND DOMAIN NAME FIELDS`. `NAT` and `WEB` expand to the constants above.
 fn try_apply(catalogue: &mut Catalogue, objects: &[&str]) -> String {
     let documents = objects.iter().map(|it| {
         let it = it.replace("NAT", NAT).replace("WEB", WEB);

@@ -7,7 +7,7 @@ use crate::admission::order::{FENCE, Write, batches};
 use crate::admission::{Verdicts, admit};
 use crate::object::{Kind, Object, Spec};
 
-/// The policy comes last, and selects by `app`.
+/// A domain with 600 endpoints, followed by a policy that selects on the label `app`.
 fn tenant(spec: &str) -> Vec<Object> {
     let mut text =
         "- {kind: Domain, name: red}\n- {kind: Network, domain: red, name: lan, spec: {subnets: ['fd00::/64']}}\n"
@@ -33,7 +33,7 @@ fn plan(catalogue: &Catalogue, objects: &[Object]) -> Vec<Vec<Write>> {
     .batches
 }
 
-/// Returns whether the fence stands afterwards.
+/// Writes the batches, and returns whether the deny-all fence policy exists afterwards.
 fn write(catalogue: &mut Catalogue, batches: &[Vec<Write>]) -> bool {
     let red = "red".parse().unwrap();
     for (key, body) in batches.iter().flatten() {
@@ -81,7 +81,7 @@ fn policies_precede_new_endpoints_and_only_a_relabelling_is_fenced() {
         assert!(write(&mut interrupted, &all[..written]));
         assert!(
             plan(&interrupted, &relabelled[..1]).is_empty(),
-            "another apply leaves the fence"
+            "a different apply must not remove the fence"
         );
         let rest = plan(&interrupted, &relabelled);
         assert!(!write(&mut interrupted, &rest));
@@ -90,7 +90,7 @@ fn policies_precede_new_endpoints_and_only_a_relabelling_is_fenced() {
 }
 
 #[test]
-fn the_index_finds_what_a_scan_finds() {
+fn index_and_linear_scan_find_the_same_conflicts() {
     let refusals = |mut verdicts: Verdicts| verdicts.pop_first().unwrap().1.unwrap_err();
     for spec in ["addresses: ['fd00::9']", "mac: '02:00:00:00:00:09'"] {
         let objects = tenant(spec);

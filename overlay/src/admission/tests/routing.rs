@@ -4,7 +4,8 @@ use crate::admission::*;
 use crate::object::Kind;
 use crate::types::address::router_mac;
 
-/// red with a second network, a router with a route by web, and an endpoint that may send from more.
+/// Extends the domain `red` with a second network, a router with a route via `web`, and an endpoint with allowed
+/// addresses.
 const ROUTED: &str = "
 {kind: Network, domain: red, name: dmz, spec: {subnets: [10.1.0.0/24]}}
 ---
@@ -21,7 +22,7 @@ fn routed() -> Catalogue {
 }
 
 #[test]
-fn routers_and_sources_among_other_objects() {
+fn conflicting_routers_and_allowed_addresses_are_refused() {
     let mac = router_mac(&"red".parse().unwrap(), &"core".parse().unwrap());
     let given_mac = format!(
         "{{kind: Endpoint, domain: red, name: e, spec: {{network: dmz, mac: '{mac}', addresses: [10.1.0.8]}}}}"
@@ -64,7 +65,7 @@ fn routers_and_sources_among_other_objects() {
 }
 
 #[test]
-fn a_name_whose_mac_is_taken_is_refused() {
+fn router_whose_derived_mac_is_taken_is_refused() {
     let mac = router_mac(&"red".parse().unwrap(), &"core".parse().unwrap());
     let mut catalogue = red();
     let thief = format!(
@@ -80,7 +81,7 @@ fn a_name_whose_mac_is_taken_is_refused() {
 }
 
 #[test]
-fn a_network_changes_with_its_router() {
+fn renumbering_a_network_requires_updating_its_routes() {
     let catalogue = routed();
     let moved = "{kind: Network, domain: red, name: lan, spec: {subnets: [10.7.0.0/24, 'fd00::/64']}}\n---\n{kind: Endpoint, domain: red, name: web, spec: {network: lan, addresses: [10.7.0.5]}}";
     assert_eq!(
@@ -98,7 +99,7 @@ fn a_network_changes_with_its_router() {
     );
 }
 
-/// A policy of so many rules with ports, and so many with a selector of their own.
+/// A policy with `ported` rules of eight ports each, and one rule with a distinct selector per value in `selecting`.
 fn policy(name: &str, ported: usize, selecting: std::ops::Range<usize>) -> String {
     let ported = (0..ported).map(|_| "{action: allow, protocol: tcp, ports: [1, 3, 5, 7, 9, 11, 13, 15]}".to_owned());
     let selecting = selecting.map(|n| format!("{{action: allow, from: {{selector: {{matchLabels: {{n: '{n}'}}}}}}}}"));
@@ -107,7 +108,7 @@ fn policy(name: &str, ported: usize, selecting: std::ops::Range<usize>) -> Strin
 }
 
 #[test]
-fn policies_are_as_large_as_a_host_can_hold() {
+fn policies_over_the_rule_or_selector_limit_are_refused() {
     let mut catalogue = red();
     let most = [policy("a", 64, 0..0), policy("b", 63, 0..8)].join("\n---\n");
     assert_eq!(shown(&apply(&mut catalogue, 2, &most)), ["0 created", "1 created"]);
@@ -130,7 +131,7 @@ fn policies_are_as_large_as_a_host_can_hold() {
             "2 spec: the domain's policies would have 769 rules with 257 different selectors; {held}"
         )]
     );
-    // As if two nodes had taken one each: what is too much can become less, and other objects are not held up.
+    // Simulate concurrent writes that exceed the limit. Shrinking a policy and changing other objects must still work.
     let one_more = objects(&policy("c", 0, 0..8)).remove(0);
     catalogue.insert(one_more, Stamp { millis: 3, logical: 0 });
     assert_eq!(
@@ -147,7 +148,7 @@ fn policies_are_as_large_as_a_host_can_hold() {
 }
 
 #[test]
-fn an_object_fits_into_a_record() {
+fn object_larger_than_a_record_is_refused() {
     let catalogue = red();
     let cidrs: Vec<String> = (0..64).map(|n| format!("'fd00:{n:x}::/64'")).collect();
     let rule = format!("{{action: deny, from: {{cidrs: [{}]}}}}", cidrs.join(", "));
@@ -162,7 +163,7 @@ fn an_object_fits_into_a_record() {
 }
 
 #[test]
-fn what_a_router_joins_is_deleted_after_it() {
+fn router_is_deleted_before_its_networks() {
     let mut catalogue = routed();
     apply(
         &mut catalogue,
@@ -201,7 +202,7 @@ fn what_a_router_joins_is_deleted_after_it() {
 }
 
 #[test]
-fn sharing_an_address_needs_a_new_cluster() {
+fn sharing_an_address_needs_cluster_version_4() {
     let sharer = objects("{kind: Endpoint, domain: red, name: e, spec: {network: dmz, allowedAddresses: [10.1.0.7]}}");
     let mut catalogue = routed();
     assert!(admit(&catalogue, &sharer).values().all(Result::is_ok));

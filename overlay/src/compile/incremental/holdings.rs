@@ -1,5 +1,5 @@
-//! Who has, or asks for, what only one endpoint of a network can have. Things are kept as hashes: two that fall together
-//! make a part larger than need be, never wrong.
+//! Indexes endpoints by the exclusive resources (MAC and IP addresses) that they hold or request. Resources are stored
+//! as hashes. A collision only causes extra endpoints to be recompiled.
 
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use crate::view::claims;
 use crate::view::fact::Content as _;
 use crate::view::workload::Learned;
 
-/// A thing that one endpoint has.
+/// The hash of an exclusive resource in a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Thing(u64);
 
@@ -40,16 +40,16 @@ impl Thing {
     }
 }
 
-/// What an endpoint has or asks for, by objects and facts.
+/// The resources that an endpoint holds or requests, according to its object and facts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Holds {
     pub(super) things: BTreeSet<Thing>,
-    /// The keys of the claims that hosts say they made for it.
+    /// The keys of the address claims that hosts published for the endpoint.
     pub(super) claims: BTreeSet<Key>,
 }
 
 impl Holds {
-    /// Adds what a version of the endpoint says, and what it announced.
+    /// Adds the resources of one version of the endpoint, and its learned addresses.
     pub(super) fn object(&mut self, name: &EndpointName, version: &Intent, records: &dyn Records) {
         let body = version.body.as_ref();
         if let Some(Ok(Spec::Endpoint(spec))) = body.map(|body| Spec::decode(Kind::Endpoint, body)) {
@@ -70,7 +70,7 @@ impl Holds {
         }
     }
 
-    /// Adds a claim of an address for it.
+    /// Adds an address claim for the endpoint.
     pub(super) fn claim(&mut self, key: &Key) {
         self.things.extend(claimed(key));
         self.claims.insert(key.clone());
@@ -106,17 +106,17 @@ fn things(spec: &EndpointSpec) -> Vec<Thing> {
         .collect()
 }
 
-/// All endpoints of a domain by what they have.
+/// A two-way index between a domain's endpoints and their resources.
 #[derive(Debug, Default)]
 pub struct Holdings {
-    /// Numbers of the endpoints that have or ask for a thing.
+    /// Pairs of a resource and the ID of an endpoint that holds or requests it.
     by_thing: BTreeSet<(Thing, u32)>,
     names: BTreeMap<u32, EndpointName>,
     held: BTreeMap<EndpointName, Held>,
     next: u32,
 }
 
-/// What one endpoint has, in little room.
+/// One endpoint's ID and resources, stored compactly.
 #[derive(Debug)]
 struct Held {
     number: u32,
@@ -125,7 +125,7 @@ struct Held {
 }
 
 impl Holdings {
-    /// What the endpoints of a domain have by its records.
+    /// Builds the index from a domain's records.
     #[must_use]
     pub fn of(records: &dyn Records) -> Self {
         let mut all: BTreeMap<EndpointName, Holds> = BTreeMap::new();
@@ -144,7 +144,7 @@ impl Holdings {
         holdings
     }
 
-    /// These endpoints have this, in place of what they had.
+    /// Replaces the resources of these endpoints.
     pub(super) fn replace(&mut self, holds: BTreeMap<EndpointName, Holds>) {
         for (name, holds) in holds {
             self.forget(&name);
@@ -173,13 +173,13 @@ impl Holdings {
         }
     }
 
-    /// Who has or asks for a thing.
+    /// The endpoints that hold or request a resource.
     pub(super) fn holders(&self, thing: Thing) -> impl Iterator<Item = &EndpointName> {
         let found = self.by_thing.range((thing, 0)..=(thing, u32::MAX));
         found.filter_map(|(_, number)| self.names.get(number))
     }
 
-    /// What an endpoint has or asks for.
+    /// The resources that an endpoint holds or requests.
     pub(super) fn things(&self, name: &EndpointName) -> &[Thing] {
         self.held.get(name).map_or(&[], |held| &held.things)
     }

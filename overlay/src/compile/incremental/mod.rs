@@ -1,12 +1,13 @@
 //! Recompiles only the endpoints that a change affects.
 //!
-//! `tests/follow.rs` holds that the result is that of a full one.
+//! `tests/follow.rs` checks that the result equals that of a full compile.
 //!
-//! A change reaches an endpoint if it is about it, or if the endpoint has, or had, a thing that can have one owner only
-//! in common with one that the change reaches: a MAC address, an address, a prefix, a claim (`holdings`). Endpoints that
-//! routes lead over are always in the part. A change of policies alone reaches no endpoint if their selectors stay the same.
-//! Whatever else changes (a network, a router, a selector, the tunnel ends) makes a full compile necessary, and
-//! [`Followed::gather`] says so; nothing is kept of endpoints that a full one could not make again.
+//! An endpoint is affected if its records changed, or if it shares or shared an exclusive resource with an affected
+//! endpoint: a MAC address, IP address, prefix or claim (`holdings`). Next hops of routes are always included. A policy
+//! change affects no endpoint if the selectors stay the same.
+//!
+//! Any other change (a network, router, selector or tunnel endpoint) requires a full compile, and [`Followed::gather`]
+//! returns `None`. A full compile can rebuild all state kept here.
 
 mod holdings;
 mod part;
@@ -27,24 +28,24 @@ pub use holdings::Holdings;
 pub use part::Part;
 pub use records::Records;
 
-/// One domain on one host, followed.
+/// The incremental compiler's state for one domain on one host.
 #[derive(Debug)]
 pub struct Followed {
     here: NodeId,
-    /// What is to be done, but without stations and conditions.
+    /// The current forwarding state, without FDB entries and conditions.
     forwarding: Forwarding,
-    /// Where the station of each endpoint is.
+    /// Each endpoint's primary FDB entry.
     placed: BTreeMap<EndpointName, Placed>,
-    /// The stations of additional MAC addresses.
+    /// The FDB keys of each endpoint's additional MAC addresses.
     secondary: BTreeMap<EndpointName, Vec<(Vni, Mac)>>,
-    /// How many stations each other host has in each segment.
+    /// The number of primary FDB entries per segment and remote host.
     counts: BTreeMap<(Vni, NodeId), u32>,
     holdings: Holdings,
     /// The selector of each group.
     selectors: Option<Vec<Selector>>,
 }
 
-/// Where a station is.
+/// The key and location of an FDB entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Placed {
     vni: Vni,
@@ -53,7 +54,8 @@ struct Placed {
 }
 
 impl Followed {
-    /// Compiles a domain in full, to be followed from there. `holdings` must be of what the view was made from.
+    /// Compiles a domain in full, as the base for incremental updates. `holdings` must come from the same records as
+    /// `view`.
     #[must_use]
     pub fn start(view: &View, here: NodeId, holdings: Holdings) -> (Self, Forwarding) {
         let forwarding = compile(view, here);
@@ -87,21 +89,19 @@ impl Followed {
         (followed, forwarding)
     }
 
-    /// Its holdings, which stay valid if only policies change.
+    /// Returns the resource index, which stays valid if only policies change.
     #[must_use]
     pub fn into_holdings(self) -> Holdings {
         self.holdings
     }
 
-    /// Which domain.
     #[must_use]
     pub fn domain(&self) -> &DomainName {
         &self.forwarding.domain
     }
 
-    /// What has to be done for the domain, with a part of it compiled anew.
-    ///
-    /// None if the change reaches further than the part: then all is to be started anew.
+    /// Recompiles the affected endpoints. Returns `None` if other endpoints are affected too; the caller must then run
+    /// a full compile.
     pub fn advance(&mut self, part: Part) -> Option<Change> {
         let elsewhere = self.elsewhere(&part.names);
         let compiled = compile_part(&part.view, self.here, &elsewhere);
@@ -144,14 +144,14 @@ impl Followed {
         })
     }
 
-    /// The networks that have ports here besides those of these endpoints.
+    /// The networks with a local port of any endpoint that is not in `names`.
     fn elsewhere(&self, names: &BTreeSet<EndpointName>) -> BTreeSet<NetworkName> {
         let ports = self.forwarding.ports.iter();
         let others = ports.filter(|(name, _)| !names.contains(*name));
         others.map(|(_, port)| port.network.clone()).collect()
     }
 
-    /// Whether the stations of other endpoints are as they were.
+    /// Whether the networks, VNIs, MTUs and routers are unchanged, so that the other endpoints' FDB entries stay valid.
     fn same_ground(&self, compiled: &Forwarding) -> bool {
         let numbers = |forwarding: &Forwarding| {
             let networks = forwarding.networks.iter();
@@ -186,7 +186,7 @@ impl Followed {
         Some(gone)
     }
 
-    /// Says of segments and of the domain which other hosts are in them.
+    /// Recomputes the remote hosts of each segment and of the domain.
     fn count(&mut self, view: &View) {
         for segment in self.forwarding.networks.values_mut() {
             let vni = segment.vni;

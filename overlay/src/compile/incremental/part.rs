@@ -1,4 +1,4 @@
-//! The part of a domain that a change reaches.
+//! Finds the endpoints that a change affects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,11 +17,11 @@ use crate::view::fact::{ADDRESS_CLAIM_KIND, ATTACHMENT_KIND, Attachment};
 use crate::view::workload::{LEARNED_KIND, Learned, STANDBY_KIND, Standby};
 use crate::view::{View, claims};
 
-/// Most endpoints of a part: beyond, all is compiled. It must exceed what a large apply writes during a full compile, or
-/// each full compile would cause another.
+/// Above this many affected endpoints, the domain is compiled in full. It must exceed the number that a large apply
+/// writes during a full compile, or each full compile would cause another.
 const PART_MAX: usize = 16_384;
 
-/// The endpoints that a change reaches, and the domain as if it had no others.
+/// The endpoints that a change affects, and a view of the domain with only those endpoints.
 #[derive(Debug)]
 pub struct Part {
     pub(super) names: BTreeSet<EndpointName>,
@@ -30,13 +30,13 @@ pub struct Part {
 }
 
 impl Part {
-    /// The endpoints.
+    /// The affected endpoints.
     #[must_use]
     pub fn names(&self) -> &BTreeSet<EndpointName> {
         &self.names
     }
 
-    /// The domain as if it had no others.
+    /// The domain's view, restricted to the affected endpoints.
     #[must_use]
     pub fn view(&self) -> &View {
         &self.view
@@ -44,10 +44,11 @@ impl Part {
 }
 
 impl Followed {
-    /// The part of the domain that is to be compiled after these keys changed in its records; `cluster` must be what the
-    /// view was made with that all was started from. `verify` says whether a claim has its witnesses.
+    /// Collects the endpoints to recompile after the `touched` keys changed. `cluster` must be the one used for the
+    /// last full compile. `verify` checks a claim's signatures.
     ///
-    /// None if something else than endpoints or rules changed, or both did, or the domain is gone: then all is to be started anew.
+    /// Returns `None` if a full compile is needed: something other than endpoints or rules changed, both changed, or
+    /// the domain was deleted.
     pub fn gather(
         &self,
         touched: &BTreeSet<Key>,
@@ -100,13 +101,13 @@ impl Followed {
     }
 }
 
-/// What a change reaches, as far as it was followed.
+/// A worklist search for the endpoints that a change affects.
 struct Reach<'a> {
     holdings: &'a Holdings,
     records: &'a dyn Records,
-    /// Of the endpoints that are reached, what they have by the records.
+    /// The endpoints visited so far, with their current resources.
     holds: BTreeMap<EndpointName, Holds>,
-    /// Endpoints that were reached and not looked at.
+    /// Affected endpoints that are not yet visited.
     waiting: Vec<EndpointName>,
     /// Claims that were made, changed or withdrawn.
     claims: Vec<&'a Key>,
@@ -125,7 +126,7 @@ impl Reach<'_> {
             _ => match Kind::of_key(key) {
                 Some((Kind::Endpoint, name)) => self.waiting.push(name),
                 Some(_) => return None,
-                // What nobody can read changes nothing.
+                // Keys of unknown kinds do not affect the view.
                 None => {}
             },
         }
@@ -138,7 +139,7 @@ impl Reach<'_> {
         }
     }
 
-    /// Routes are compiled with each part, so that next hops are in each.
+    /// Adds all next hop endpoints, because routes are recompiled on every change.
     fn routes(&mut self, ground: &[&Intent]) {
         for version in ground {
             let body = version.body.as_ref().map(|body| Spec::decode(Kind::Router, body));
@@ -154,7 +155,7 @@ impl Reach<'_> {
         }
     }
 
-    /// So are chains, with their appliances and mirror targets.
+    /// Adds all appliance ports and mirror targets, because chains are recompiled on every change.
     fn chains(&mut self) {
         for body in self
             .records
@@ -167,7 +168,7 @@ impl Reach<'_> {
         }
     }
 
-    /// Follows what the reached ones have or had to all who have or had it too.
+    /// Computes the transitive closure: adds every endpoint that shares an old or new resource with an affected one.
     fn close(&mut self) -> Option<()> {
         while let Some(name) = self.waiting.pop() {
             if self.holds.contains_key(&name) {
@@ -184,7 +185,7 @@ impl Reach<'_> {
         Some(())
     }
 
-    /// What an endpoint has by the records.
+    /// Reads an endpoint's current resources from the records.
     fn look(&self, name: &EndpointName) -> Holds {
         let mut holds = Holds::default();
         for version in self.records.object(&Kind::Endpoint.key(name)) {
@@ -199,7 +200,7 @@ impl Reach<'_> {
         holds
     }
 
-    /// The keys of the facts about the reached ones.
+    /// The keys of the facts about the affected endpoints.
     fn facts(&self) -> BTreeSet<Key> {
         let attachments = self.holds.keys().flat_map(|name| {
             [

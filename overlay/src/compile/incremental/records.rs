@@ -1,4 +1,4 @@
-//! What is known of one domain, asked by key.
+//! Lookup of one domain's records by key.
 
 use membership::id::Scope;
 use membership::record::{Fact, Intent, Key};
@@ -12,7 +12,7 @@ pub trait Records {
     fn object<'a>(&'a self, key: &Key) -> Box<dyn Iterator<Item = &'a Intent> + 'a>;
     /// All facts.
     fn facts<'a>(&'a self) -> Box<dyn Iterator<Item = &'a Fact> + 'a>;
-    /// What each host says under a key.
+    /// Each host's fact under a key.
     fn said<'a>(&'a self, key: &'a Key) -> Box<dyn Iterator<Item = &'a Fact> + 'a>;
 }
 

@@ -1,9 +1,11 @@
 //! Compiles a domain's policies into numbered groups and flat rules.
 //!
-//! A policy that was changed on two nodes at once has concurrent versions until it is applied again. It denies what any
-//! of them denies, and allows only what all of them allow. Versions that differ in priority are asked each at its own,
-//! but there can only deny (a run of rules that lacks a version allows nothing); where the lowest of them stands, all are
-//! asked. A version that cannot be read denies everything: nobody knows whose connections it speaks of.
+//! A policy that was changed on two nodes concurrently has several versions until it is applied again. It denies what
+//! any version denies, and allows only what all allow.
+//!
+//! If the versions differ in priority, each is evaluated at its own, but can only deny there, because a run that lacks
+//! a version allows nothing. All versions are evaluated together at the lowest priority. An undecodable version denies
+//! everything, because its selectors are unknown.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,31 +17,31 @@ use crate::object::kinds::policy::{Action, Peer as Said, Rule as Written, Select
 use crate::types::name::PolicyName;
 use crate::view::PolicyVersion;
 
-/// The rules of a domain and what they select by.
+/// A domain's compiled rules and their selectors.
 #[derive(Debug, Default)]
 pub(crate) struct Ruleset<'a> {
     /// In the order of evaluation.
     pub(crate) rules: Vec<Rule>,
-    /// A selector for each group, by its number.
+    /// Each group's selector, indexed by group.
     selectors: Vec<&'a Selector>,
 }
 
-/// How large the rules of a domain are.
+/// The size of a domain's compiled rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Size {
-    /// Different selectors.
+    /// The number of distinct selectors.
     pub(crate) groups: usize,
-    /// Rules of both directions.
+    /// The number of rules in both directions.
     pub(crate) rules: usize,
 }
 
 impl Size {
-    /// Whether a host can hold them.
+    /// Whether the size is within the datapath's limits.
     pub(crate) fn fits(self) -> bool {
         self.groups <= GROUPS_MAX && self.rules <= RULES_MAX
     }
 
-    /// Of policies without concurrent versions.
+    /// Measures policies that have no concurrent versions.
     pub(crate) fn of<'a>(policies: impl IntoIterator<Item = &'a SecurityPolicySpec>) -> Self {
         let (mut selectors, mut rules) = (BTreeSet::new(), 0);
         for spec in policies {
@@ -52,11 +54,11 @@ impl Size {
 }
 
 impl<'a> Ruleset<'a> {
-    /// The rules of these policies, or how large they are if that is too large.
+    /// Compiles the policies. If they exceed the limits, returns their size as the error.
     pub(crate) fn of(policies: &'a BTreeMap<PolicyName, Vec<PolicyVersion>>) -> Result<Self, Size> {
         let runs = runs(policies);
         let mut size = Size::of(runs.iter().flat_map(|run| run.parts.iter().filter_map(Part::spec)));
-        // A part that cannot be read is a rule in each direction.
+        // An undecodable version becomes one deny rule in each direction.
         size.rules += 2 * runs
             .iter()
             .flat_map(|run| &run.parts)
@@ -72,7 +74,7 @@ impl<'a> Ruleset<'a> {
         Ok(builder.done())
     }
 
-    /// The selector of each group of these policies; nothing if they are too large.
+    /// Each group's selector, or `None` if the policies exceed the limits.
     pub(crate) fn selectors(policies: &'a BTreeMap<PolicyName, Vec<PolicyVersion>>) -> Option<Vec<Selector>> {
         Some(Self::of(policies).ok()?.selectors.into_iter().cloned().collect())
     }
@@ -86,7 +88,7 @@ impl<'a> Ruleset<'a> {
     }
 }
 
-/// Rules of one policy that are asked at one priority.
+/// The rules of one policy that are evaluated at one priority.
 struct Run<'a> {
     priority: u16,
     policy: &'a PolicyName,
@@ -95,18 +97,18 @@ struct Run<'a> {
     parts: Vec<Part<'a>>,
 }
 
-/// What one version of a policy says at a priority.
+/// One policy version's contribution to a run.
 struct Part<'a> {
     version: u16,
     what: What<'a>,
 }
 
 enum What<'a> {
-    /// All of it.
+    /// All rules.
     All(&'a SecurityPolicySpec),
-    /// All but what it counts: that is counted where all versions are asked.
+    /// All but the audit rules, which count only in the run that has all versions.
     Decisions(&'a SecurityPolicySpec),
-    /// That nothing is let through.
+    /// Deny everything.
     Nothing,
 }
 
@@ -119,7 +121,7 @@ impl<'a> Part<'a> {
     }
 }
 
-/// In the order of evaluation.
+/// The runs of all policies, in evaluation order.
 fn runs(policies: &BTreeMap<PolicyName, Vec<PolicyVersion>>) -> Vec<Run<'_>> {
     let mut runs: Vec<Run<'_>> = policies
         .iter()
@@ -213,7 +215,7 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Its number; the set was measured before, so that there is one.
+    /// Returns the selector's group index, allocating one if needed. The earlier size check guarantees that it fits.
     fn group(&mut self, selector: &'a Selector) -> Group {
         let next = Group::try_from(self.set.selectors.len()).unwrap_or(Group::MAX);
         let selectors = &mut self.set.selectors;
@@ -228,7 +230,7 @@ impl<'a> Builder<'a> {
     }
 }
 
-/// What an unreadable version says.
+/// The deny-all rules that replace an undecodable version.
 fn denials(run: &Run<'_>, version: u16) -> [Rule; 2] {
     [Direction::Ingress, Direction::Egress].map(|direction| denial(run, version, direction))
 }
@@ -269,7 +271,7 @@ fn selectors_of(spec: &SecurityPolicySpec) -> impl Iterator<Item = &Selector> {
     subject.into_iter().chain(peers)
 }
 
-/// How many rules it becomes.
+/// The number of compiled rules that a policy expands to.
 fn count(spec: &SecurityPolicySpec) -> usize {
     let peers = |rule: &Written| match &rule.peer {
         Some(Said::Cidrs(cidrs)) => cidrs.len(),

@@ -41,7 +41,7 @@ fn shown(policies: &BTreeMap<PolicyName, Vec<PolicyVersion>>) -> Vec<String> {
 const ALLOW: &str = "{appliesTo: {}, ingress: [{action: allow}]}";
 
 #[test]
-fn an_unreadable_version_denies_everything_before_all_else() {
+fn unreadable_version_denies_all_at_top_priority() {
     let alone = policies(&[("p", &[PolicyVersion::Unreadable]), ("a", &[says(ALLOW)])]);
     assert_eq!(
         shown(&alone),
@@ -61,13 +61,13 @@ fn an_unreadable_version_denies_everything_before_all_else() {
 }
 
 #[test]
-fn a_deletion_beside_a_change_allows_nothing() {
+fn edit_concurrent_with_deletion_allows_nothing() {
     let deleted = policies(&[("p", &[PolicyVersion::Deleted, says(ALLOW)])]);
     assert_eq!(shown(&deleted), ["p 1/2 Allow Ingress"]);
 }
 
 #[test]
-fn more_than_a_host_holds_is_no_ruleset() {
+fn too_many_rules_are_rejected() {
     let rules = |count: usize| vec!["{action: allow, protocol: tcp, ports: [1, 3, 5, 7]}"; count].join(", ");
     let policy = |count: usize| says(&format!("{{appliesTo: {{}}, ingress: [{}]}}", rules(count)));
     let most = policies(&[("a", &[policy(128)]), ("b", &[policy(128)])]);
@@ -107,7 +107,7 @@ fn equal_selectors_are_one_group() {
 }
 
 #[test]
-fn what_is_counted_is_what_becomes_rules() {
+fn computed_size_matches_compiled_rules() {
     for spec in [
         ALLOW,
         "{appliesTo: {matchLabels: {a: b}}, ingress: [{action: deny, from: {cidrs: []}}], egress: [{action: deny, to: {cidrs: [10.0.0.0/8, 'fd00::/8']}, protocol: tcp, ports: [1, 3-9]}]}",

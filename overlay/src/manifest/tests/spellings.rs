@@ -1,4 +1,4 @@
-//! Manifests as people write them.
+//! Tests of shorthand and non-canonical spellings in manifests.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,7 +20,7 @@ fn manifest(kind: &str, spec: &str) -> String {
 }
 
 #[test]
-fn each_sample_gives_the_objects_of_its_clean_form() {
+fn each_sample_parses_like_its_canonical_form() {
     let read = |path: &Path| {
         let mut objects = objects(&decode(std::fs::read(path).unwrap()).unwrap());
         for object in &mut objects {
@@ -46,7 +46,7 @@ fn each_sample_gives_the_objects_of_its_clean_form() {
 }
 
 #[test]
-fn the_spellings_hold_for_every_kind() {
+fn shorthands_work_for_every_kind() {
     for (kind, written, clean) in [
         (
             "gateway",
@@ -99,7 +99,7 @@ fn the_spellings_hold_for_every_kind() {
 }
 
 #[test]
-fn forms_that_the_first_release_read_are_still_read() {
+fn syntax_accepted_by_the_first_release_still_parses() {
     for spec in [
         "  subnets: [\n    10.0.0.0/24\n  ]",
         "  subnets: [\n10.0.0.0/24,\n]",

@@ -1,4 +1,4 @@
-//! Tables A and TA: ARP from a workload, and from a tunnel.
+//! The ARP responder, and validation of tunnelled ARP (checks A and TA).
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -13,7 +13,7 @@ use crate::types::name::{Mac, Vni};
 /// Length of an ARP packet for Ethernet and IPv4.
 const LENGTH: usize = 28;
 
-/// What ARP says.
+/// A parsed ARP packet.
 struct Said {
     request: bool,
     mac: [u8; 6],
@@ -21,10 +21,10 @@ struct Said {
     target: Ipv4Addr,
 }
 
-/// A1 and A2.
+/// Parses and validates an ARP packet (A1, A2).
 fn read(packet: &[u8]) -> Result<Said, Reason> {
     let packet = packet.get(..LENGTH).ok_or(Reason::Truncated)?;
-    // It is long enough for Ethernet and IPv4: if it is too short for itself, it is for something else.
+    // The slice fits Ethernet and IPv4 addresses, so a length error means that it declares other address sizes.
     let arp = ArpPacketSlice::from_slice(packet).map_err(|_| Reason::Malformed)?;
     let request = arp.operation() == ArpOperation::REQUEST;
     let ours = arp.hw_addr_type() == ArpHardwareId::ETHERNET
@@ -42,7 +42,7 @@ fn read(packet: &[u8]) -> Result<Said, Reason> {
     })
 }
 
-/// The answer to a workload; none if others have to see what it says.
+/// Answers a workload's ARP packet. Returns `None` if the packet must be forwarded instead.
 pub(crate) fn answer(
     sender: &Sender<'_>,
     floods: bool,
@@ -76,7 +76,7 @@ pub(crate) fn answer(
     }
 }
 
-/// Table TA: what another host passed on of a station.
+/// Validates an ARP packet from a tunnel against its source MAC address (TA).
 pub(crate) fn check(domain: &Forwarding, vni: Vni, mac: Mac, packet: &[u8]) -> Result<(), Reason> {
     let said = read(packet)?;
     let address = IpAddr::V4(said.sender);

@@ -1,4 +1,4 @@
-//! ICMP errors for dropped packets (table I).
+//! Generates ICMP errors for dropped packets.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,28 +13,26 @@ use crate::model::stage::owner::{self, gateways};
 use crate::model::{Reason, Verdict};
 use crate::types::name::{DomainName, EndpointName};
 
-/// TTL and hop limit of what the fabric sends.
+/// The TTL or hop limit of generated packets.
 const HOPS: u8 = 64;
 /// Bytes of the upper layer that are quoted.
 const UPPER: usize = 8;
-/// Tokens of a full bucket, and how long one takes.
+/// The token bucket's capacity, and the time to refill one token.
 const BURST: u32 = 100;
 const TOKEN: Duration = Duration::from_millis(10);
 
-/// What is wrong with a packet.
+/// The kind of ICMP error to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IcmpError {
-    /// TTL or hop limit.
     TtlExceeded,
-    /// No route to its destination.
     NoRoute,
-    /// Nobody has the address.
+    /// No endpoint has the destination or next hop address.
     NoHost,
-    /// Longer than this MTU.
+    /// The packet exceeds this MTU.
     TooBig(u16),
 }
 
-/// Why a packet goes nowhere, and what its sender is told.
+/// A drop reason, with an optional ICMP error for the sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stop {
     pub(crate) reason: Reason,
@@ -48,13 +46,13 @@ impl From<Reason> for Stop {
 }
 
 impl Stop {
-    /// With an error for the sender.
+    /// A drop that sends an ICMP error.
     pub(crate) const fn telling(reason: Reason, error: IcmpError) -> Self {
         let error = Some(error);
         Self { reason, error }
     }
 
-    /// The drop of a frame of a workload.
+    /// Builds the drop verdict for a workload's frame, with the ICMP error if the rate limit permits.
     pub(crate) fn verdict(self, limits: &mut Limits, sender: &Sender<'_>, frame: &[u8], now: Duration) -> Verdict {
         let error = self.error.and_then(|error| error.frame(sender, frame));
         let owner = (sender.domain.domain.clone(), sender.ingress.endpoint.clone());
@@ -94,7 +92,7 @@ impl IcmpError {
         written.ok().map(|()| told)
     }
 
-    /// Type, code and the four bytes behind the checksum (RFC 792, RFC 1191).
+    /// The ICMP type, code and the four bytes after the checksum (RFC 792, RFC 1191).
     fn v4(self) -> (u8, u8, [u8; 4]) {
         match self {
             Self::TtlExceeded => (11, 0, [0; 4]),
@@ -104,7 +102,7 @@ impl IcmpError {
         }
     }
 
-    /// The same of RFC 4443.
+    /// The ICMPv6 type, code and the four bytes after the checksum (RFC 4443).
     fn v6(self) -> (u8, u8, [u8; 4]) {
         match self {
             Self::TtlExceeded => (3, 0, [0; 4]),
@@ -126,7 +124,7 @@ fn may_be_told(ip: &Ip<'_>) -> bool {
     !(later || silent || nobody)
 }
 
-/// The gateway of the sender, or who the sender wanted to reach.
+/// The error's source address: the sender's router address, or else the packet's destination.
 fn source(sender: &Sender<'_>, ip: &Ip<'_>) -> IpAddr {
     let of_family = |address: &IpAddr| address.is_ipv4() == ip.source.is_ipv4();
     gateways(sender.domain, sender.port.vni)
@@ -135,19 +133,19 @@ fn source(sender: &Sender<'_>, ip: &Ip<'_>) -> IpAddr {
         .unwrap_or(ip.destination)
 }
 
-/// How many errors each endpoint may still be told.
+/// Per-endpoint token buckets for ICMP errors.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Limits(BTreeMap<(DomainName, EndpointName), Bucket>);
 
 #[derive(Debug, Clone, Copy)]
 struct Bucket {
-    /// Time worth of tokens.
+    /// The available tokens, as the time that they take to accrue.
     held: Duration,
     filled: Duration,
 }
 
 impl Limits {
-    /// What an endpoint's bucket holds, as the time in which that many tokens come.
+    /// An endpoint's available tokens, as the time that they take to accrue.
     pub(crate) fn held(&self, owner: &(DomainName, EndpointName), now: Duration) -> Duration {
         let full = TOKEN * BURST;
         let held = |bucket: &Bucket| (bucket.held + now.saturating_sub(bucket.filled)).min(full);

@@ -1,4 +1,4 @@
-//! Neighbour discovery (table N).
+//! The neighbour discovery responder, and validation of tunnelled ND (checks N and T12).
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -11,11 +11,11 @@ use crate::model::stage::owner::{self, Owner};
 use crate::model::{Reason, Verdict};
 use crate::types::name::{Mac, Vni};
 
-/// Type, code, checksum, reserved and target: the same in a solicitation and an advertisement.
+/// The length of a solicitation or advertisement without options: type, code, checksum, reserved and target.
 const LENGTH: usize = 24;
 /// Neighbour solicitation.
 const SOLICITATION: u8 = 135;
-/// RFC 4861 section 4.4: R, S and O.
+/// The R, S and O flags of an advertisement (RFC 4861 section 4.4).
 const ROUTER: u8 = 0x80;
 const SOLICITED: u8 = 0x40;
 const OVERRIDE: u8 = 0x20;
@@ -23,7 +23,7 @@ const OVERRIDE: u8 = 0x20;
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
 
-/// N1 to N3: the target of a message.
+/// Validates an ND message and returns its target address (N1 to N3).
 fn target(ip: &Ip<'_>, message: &[u8]) -> Result<Ipv6Addr, Reason> {
     if ip.extended || ip.hop_limit != 255 || message[1] != 0 {
         return Err(Reason::Malformed);
@@ -39,7 +39,7 @@ fn target(ip: &Ip<'_>, message: &[u8]) -> Result<Ipv6Addr, Reason> {
     Ok(target)
 }
 
-/// The answer to a workload; none if others have to see what it says.
+/// Answers a workload's ND message. Returns `None` if the message must be forwarded instead.
 pub(crate) fn answer(
     sender: &Sender<'_>,
     floods: bool,
@@ -69,7 +69,7 @@ pub(crate) fn answer(
     }
 }
 
-/// T12: what another host passed on of a station.
+/// Validates an ND message from a tunnel against its source MAC address (T12).
 pub(crate) fn check(domain: &Forwarding, vni: Vni, mac: Mac, ip: &Ip<'_>, message: &[u8]) -> Result<(), Reason> {
     let target = IpAddr::V6(target(ip, message)?);
     if message[0] == SOLICITATION {
@@ -107,7 +107,7 @@ fn advertisement(owner: Owner<'_>, target: Ipv6Addr, to_mac: Mac, asker: IpAddr)
     .concat()
 }
 
-/// RFC 8200 section 8.1.
+/// The checksum of the ICMPv6 pseudo-header (RFC 8200 section 8.1).
 fn pseudo_header(source: [u8; 16], destination: [u8; 16], length: usize) -> Sum16BitWords {
     let length = (length as u32).to_be_bytes();
     Sum16BitWords::new()

@@ -1,6 +1,6 @@
 //! Drops of malformed and unsolicited path probes.
 //!
-//! No host of the model probes another, and requests are not modelled.
+//! Modelled hosts send no probes, and probe requests are not modelled.
 
 use etherparse::Ethernet2HeaderSlice;
 
@@ -10,11 +10,11 @@ use crate::model::{ETHERNET, Reason};
 pub(crate) const VNI: u32 = 0xff_fffe;
 /// Ethertype of the inner frame.
 const ETHER_TYPE: u16 = 0x88b5;
-/// Magic, version and kind of an answer, at the start of 24 bytes.
+/// The magic, version and kind at the start of a 24-byte probe reply.
 const ANSWER: [u8; 4] = [b'F', b'P', 1, 2];
 const LENGTH: usize = 24;
 
-/// T4e: why a frame of the probes' VNI is dropped.
+/// The drop reason for a frame on the probe VNI (T4e).
 pub(crate) fn refused(frame: &[u8]) -> Reason {
     let ether_type = Ethernet2HeaderSlice::from_slice(frame).map(|header| header.ether_type().0);
     let probe = frame.get(ETHERNET..ETHERNET + LENGTH);

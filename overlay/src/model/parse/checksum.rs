@@ -1,4 +1,4 @@
-//! Internet checksums that change with a field (RFC 1624).
+//! Incremental updates of the Internet checksum (RFC 1624).
 
 /// The checksum after one of its words changed: equation 3, `HC' = ~(~HC + ~m + m')`.
 pub(crate) fn updated(checksum: u16, old: u16, new: u16) -> u16 {
@@ -6,18 +6,18 @@ pub(crate) fn updated(checksum: u16, old: u16, new: u16) -> u16 {
     while sum > 0xffff {
         sum = (sum & 0xffff) + (sum >> 16);
     }
-    // What is above 16 bits was added in above.
+    // The loop folded all carries, so the cast loses nothing.
     !(sum as u16)
 }
 
-/// Updates the checksum at `at` for the word that was `old` and stands at `word`.
+/// Updates the checksum at offset `at` after the word at offset `word` changed from `old`.
 pub(crate) fn follow(packet: &mut [u8], at: usize, word: usize, old: u16) {
     let new = read(packet, word);
     let sum = updated(read(packet, at), old, new);
     packet[at..at + 2].copy_from_slice(&sum.to_be_bytes());
 }
 
-/// The word at `at`.
+/// Reads the big-endian 16-bit word at offset `at`.
 pub(crate) fn read(packet: &[u8], at: usize) -> u16 {
     u16::from_be_bytes([packet[at], packet[at + 1]])
 }
@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_example_of_rfc_1624_section_4() {
+    fn update_matches_the_rfc_1624_example() {
         assert_eq!(updated(0xdd2f, 0x5555, 0x3285), 0x0000);
     }
 }

@@ -12,12 +12,12 @@ use crate::types::name::Vni;
 
 const CONTROL: u8 = 0x80;
 const CRITICAL: u8 = 0x40;
-/// Of an option's type.
+/// The critical bit in an option's type.
 const CRITICAL_OPTION: u8 = 0x80;
 /// Transparent Ethernet bridging.
 const ETHERNET: [u8; 2] = [0x65, 0x58];
 
-/// T4a to T4d: the VNI's number and the frame behind header and options.
+/// Validates the header and options (T4a to T4d). Returns the VNI and the inner frame.
 pub(crate) fn open(header: [u8; 8], behind: &[u8]) -> Result<(u32, &[u8]), Reason> {
     let [version_length, flags, protocol @ .., a, b, c, _] = header;
     if version_length >> 6 != 0 {
@@ -48,7 +48,7 @@ fn are_ignorable(mut options: &[u8]) -> bool {
     options.is_empty()
 }
 
-/// A frame behind the header that a sender gives it.
+/// Prepends a Geneve header to a frame.
 pub(crate) fn seal(vni: Vni, frame: &[u8]) -> Vec<u8> {
     let [_, a, b, c] = vni.get().to_be_bytes();
     let [high, low] = ETHERNET;

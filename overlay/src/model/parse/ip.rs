@@ -1,4 +1,4 @@
-//! Parses IP headers (table H).
+//! Parses IP headers (checks H).
 
 use std::net::IpAddr;
 
@@ -8,26 +8,26 @@ use etherparse::{IpNumber, Ipv4HeaderSlice, Ipv6FragmentHeaderSlice, Ipv6HeaderS
 use super::transport::{ICMP, ICMPV6, Transport};
 use crate::model::Reason;
 
-/// Most IPv6 extension headers that are walked.
+/// Maximum number of IPv6 extension headers.
 const EXTENSIONS_MAX: usize = 8;
 
 /// An IP packet.
 #[derive(Debug)]
 pub(crate) struct Ip<'a> {
-    /// All of it, without padding.
+    /// The whole packet, without Ethernet padding.
     pub(crate) packet: &'a [u8],
     pub(crate) source: IpAddr,
     pub(crate) destination: IpAddr,
     pub(crate) ecn: u8,
     pub(crate) hop_limit: u8,
-    /// Whether IPv6 extension headers stand before the upper layer.
+    /// Whether the packet has IPv6 extension headers.
     pub(crate) extended: bool,
     /// Whether it has IPv4 options.
     pub(crate) options: bool,
     pub(crate) fragment: Fragment,
-    /// Bytes of extension headers behind the fragment header.
+    /// The length of the extension headers after the fragment header.
     pub(crate) behind_fragment: usize,
-    /// The upper protocol; in a later fragment what its header says.
+    /// The upper-layer protocol. For a later fragment, the value in its IPv4 or fragment header.
     pub(crate) protocol: u8,
     /// The upper layer, or a later fragment's data.
     pub(crate) upper: &'a [u8],
@@ -36,16 +36,16 @@ pub(crate) struct Ip<'a> {
 /// Whether a packet is a fragment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fragment {
-    /// It is whole.
+    /// The packet is not fragmented.
     None,
     /// Offset 0, with this identification.
     First(u32),
-    /// It begins `offset` bytes into the datagram.
+    /// A non-initial fragment, starting `offset` bytes into the datagram.
     Later { identification: u32, offset: usize },
 }
 
 impl<'a> Ip<'a> {
-    /// The IP packet of a frame with this ethertype; none if it is not IP.
+    /// Parses a frame's payload. Returns `None` if the ethertype is not IP.
     pub(crate) fn of(ether_type: u16, packet: &'a [u8]) -> Result<Option<Self>, Reason> {
         let ip = match ether_type {
             0x0800 => Self::v4(packet)?,
@@ -58,7 +58,7 @@ impl<'a> Ip<'a> {
         Ok(Some(ip))
     }
 
-    /// H6: the least bytes of its upper layer.
+    /// The minimum upper-layer length of an unfragmented packet (H6).
     fn least_whole(&self) -> usize {
         match (self.icmpv6_type(), self.least_first()) {
             (Some(1..=4 | 128 | 129), least) => least,
@@ -67,7 +67,7 @@ impl<'a> Ip<'a> {
         }
     }
 
-    /// F0: the least bytes of its upper layer in a first fragment.
+    /// The minimum upper-layer length of a first fragment (F0).
     pub(crate) fn least_first(&self) -> usize {
         match self.protocol {
             6 => 20,
@@ -130,7 +130,7 @@ impl<'a> Ip<'a> {
         })
     }
 
-    /// What its upper-layer header says; a later fragment has none.
+    /// Parses the upper-layer header. A later fragment has none.
     pub(crate) fn transport(&self) -> Option<Transport> {
         match self.fragment {
             Fragment::Later { .. } => None,
@@ -138,14 +138,13 @@ impl<'a> Ip<'a> {
         }
     }
 
-    /// The ICMPv6 message, if it is one of at least four bytes.
+    /// The ICMPv6 message, if the packet has one of at least four bytes.
     pub(crate) fn icmpv6(&self) -> Option<&'a [u8]> {
         let later = matches!(self.fragment, Fragment::Later { .. });
         let message = self.source.is_ipv6() && self.protocol == ICMPV6 && !later;
         (message && self.upper.len() >= 4).then_some(self.upper)
     }
 
-    /// Its type.
     pub(crate) fn icmpv6_type(&self) -> Option<u8> {
         self.icmpv6().map(|message| message[0])
     }
@@ -161,7 +160,7 @@ impl Fragment {
     }
 }
 
-/// Where a walk over extension headers ended.
+/// The result of skipping the IPv6 extension headers.
 struct Walked<'a> {
     number: IpNumber,
     rest: &'a [u8],

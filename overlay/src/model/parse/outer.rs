@@ -11,7 +11,7 @@ use crate::view::fact::Vtep;
 /// UDP port of Geneve (RFC 8926 section 3.3).
 pub const GENEVE: u16 = 6081;
 
-/// A UDP packet to a tunnel's port of one of our tunnel addresses.
+/// A UDP packet to a tunnel port on one of this host's tunnel addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tunnelled<'a> {
     /// Outer source.
@@ -20,21 +20,21 @@ pub struct Tunnelled<'a> {
     pub fragment: bool,
     /// TTL or hop limit.
     pub hops: u8,
-    /// Whether the IP header's checksum is right, if it has one.
+    /// Whether the IPv4 header checksum is valid. Always true for IPv6.
     pub checked: bool,
-    /// Bytes that the IP header leaves for UDP and all behind it.
+    /// The payload length according to the IP header.
     pub room: usize,
-    /// Its ECN field.
+    /// The outer ECN field.
     pub ecn: u8,
-    /// By its port.
+    /// The tunnel protocol, determined by the destination port.
     pub encapsulation: Encapsulation,
-    /// The length that UDP says, header included.
+    /// The UDP length field, which includes the header.
     pub length: u16,
-    /// All behind the UDP header.
+    /// The bytes after the UDP header.
     pub payload: &'a [u8],
 }
 
-/// The tunnelled packet, if it is one and ours.
+/// Parses the outer headers. Returns `None` unless this is a tunnel packet for `vtep`.
 #[must_use]
 pub fn ours<'a>(vtep: &Vtep, packet: &'a [u8]) -> Option<Tunnelled<'a>> {
     let ethernet = Ethernet2HeaderSlice::from_slice(packet).ok()?;
@@ -59,7 +59,7 @@ pub fn ours<'a>(vtep: &Vtep, packet: &'a [u8]) -> Option<Tunnelled<'a>> {
     })
 }
 
-/// What the IP header says, and what is behind it.
+/// The fields of the outer IP header, and the bytes after it.
 type Outer<'a> = (Tunnelled<'a>, &'a [u8]);
 
 fn ipv4<'a>(vtep: &Vtep, packet: &'a [u8]) -> Option<Outer<'a>> {

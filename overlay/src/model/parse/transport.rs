@@ -4,11 +4,11 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use super::ip::{Fragment, Ip};
 
-/// Of IPv4 only.
+/// Valid only in IPv4.
 pub(crate) const ICMP: u8 = 1;
 pub(crate) const TCP: u8 = 6;
 pub(crate) const UDP: u8 = 17;
-/// Of IPv6 only.
+/// Valid only in IPv6.
 pub(crate) const ICMPV6: u8 = 58;
 const SCTP: u8 = 132;
 
@@ -25,7 +25,7 @@ pub(crate) struct Transport {
     pub(crate) content: Content,
 }
 
-/// What is in it.
+/// The protocol-specific fields of an upper-layer header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Content {
     /// TCP, UDP, SCTP.
@@ -38,7 +38,7 @@ pub(crate) enum Content {
     Unknown,
 }
 
-/// What an ICMP message is to connections.
+/// The class of an ICMP message, for connection tracking.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Message {
     /// An echo request with this identifier.
@@ -52,7 +52,7 @@ pub(crate) enum Message {
 }
 
 impl Transport {
-    /// Of an upper layer; none if that is too short to tell.
+    /// Parses an upper-layer header. Returns `None` if it is too short.
     pub(crate) fn of(protocol: u8, v4: bool, upper: &[u8]) -> Option<Self> {
         let icmp = protocol == if v4 { ICMP } else { ICMPV6 };
         let content = match (protocol, upper) {
@@ -72,7 +72,7 @@ impl Transport {
         Some(Self { protocol, content })
     }
 
-    /// What it is, if it is ICMP.
+    /// Classifies an ICMP message. Returns `None` for other protocols.
     pub(crate) fn message(self) -> Option<Message> {
         let Content::Icmp { kind, identifier, .. } = self.content else {
             return None;
@@ -95,12 +95,12 @@ impl Transport {
         }
     }
 
-    /// Whether it goes to a DHCPv4 server.
+    /// Whether the packet is addressed to the DHCPv4 server port.
     pub(crate) fn is_dhcp4_request(self) -> bool {
         self.protocol == UDP && self.ports().1 == 67
     }
 
-    /// P10, T11: what routers and DHCP servers send.
+    /// Whether the packet is a router advertisement or a DHCP server's reply (P10, T11).
     pub(crate) fn is_server(self, v4: bool) -> bool {
         let client = if v4 { 68 } else { 546 };
         match (self.protocol, self.content) {
@@ -111,7 +111,7 @@ impl Transport {
     }
 }
 
-/// Who speaks what with whom, as the packets of one direction carry it.
+/// The 5-tuple of one direction of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Tuple {
     pub(crate) protocol: u8,
@@ -145,7 +145,7 @@ impl Tuple {
         }
     }
 
-    /// As the packets of the other direction carry it.
+    /// The tuple of the opposite direction.
     pub(crate) fn reversed(self) -> Self {
         Self {
             source: self.destination,
@@ -155,7 +155,7 @@ impl Tuple {
     }
 }
 
-/// FIN, SYN, RST and ACK of a TCP packet that is no later fragment.
+/// The FIN, SYN, RST and ACK flags of a TCP packet. A later fragment has none.
 pub(crate) fn tcp_flags(ip: &Ip<'_>) -> Option<u8> {
     let later = matches!(ip.fragment, Fragment::Later { .. });
     let flags = *ip.upper.get(13)?;

@@ -1,4 +1,4 @@
-//! Tables M, F, G, E and C: whether a packet may go to where it would go.
+//! Decides whether an IP packet may pass: sanity checks, conntrack and policy (checks M, F, G, E and C).
 
 use std::time::Duration;
 
@@ -13,28 +13,28 @@ use crate::model::parse::ip::{Fragment, Ip};
 use crate::model::parse::transport::{ACK, Content, FIN, Message, RST, SYN, TCP, Transport, Tuple, UDP, tcp_flags};
 use crate::model::{Reason, is_group};
 
-/// What a host remembers of packets.
+/// A host's conntrack and fragment state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Memory {
     pub(crate) connections: Connections,
     pub(crate) fragments: Fragments,
-    /// What is counted of the last packet.
+    /// The counter updates for the last packet.
     pub(crate) account: Account,
 }
 
-/// A packet that has passed tables M, F and G.
+/// An IP packet that has passed the martian, fragment and TCP flag checks.
 #[derive(Debug)]
 pub(crate) struct Passenger<'a> {
     pub(crate) domain: &'a Forwarding,
     pub(crate) entrance: Entrance,
     pub(crate) ip: &'a Ip<'a>,
-    /// Its own, or its first fragment's.
+    /// The packet's upper-layer header, or that of its first fragment.
     pub(crate) transport: Transport,
     pub(crate) now: Duration,
 }
 
 impl<'a> Passenger<'a> {
-    /// Tables M, F and G; whether the frame is for `everybody` of its segment.
+    /// Runs the martian, fragment and TCP flag checks. `everybody` is true for a broadcast or multicast frame.
     pub(crate) fn board(
         memory: &Memory,
         domain: &'a Forwarding,
@@ -62,7 +62,7 @@ impl<'a> Passenger<'a> {
         })
     }
 
-    /// Table E or C for the packet of this station between these ends.
+    /// Applies conntrack and policy, or the related-connection check if the packet is an ICMP error.
     pub(crate) fn admit(
         &self,
         memory: &mut Memory,
@@ -117,13 +117,13 @@ impl<'a> Passenger<'a> {
         Ok(())
     }
 
-    /// What rules are asked about a packet that is for everybody, and makes no connection.
+    /// The protocol fields that rules match for a flooded packet, which has no connection.
     pub(crate) fn spoken(&self) -> Spoken {
         let tuple = Tuple::of(self.ip.source, self.ip.destination, self.transport);
         Spoken::by(tuple, false, self.transport)
     }
 
-    /// B2a: records a broadcast or multicast request.
+    /// Records a broadcast or multicast request, so that replies are accepted (B2a).
     pub(crate) fn expect_replies(&self, memory: &mut Memory, frame: &[u8]) {
         let is_request =
             self.transport.protocol == UDP || matches!(self.transport.message(), Some(Message::Request(_)));
@@ -138,13 +138,13 @@ impl<'a> Passenger<'a> {
         }
     }
 
-    /// Remembers a first fragment.
+    /// Records the packet in the fragment table if it is a first fragment.
     pub(crate) fn remember(&self, memory: &mut Memory) {
         let (domain, fragments) = (&self.domain.domain, &mut memory.fragments);
         fragments.remember(domain, &self.entrance, self.ip, self.transport, self.now);
     }
 
-    /// C1 to C5.
+    /// Looks up the packet's connection and direction (C1 to C5).
     fn standing(&self, connections: &mut Connections) -> Result<Standing, Reason> {
         let tuple = Tuple::of(self.ip.source, self.ip.destination, self.transport);
         let domain = &self.domain.domain;
@@ -171,7 +171,7 @@ impl<'a> Passenger<'a> {
         }
     }
 
-    /// C6.
+    /// Evaluates the initiator's egress rules and the responder's ingress rules (C6).
     fn allowed(&self, standing: Standing, source: End<'_>, destination: End<'_>, account: &mut Account) -> bool {
         let (initiator, responder) = match standing.side {
             Side::Initiator => (source, destination),
@@ -192,7 +192,7 @@ impl<'a> Passenger<'a> {
         says(Direction::Egress, (initiator, responder)) && says(Direction::Ingress, (responder, initiator))
     }
 
-    /// C9: whether it is a mid-stream TCP packet of an endpoint that moved here.
+    /// Whether this is a mid-stream TCP packet from an endpoint that migrated here (C9).
     fn is_resumed(&self) -> bool {
         let Entrance::Port(endpoint) = &self.entrance else {
             return false;
@@ -201,7 +201,7 @@ impl<'a> Passenger<'a> {
         moved && self.transport.protocol == TCP && tcp_flags(self.ip) != Some(SYN)
     }
 
-    /// The state of its connection behind it; none if it changes nothing.
+    /// The connection's state after this packet, or `None` if the packet is not tracked.
     fn stepped(&self, standing: Standing) -> Option<State> {
         if matches!(self.transport.message(), Some(Message::Other)) {
             return None;

@@ -1,4 +1,4 @@
-//! Connection tracking and its states (table K).
+//! The conntrack table and its state machine.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,14 +6,14 @@ use std::time::Duration;
 use crate::model::parse::transport::{ACK, FIN, ICMP, ICMPV6, RST, SYN, TCP, Transport, Tuple, UDP};
 use crate::types::name::DomainName;
 
-/// Which end of a connection a packet is of.
+/// The end of a connection that sent a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Side {
     Initiator,
     Responder,
 }
 
-/// How far a connection is.
+/// A connection's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
     Opening,
@@ -31,19 +31,19 @@ pub(crate) enum State {
     Tftp,
 }
 
-/// What a TCP packet does.
+/// The event that a packet's TCP flags represent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     Reset,
     Finish,
     Synchronize,
     Acknowledge,
-    /// It has no flags that are known.
+    /// The packet has no TCP flags: another protocol, or a later fragment.
     Nothing,
 }
 
 impl State {
-    /// Of a connection's first packet.
+    /// The initial state of a new connection.
     pub(crate) fn first(transport: Transport) -> Self {
         match transport.protocol {
             TCP => Self::Opening,
@@ -52,7 +52,7 @@ impl State {
         }
     }
 
-    /// After a packet of this side.
+    /// The next state after a packet from `side`.
     pub(crate) fn step(self, side: Side, flags: Option<u8>) -> Self {
         use Side::{Initiator, Responder};
         use Step::{Acknowledge, Finish, Nothing, Reset, Synchronize};
@@ -79,7 +79,7 @@ impl State {
         }
     }
 
-    /// How long it lives without a packet.
+    /// The idle timeout in this state.
     fn timeout(self) -> Duration {
         Duration::from_secs(match self {
             Self::Opening | Self::Opened | Self::Echo => 60,
@@ -91,7 +91,7 @@ impl State {
         })
     }
 
-    /// C4: whether this packet begins a connection where this one was.
+    /// Whether the packet is a SYN that replaces a connection in this state (C4).
     fn ends_with(self, side: Side, flags: Option<u8>) -> bool {
         let begins = flags.is_some_and(|flags| flags & (SYN | ACK) == SYN);
         match (self, side) {
@@ -111,16 +111,16 @@ struct Connection {
     seen: Duration,
 }
 
-/// What a packet is to the connections.
+/// The result of a conntrack lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Standing {
-    /// As the initiator's packets carry it.
+    /// The tuple in the initiator's direction.
     pub(crate) initiator: Tuple,
-    /// Whose packet it is.
+    /// The side that sent the packet.
     pub(crate) side: Side,
-    /// Of the connection that lives; none if the packet opens one.
+    /// The live connection's state; `None` if the packet opens a new one.
     pub(crate) state: Option<State>,
-    /// Of the connection in whose place the packet opens one, if it may.
+    /// The state of the connection that the packet replaces if policy allows it.
     pub(crate) ended: Option<State>,
 }
 
@@ -132,7 +132,7 @@ impl Connections {
         (age < connection.state.timeout()).then_some(connection.state)
     }
 
-    /// C3 and C4: what a packet with this tuple is.
+    /// Looks up a tuple in both directions (C3), and handles a SYN that reuses it (C4).
     pub(crate) fn standing(&mut self, domain: &DomainName, tuple: Tuple, flags: Option<u8>, now: Duration) -> Standing {
         let either = [(tuple, Side::Initiator), (tuple.reversed(), Side::Responder)];
         let live = either
@@ -154,7 +154,7 @@ impl Connections {
         }
     }
 
-    /// C10: the connection that a packet without one opens on behalf of a request that it answers.
+    /// Matches a packet without a connection to the broadcast, multicast or TFTP request that it answers (C10).
     pub(crate) fn expected(&self, domain: &DomainName, tuple: Tuple, now: Duration) -> Option<Standing> {
         let initiator = tuple.reversed();
         let is_live = |request| self.live(domain, request, now).is_some();
@@ -175,14 +175,14 @@ impl Connections {
         self.0.remove(&(domain.clone(), initiator));
     }
 
-    /// Forgets those of domains of which that is not true.
+    /// Keeps only the connections of domains for which `is_here` is true.
     pub(crate) fn retain(&mut self, is_here: impl Fn(&DomainName) -> bool) {
         self.0.retain(|(domain, _), _| is_here(domain));
     }
 }
 
 impl Standing {
-    /// In whose place none was.
+    /// A lookup result that replaces no connection.
     pub(crate) fn of(initiator: Tuple, side: Side, state: Option<State>) -> Self {
         Self {
             initiator,
@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_cell_of_table_k() {
+    fn all_state_transitions_match_the_specification() {
         let (reset, finish, both, back, data) = (RST, FIN | ACK, SYN | ACK, SYN, ACK);
         let table = [
             (

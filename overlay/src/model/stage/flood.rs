@@ -1,4 +1,4 @@
-//! BUM and non-IP frames (tables B and L).
+//! Forwards BUM and non-IP frames (checks B and L).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,17 +16,17 @@ use crate::model::{ETHERNET, Reason, Verdict, is_group};
 use crate::object::kinds::domain::DefaultPolicy;
 use crate::types::name::{EndpointName, Mac};
 
-/// 01:80:c2:00:00:00 to 0f, which no bridge passes on (IEEE 802.1Q section 8.6.3).
+/// Whether the MAC address is 01:80:c2:00:00:00 to 0f, which bridges never forward (IEEE 802.1Q section 8.6.3).
 pub(crate) fn is_reserved(mac: [u8; 6]) -> bool {
     mac[..5] == [0x01, 0x80, 0xc2, 0, 0] && mac[5] < 0x10
 }
 
-/// The ethertypes of VLAN tags.
+/// Whether the ethertype is a VLAN tag.
 pub(crate) fn is_tag(ether_type: u16) -> bool {
     matches!(ether_type, 0x8100 | 0x88a8)
 }
 
-/// L1.
+/// Allows non-IP frames only if the default policy is allow (L1).
 pub(crate) fn carries(domain: &Forwarding) -> Result<(), Reason> {
     if domain.default_policy == DefaultPolicy::Allow {
         Ok(())
@@ -35,10 +35,10 @@ pub(crate) fn carries(domain: &Forwarding) -> Result<(), Reason> {
     }
 }
 
-/// Whom the rules of receivers are asked about: the far end, and what is spoken.
+/// The sender and protocol fields for the receivers' ingress rules; `None` if the frame bypasses rules.
 pub(crate) type Asked<'a> = Option<(End<'a>, Spoken)>;
 
-/// B4: the endpoints here that get a copy; the `sender` does not.
+/// The local endpoints that get a copy, excluding the sender (B4).
 pub(crate) fn receivers(
     domain: &Forwarding,
     segment: &Segment,
@@ -72,7 +72,7 @@ pub(crate) fn receivers(
 }
 
 impl Sender<'_> {
-    /// B1 to B6.
+    /// Floods an IP packet, subject to policy (B1 to B6).
     pub(crate) fn everybody(
         &self,
         memory: &mut Memory,
@@ -107,7 +107,7 @@ impl Sender<'_> {
         Ok(self.spread(segment, frame, Some((source, what)), &mut memory.account)?)
     }
 
-    /// L2 to L7.
+    /// Forwards a frame that bypasses policy rules: non-IP, ARP or ND (L2 to L7).
     pub(crate) fn plain(&self, memory: &mut Memory, segment: &Segment, frame: &[u8]) -> Result<Verdict, Stop> {
         let ethernet = Ethernet2HeaderSlice::from_slice(frame).map_err(|_| Reason::Truncated)?;
         let destination = ethernet.destination();
@@ -126,7 +126,7 @@ impl Sender<'_> {
                 } else {
                     Err(Reason::Mtu.into())
                 };
-                // Nobody is told.
+                // These frames never cause an ICMP error.
                 return verdict.map_err(|stop| stop.reason.into());
             }
             if !segment.flood {
@@ -139,7 +139,7 @@ impl Sender<'_> {
         Ok(self.spread(segment, frame, None, &mut memory.account)?)
     }
 
-    /// B4 to B6.
+    /// Replicates a frame to local ports and remote hosts (B4 to B6).
     fn spread(
         &self,
         segment: &Segment,
@@ -154,7 +154,7 @@ impl Sender<'_> {
                 Ok(ends) => {
                     hosts.insert(*host, ends);
                 }
-                // There is none, so the host is no member.
+                // A host without a tunnel is not in the flood list, so no drop is counted.
                 Err(_) if !self.has_tunnel(*host) => {}
                 Err(stop) => account.copies.push((self.ingress.endpoint.clone(), stop.reason)),
             }

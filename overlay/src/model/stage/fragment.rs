@@ -1,4 +1,4 @@
-//! IP fragments (table F).
+//! Tracks IP fragments (checks F).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,13 +9,13 @@ use crate::model::parse::ip::{Fragment, Ip};
 use crate::model::parse::transport::{Content, Transport};
 use crate::types::name::{DomainName, EndpointName, Vni};
 
-/// How long a first fragment is remembered.
+/// The lifetime of a fragment entry.
 const LIFETIME: Duration = Duration::from_secs(30);
 
-/// The lowest offset of a fragment that may overtake its first one.
+/// The lowest offset at which a fragment may arrive before its first fragment.
 const EARLY_OFFSET_MIN: usize = 512;
 
-/// Where a packet came into a host.
+/// Where a packet entered the host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Entrance {
     /// From a workload.
@@ -31,20 +31,20 @@ struct Key {
     source: IpAddr,
     destination: IpAddr,
     identification: u32,
-    /// Of IPv4; 0 for IPv6.
+    /// The IPv4 protocol; 0 for IPv6.
     protocol: u8,
 }
 
-/// What a first fragment said.
+/// The state recorded from a first fragment.
 #[derive(Debug, Clone, Copy)]
 struct First {
     transport: Transport,
-    /// Where its header ends, in bytes of what is fragmented.
+    /// The offset at which the upper-layer header ends, within the fragmentable part.
     header_end: usize,
     seen: Duration,
 }
 
-/// What first fragments said.
+/// A host's fragment table.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Fragments(BTreeMap<Key, First>);
 
@@ -75,12 +75,12 @@ impl Fragments {
         }
     }
 
-    /// Forgets those of domains and entrances of which that is not true.
+    /// Keeps only the entries for which `is_here` is true.
     pub(crate) fn retain(&mut self, is_here: impl Fn(&DomainName, &Entrance) -> bool) {
         self.0.retain(|key, _| is_here(&key.domain, &key.entrance));
     }
 
-    /// Remembers a packet if it is a first fragment.
+    /// Records a packet if it is a first fragment.
     pub(crate) fn remember(
         &mut self,
         domain: &DomainName,

@@ -7,7 +7,7 @@ use super::related;
 use crate::model::parse::ip::Fragment;
 use crate::model::parse::transport::{Content, Transport};
 
-/// The number of one of `hops` hops. An ICMP error counts as a packet of the connection that it quotes.
+/// Selects a next hop index below `hops`. An ICMP error is hashed like a packet of the connection that it quotes.
 pub(crate) fn hop(passenger: &Passenger<'_>, hops: usize) -> usize {
     let upper = |transport: Transport, reversed: bool| match transport.content {
         Content::Ports { source, destination } => {

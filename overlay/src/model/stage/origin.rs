@@ -1,4 +1,4 @@
-//! Anti-spoofing of routed frames (table Q).
+//! Source anti-spoofing of routed frames from a tunnel (checks Q).
 
 use std::net::IpAddr;
 
@@ -6,7 +6,8 @@ use super::owner::{Owner, Speaker, is_mapped, longest, sharer};
 use crate::forwarding::{Forwarding, Place, Route, Router};
 use crate::types::name::{NetworkName, Vni};
 
-/// The station that a routed packet's source address leads to, if it lives where `lives` says that the packet came from.
+/// Reverse path lookup: the FDB entry behind a routed packet's source address. `lives` tests whether an entry is on the
+/// sending host.
 pub(crate) fn sender<'a>(
     domain: &'a Forwarding,
     router: &'a Router,
@@ -33,7 +34,7 @@ pub(crate) fn sender<'a>(
     }
 }
 
-/// The station of a hop, if the address is of one of its prefixes.
+/// The next hop's FDB entry, if it has the longest allowed prefix that contains `source`.
 fn behind(domain: &Forwarding, vni: Vni, hop: IpAddr, source: IpAddr) -> Option<Owner<'_>> {
     let hop = Owner::of(domain, vni, hop)?;
     Owner::by_prefix(domain, vni, source).filter(|owner| owner.mac() == hop.mac())

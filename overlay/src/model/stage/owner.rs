@@ -1,9 +1,11 @@
-//! Address ownership checks (tables S and D).
+//! Address ownership, and source and destination anti-spoofing (checks S and D).
 //!
-//! Table D asks for exact addresses only, as a workload may forward what it has not: a router behind a station, listed among
-//! its prefixes or not, a container host, an appliance that a static route names, link-local addresses that nobody is known
-//! to have, broadcast and multicast all go on to work. Receivers ask again, since the sender's host may lie: else it could
-//! answer in the name of one workload's connection and hand the packet to another one.
+//! The destination check considers only exact addresses, because workloads legitimately receive packets for addresses
+//! that they do not own. Examples are routers with or without allowed prefixes, container hosts, appliances that are
+//! next hops, unknown link-local addresses, broadcast and multicast.
+//!
+//! The receiving host repeats the check. Otherwise a malicious sending host could use one workload's connection to
+//! deliver packets to another.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,10 +15,10 @@ use ipnet::IpNet;
 use crate::forwarding::{Forwarding, Group, Router, Station, host_bits};
 use crate::types::name::{Mac, Vni};
 
-/// Of a frame for everybody: it is for nobody in particular.
+/// The empty set of policy groups, as for the destination of a flooded frame.
 pub(crate) static NO_GROUPS: BTreeSet<Group> = BTreeSet::new();
 
-/// Who has an address.
+/// The FDB entry or router that owns an IP address.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Owner<'a> {
     Station(Mac, &'a Station),
@@ -24,7 +26,7 @@ pub(crate) enum Owner<'a> {
 }
 
 impl<'a> Owner<'a> {
-    /// Who has exactly this address in a segment.
+    /// The router or FDB entry that has this address among its own, not counting prefixes.
     pub(crate) fn exact(domain: &'a Forwarding, vni: Vni, address: IpAddr) -> Option<Self> {
         let router = router(domain, vni).filter(|_| gateways(domain, vni).any(|gateway| gateway == address));
         if let Some(router) = router {
@@ -35,14 +37,14 @@ impl<'a> Owner<'a> {
             .map(|(mac, station)| Self::Station(mac, station))
     }
 
-    /// Who has the longest extra prefix around this address in a segment.
+    /// The FDB entry with the longest allowed prefix that contains the address.
     pub(crate) fn by_prefix(domain: &'a Forwarding, vni: Vni, address: IpAddr) -> Option<Self> {
         let prefixes = stations(domain, vni)
             .flat_map(|(mac, station)| station.prefixes.iter().map(move |prefix| (prefix, (mac, station))));
         longest(prefixes, address).map(|(mac, station)| Self::Station(mac, station))
     }
 
-    /// The owner.
+    /// The exact owner, or else the owner by prefix.
     pub(crate) fn of(domain: &'a Forwarding, vni: Vni, address: IpAddr) -> Option<Self> {
         Self::exact(domain, vni, address).or_else(|| Self::by_prefix(domain, vni, address))
     }
@@ -61,7 +63,7 @@ impl<'a> Owner<'a> {
     }
 }
 
-/// A station that a packet comes from: its segment and its MAC address.
+/// The FDB key of a packet's sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Speaker {
     pub(crate) vni: Vni,
@@ -69,17 +71,17 @@ pub(crate) struct Speaker {
 }
 
 impl Speaker {
-    /// The exception of P10 and T11.
+    /// Whether the sender is exempt from the rogue DHCP and RA check (P10, T11).
     pub(crate) fn may_serve_dhcp(self, domain: &Forwarding) -> bool {
         station(domain, self.vni, self.mac.octets()).is_some_and(|(_, it)| domain.may_serve_dhcp(self.vni, it))
     }
 
-    /// Table S.
+    /// Whether the sender may use this source address.
     pub(crate) fn may_use(self, domain: &Forwarding, address: IpAddr) -> bool {
         may_use(domain, self.vni, self.mac, address)
     }
 
-    /// The groups of the station.
+    /// The sender's policy groups.
     pub(crate) fn groups(self, domain: &Forwarding) -> &BTreeSet<Group> {
         domain
             .stations
@@ -88,12 +90,13 @@ impl Speaker {
     }
 }
 
-/// Table D: whether an address is exactly another one's than this station's, or, without one, anybody's.
+/// Destination anti-spoofing: whether the address has an exact owner other than `station`. With `None`, any exact owner
+/// counts.
 pub(crate) fn is_anothers(domain: &Forwarding, vni: Vni, station: Option<Mac>, address: IpAddr) -> bool {
     Owner::exact(domain, vni, address).is_some_and(|owner| Some(owner.mac()) != station)
 }
 
-/// Table S: whether a source address is that of the station with this MAC.
+/// Source anti-spoofing: whether the FDB entry with this MAC address may send from the address.
 pub(crate) fn may_use(domain: &Forwarding, vni: Vni, mac: Mac, address: IpAddr) -> bool {
     if is_mapped(address) {
         return false;
@@ -103,7 +106,7 @@ pub(crate) fn may_use(domain: &Forwarding, vni: Vni, mac: Mac, address: IpAddr) 
     owned || shared() || (is_link_local64(address) && Owner::exact(domain, vni, address).is_none())
 }
 
-/// S2a: the first of the selected stations that shares an address with its owner.
+/// The first FDB entry that passes `select` and shares the address with its owner (S2a).
 pub(crate) fn sharer(
     domain: &Forwarding,
     vni: Vni,
@@ -131,13 +134,13 @@ pub(crate) fn sharer(
         })
 }
 
-/// The router that is a segment's gateway.
+/// A segment's router.
 pub(crate) fn router(domain: &Forwarding, vni: Vni) -> Option<&Router> {
     let segment = domain.networks.values().find(|segment| segment.vni == vni)?;
     domain.routers.get(segment.router.as_ref()?)
 }
 
-/// The addresses of a segment's router in it.
+/// The router's addresses in a segment.
 pub(crate) fn gateways(domain: &Forwarding, vni: Vni) -> impl Iterator<Item = IpAddr> {
     let segments = domain.networks.iter().filter(move |(_, segment)| segment.vni == vni);
     let addresses = segments.filter_map(|(name, segment)| {
@@ -147,7 +150,7 @@ pub(crate) fn gateways(domain: &Forwarding, vni: Vni) -> impl Iterator<Item = Ip
     addresses.flat_map(|addresses| addresses.keys().copied())
 }
 
-/// The station with this MAC in a segment.
+/// Looks up a MAC address in a segment's FDB.
 pub(crate) fn station(domain: &Forwarding, vni: Vni, mac: [u8; 6]) -> Option<(Mac, &Station)> {
     let mac = Mac::try_from(mac).ok()?;
     domain.stations.get(&(vni, mac)).map(|station| (mac, station))
@@ -161,17 +164,17 @@ fn stations(domain: &Forwarding, vni: Vni) -> impl Iterator<Item = (Mac, &Statio
         .map(|((_, mac), station)| (*mac, station))
 }
 
-/// Whether it pretends to be an IPv4 address (RFC 4942 section 2.2).
+/// Whether the address is IPv4-mapped IPv6 (RFC 4942 section 2.2).
 pub(crate) fn is_mapped(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(v6) if v6.to_ipv4_mapped().is_some())
 }
 
-/// fe80::/64.
+/// Whether the address is in fe80::/64.
 pub(crate) fn is_link_local64(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(v6) if v6.segments()[..4] == [0xfe80, 0, 0, 0])
 }
 
-/// 169.254/16 or fe80::/10.
+/// Whether the address is in 169.254/16 or fe80::/10.
 pub(crate) fn is_link_local(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => v4.is_link_local(),
@@ -179,7 +182,8 @@ pub(crate) fn is_link_local(address: IpAddr) -> bool {
     }
 }
 
-/// M1: whether no packet of a workload may carry these addresses, in a frame for one or for all.
+/// Whether the addresses are invalid in a workload's packet (M1). `everybody` is true for a broadcast or multicast
+/// frame.
 pub(crate) fn is_martian(source: IpAddr, destination: IpAddr, everybody: bool) -> bool {
     let group = match destination {
         IpAddr::V4(v4) => v4.is_multicast() || v4.is_broadcast(),
@@ -190,7 +194,7 @@ pub(crate) fn is_martian(source: IpAddr, destination: IpAddr, everybody: bool) -
     wrong_destination || wrong_source || source == destination
 }
 
-/// Whether nobody can be reached at it alone.
+/// Whether the address is not a valid unicast address.
 fn is_nobodys(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => matches!(v4.octets()[0], 0 | 127 | 224..),

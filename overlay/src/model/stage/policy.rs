@@ -13,24 +13,24 @@ use crate::object::kinds::domain::DefaultPolicy;
 pub(crate) struct End<'a> {
     pub(crate) address: IpAddr,
     pub(crate) groups: &'a BTreeSet<Group>,
-    /// Whether this host asks the rules for this end.
+    /// Whether this host evaluates this end's rules.
     pub(crate) asked: bool,
 }
 
-/// What a connection speaks.
+/// The protocol fields of a connection that rules match.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Spoken {
     protocol: u8,
-    /// The responder's.
+    /// The responder's port.
     port: u16,
-    /// Type and code, if it is ICMP of its family.
+    /// The type and code, if the protocol is the ICMP of the packet's address family.
     icmp: Option<(u8, u8)>,
-    /// F3: ports, type and code are not known.
+    /// The ports, type and code are unknown, because the first fragment has not arrived (F3).
     unknown: bool,
 }
 
 impl Spoken {
-    /// Of a connection to this destination. ICMP stands for an echo request.
+    /// The fields of a connection to this destination. ICMP means an echo request.
     pub(crate) fn to(protocol: u8, destination: SocketAddr) -> Self {
         let icmp = match (protocol, destination.is_ipv4()) {
             (1, true) => Some((8, 0)),
@@ -45,7 +45,7 @@ impl Spoken {
         }
     }
 
-    /// By the connection, live or not, of which a packet is.
+    /// The fields of a packet's connection. If it is `live`, ICMP counts as an echo request.
     pub(crate) fn by(initiator: Tuple, live: bool, transport: Transport) -> Self {
         let request = if initiator.source.0.is_ipv4() { 8 } else { 128 };
         let icmp = match transport.content {
@@ -63,7 +63,7 @@ impl Spoken {
     }
 }
 
-/// Whether a connection may be, as one end sees it. Audit rules that match before that is decided go to `audits`.
+/// Whether one end's rules allow a connection. Audit rules that match before the verdict are added to `audits`.
 pub(crate) fn allows(
     domain: &Forwarding,
     direction: Direction,
@@ -90,7 +90,8 @@ pub(crate) fn deciding<'a>(
         .find_map(|policy| decide(policy, local, far, what, audits))
 }
 
-/// What one policy says, if its versions agree on anything. A version that allows says nothing more.
+/// Evaluates one policy's run. Returns the first matching deny rule, or an allow rule once all versions allow. A
+/// version's remaining rules are skipped after it allows.
 fn decide<'a>(
     policy: &[&'a Rule],
     local: End<'_>,
@@ -134,7 +135,8 @@ fn matches(rule: &Rule, local: End<'_>, far: End<'_>, what: Spoken) -> bool {
         }
 }
 
-/// F3: an allow rule matches if it covers any port, a deny rule if it covers all.
+/// Matches a fragment with unknown ports (F3): an allow rule matches if it covers any port, a deny rule if it covers
+/// all.
 fn may_speak(rule: &Rule, what: Spoken) -> bool {
     let (example, all) = match &rule.protocol {
         Protocol::Tcp(ports) | Protocol::Udp(ports) | Protocol::Sctp(ports) => (

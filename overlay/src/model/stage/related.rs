@@ -1,7 +1,7 @@
-//! ICMP errors sent by workloads (table E).
+//! Validates the ICMP errors that workloads send (checks E).
 //!
-//! Rules are not asked about one, so it has to come from who has business with the connection that it speaks of: from
-//! an end of it, or from a router on the way to one.
+//! These errors bypass policy rules, so the sender must be an end of the quoted connection, or a router on the path to
+//! one.
 
 use std::net::IpAddr;
 
@@ -13,11 +13,11 @@ use super::owner::Speaker;
 use crate::model::Reason;
 use crate::model::parse::transport::{Message, Transport, Tuple};
 
-/// Bytes of ICMP before what it quotes, and of the upper layer that it must quote.
+/// The length of the ICMP header, and the minimum of the upper layer that an error must quote.
 const ICMP: usize = 8;
 const UPPER: usize = 8;
 
-/// Whether an error of this station speaks of a live connection that is its business.
+/// Checks that an error quotes a live connection, and that its sender may use one of that connection's addresses.
 pub(crate) fn check(connections: &Connections, error: &Passenger<'_>, speaker: Speaker) -> Result<(), Reason> {
     let (source, destination, transport) = quoted(error).ok_or(Reason::Unrelated)?;
     if ![destination, source]
@@ -36,7 +36,7 @@ pub(crate) fn check(connections: &Connections, error: &Passenger<'_>, speaker: S
 
 type Quoted = (IpAddr, IpAddr, Transport);
 
-/// E1 and E2: the source, destination and upper layer that an error quotes.
+/// Parses the source, destination and upper-layer header that an error quotes (E1, E2).
 pub(super) fn quoted(error: &Passenger<'_>) -> Option<Quoted> {
     let quote = error
         .ip

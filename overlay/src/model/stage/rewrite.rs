@@ -1,18 +1,18 @@
 //! Packet rewrites.
 //!
-//! Frames have been through table H, so their headers are there.
+//! Frames have already passed IP header parsing, so the header offsets are in bounds.
 
 use crate::model::ETHERNET;
 use crate::model::parse::checksum::{follow, read};
 use crate::model::parse::ip::Ip;
 use crate::types::name::Mac;
 
-/// Where IPv4's TTL and header checksum, and IPv6's hop limit stand.
+/// The frame offsets of the IPv4 TTL and header checksum, and of the IPv6 hop limit.
 const TTL: usize = ETHERNET + 8;
 const CHECKSUM: usize = ETHERNET + 10;
 const HOP_LIMIT: usize = ETHERNET + 7;
 
-/// R8: as a router sends it on.
+/// Rewrites the MAC addresses and decrements the TTL or hop limit (R8).
 pub(crate) fn routed(frame: &[u8], v4: bool, router: Mac, to: Mac) -> Vec<u8> {
     let mut frame = frame.to_vec();
     addressed(&mut frame, to, router);
@@ -21,7 +21,7 @@ pub(crate) fn routed(frame: &[u8], v4: bool, router: Mac, to: Mac) -> Vec<u8> {
     frame
 }
 
-/// R1: an echo request without options, as its reply.
+/// Turns an echo request without options into its reply (R1).
 pub(crate) fn echoed(frame: &[u8], ip: &Ip<'_>, asker: Mac, router: Mac) -> Vec<u8> {
     let v4 = ip.source.is_ipv4();
     let mut frame = frame.to_vec();
@@ -36,7 +36,7 @@ pub(crate) fn echoed(frame: &[u8], ip: &Ip<'_>, asker: Mac, router: Mac) -> Vec<
     frame
 }
 
-/// T20: with this ECN field.
+/// Sets the ECN field (T20).
 pub(crate) fn marked(frame: &[u8], v4: bool, ecn: u8) -> Vec<u8> {
     let mut frame = frame.to_vec();
     if v4 {

@@ -1,4 +1,4 @@
-//! Routing (table R).
+//! The distributed router (checks R).
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,27 +14,27 @@ use crate::model::port::Sender;
 use crate::model::{Reason, Verdict};
 use crate::types::name::NetworkName;
 
-/// Where a frame goes on a segment.
+/// A forwarding decision: the outgoing segment and FDB entry.
 #[derive(Debug)]
 pub(crate) struct Onward<'a> {
     pub(crate) segment: &'a Segment,
     pub(crate) station: &'a Station,
-    /// As it leaves.
+    /// The frame after any rewrite.
     pub(crate) frame: Vec<u8>,
 }
 
-/// What a router does.
+/// The result of routing or switching a frame.
 #[derive(Debug)]
 pub(crate) enum Routed<'a> {
-    /// It answers itself.
+    /// The router replies itself.
     Answered(Verdict),
     On(Onward<'a>),
 }
 
-/// R6.
+/// The drop for a destination or next hop that no endpoint has (R6).
 const NOBODY: Stop = Stop::telling(Reason::UnknownNeighbour, IcmpError::NoHost);
 
-/// What the router does with a frame of a workload.
+/// Routes a workload's frame.
 pub(crate) fn route<'a>(
     sender: &Sender<'a>,
     router: &'a Router,
@@ -65,7 +65,7 @@ pub(crate) fn route<'a>(
     }))
 }
 
-/// R1.
+/// Answers an echo request to the router, and drops any other packet to it (R1).
 fn answer(sender: &Sender<'_>, router: &Router, ip: &Ip<'_>, frame: &[u8]) -> Result<Verdict, Reason> {
     let request = matches!(
         ip.transport().and_then(|transport| transport.message()),
@@ -82,7 +82,7 @@ struct Target<'a> {
     owner: Option<Owner<'a>>,
 }
 
-/// R4 and R5, and the lookups of R6.
+/// Looks up the route, selects the next hop, and finds its owner (R4 to R6).
 fn target<'a>(domain: &'a Forwarding, router: &'a Router, passenger: &Passenger<'_>) -> Result<Target<'a>, Stop> {
     let nowhere = Stop::telling(Reason::Unroutable, IcmpError::NoRoute);
     let segment = |network: &NetworkName| domain.networks.get(network).ok_or(nowhere);

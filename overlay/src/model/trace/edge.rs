@@ -14,7 +14,7 @@ use crate::object::gateway::GatewayMode;
 use crate::types::name::NetworkName;
 
 impl Tracer {
-    /// Continues once for each backend, or unchanged if the destination is no load balancer.
+    /// Calls `next` once for each backend, or once with the path unchanged if the destination is not a load balancer.
     pub(super) fn balance(
         &self,
         path: Path,

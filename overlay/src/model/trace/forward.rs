@@ -42,7 +42,7 @@ impl Tracer {
         }
     }
 
-    /// The destination is an address of the router, the resolver or a load balancer.
+    /// Handles a packet to an address of the router, the resolver or a load balancer.
     fn local(&self, path: Path, from: Workload<'_>) -> Vec<Path> {
         let (to, services) = (path.tuple.destination, &from.segment.services);
         let resolves = services.dns.is_some() && services.subnets.iter().any(|it| it.gateway() == to.ip());

@@ -19,20 +19,19 @@ use crate::object::Kind;
 use crate::types::name::{Mac, NetworkName, Vni};
 use crate::view::View;
 
-/// A domain on all its hosts.
+/// Traces packets through a domain across all its hosts.
 #[derive(Debug)]
 pub struct Tracer {
-    /// Its view.
     pub view: View,
-    /// All its networks and stations. The caller may add the backends' health.
+    /// The forwarding state of all networks and endpoints. The caller may add the backends' health.
     pub domain: Forwarding,
-    /// The active node of gateways, or none if no node is ready. Other gateways use their first node.
+    /// Each gateway's active node; `None` if no node is ready. Gateways that are not listed use their first node.
     pub active: BTreeMap<Label, Option<NodeId>>,
     /// Endpoints and load balancers by address.
     pub names: HashMap<IpAddr, Label>,
-    /// Stations by their own addresses.
+    /// FDB keys by the endpoints' own addresses.
     owners: HashMap<IpAddr, (Vni, Mac)>,
-    /// The stations that hold other addresses as well.
+    /// The keys of the FDB entries that hold allowed or learned prefixes.
     holders: Vec<(Vni, Mac)>,
     /// Inner addresses by floating IP.
     floating: HashMap<IpAddr, IpAddr>,
@@ -170,7 +169,7 @@ impl Tracer {
         })
     }
 
-    /// Explains why no station has an address.
+    /// Drops a packet whose address has no FDB entry, and explains why.
     fn nobody(&self, path: Path, address: IpAddr, reason: &'static str) -> Vec<Path> {
         let Some((name, seen)) = self
             .names

@@ -13,11 +13,8 @@ use crate::object::Kind;
 /// A 5-tuple. An echo has its identifier as the source port, and 0 as the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Tuple {
-    /// The IP protocol.
     pub protocol: u8,
-    /// The source.
     pub source: SocketAddr,
-    /// The destination.
     pub destination: SocketAddr,
 }
 
@@ -25,7 +22,7 @@ pub struct Tuple {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
-    /// The packet enters.
+    /// The packet enters the domain.
     Source,
     /// A backend is chosen.
     LoadBalancer,
@@ -33,49 +30,47 @@ pub enum Stage {
     Switch,
     /// A route matches.
     Route,
-    /// The rules of one direction decide.
+    /// The policy rules of one direction are evaluated.
     Policy,
-    /// A function or an appliance sees it.
+    /// A function or an appliance inspects the packet.
     Chain,
     /// An address is translated.
     Nat,
-    /// It goes to another host.
+    /// The packet is tunnelled to another host.
     Tunnel,
-    /// It passes an external interface.
+    /// The packet passes a gateway's external interface.
     Gateway,
-    /// It arrives or is dropped.
+    /// The packet is delivered or dropped.
     Verdict,
 }
 
 /// A step on one host.
 #[derive(Debug, Clone)]
 pub struct Step {
-    /// The host.
     pub host: Option<NodeId>,
-    /// Its kind.
     pub stage: Stage,
-    /// The object that acts.
+    /// The object responsible for the step.
     pub object: Option<(Kind, Label)>,
-    /// What happens.
+    /// A description for users.
     pub message: String,
     /// The decision of a policy step.
     pub decision: Option<Decision>,
 }
 
-/// One way that a packet may take. A drop by a rule or a chain ends only the steps: the other fields cover the whole way.
+/// One path that a packet may take. A drop by a rule or chain truncates only `steps`; the other fields cover the whole
+/// path.
 #[derive(Debug, Clone)]
 pub struct Path {
-    /// The steps.
     pub steps: Vec<Step>,
-    /// Why it is dropped.
+    /// The drop reason, if the packet is dropped.
     pub reason: Option<&'static str>,
-    /// Its last tuple.
+    /// The packet's tuple after all translations.
     pub tuple: Tuple,
-    /// All tuples that it may have.
+    /// All tuples that the packet may have along the path.
     pub tuples: BTreeSet<Tuple>,
-    /// Its hosts, in order.
+    /// The hosts that the packet passes, in order.
     pub hosts: Vec<NodeId>,
-    /// What the policy must allow.
+    /// The policy evaluations that must all allow the packet.
     pub checks: Vec<Check>,
     pub(super) backend: Option<SocketAddr>,
 }

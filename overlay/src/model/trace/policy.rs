@@ -26,19 +26,17 @@ pub struct Check {
     pub ends: [Option<EndpointName>; 2],
 }
 
-/// Its result.
+/// The result of a [`Check`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
-    /// Which list of rules.
     pub direction: Direction,
-    /// The verdict.
     pub allows: bool,
-    /// The policy and the index in that list, unless the default policy decides.
+    /// The deciding policy and rule index; `None` if the default policy decides.
     pub rule: Option<(PolicyName, u16)>,
 }
 
 impl Check {
-    /// Whether all checks pass in another state of the domain. Nothing if it lacks one of their endpoints.
+    /// Whether all checks pass in another view of the domain. Returns `None` if that view lacks one of their endpoints.
     #[must_use]
     pub fn pass_in(checks: &[Self], view: &View) -> Option<bool> {
         let (default, ruleset) = policies::in_force(view, &mut Report::default());

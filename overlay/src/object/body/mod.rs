@@ -1,6 +1,6 @@
-//! Objects as record bodies. Versions 1 to 3 are frozen postcard structures; an object that they can express is still
-//! written in the lowest of them, so that older nodes read it. All others use the `numbered` encoding. Decoding validates
-//! an object as parsing a manifest does.
+//! Encodes objects as record bodies. Versions 1 to 3 are frozen postcard structures. An object is written in the lowest
+//! version that can express it, so that older nodes can read it; all others use the `numbered` encoding. Decoding
+//! applies the same validation as manifest parsing.
 
 mod numbered;
 mod policy;
@@ -26,7 +26,7 @@ use crate::types::name::{Mac, Mtu, ValueError, Vni};
 use crate::types::prefix::Prefix;
 use crate::types::subnet::Subnet;
 
-/// The version of [`KeptV3`].
+/// The body version of [`KeptV3`].
 const KEPT: u16 = 3;
 
 /// Why a body cannot be read.
@@ -41,19 +41,17 @@ pub enum BodyError {
     /// A numbered body that is not a valid spec.
     #[error("invalid: {0}")]
     Invalid(String),
-    /// Not what the version says.
+    /// The bytes do not match the body's version.
     #[error("damaged: {0}")]
     Damaged(postcard::Error),
-    /// Bytes behind the end.
+    /// Extra bytes follow the value.
     #[error("damaged: {0} bytes too many")]
     Trailing(usize),
-    /// A version in which an object says since when it has what it has, within another one.
+    /// A timestamp wrapper (version 3) contains another one.
     #[error("damaged: two versions in each other")]
     Nested,
-    /// A value that is not valid.
     #[error(transparent)]
     Value(#[from] ValueError),
-    /// A field that is not valid.
     #[error(transparent)]
     Spec(#[from] SpecError),
 }
@@ -80,28 +78,28 @@ struct EndpointV1 {
     allowed_hosts: Vec<Label>,
 }
 
-/// A domain whose tunnels are not VXLAN.
+/// Adds the choice of Geneve encapsulation.
 #[derive(Serialize, Deserialize)]
 struct DomainV2 {
     domain: DomainV1,
     geneve: bool,
 }
 
-/// A network that floods what it does not know.
+/// Adds flooding of unknown unicast.
 #[derive(Serialize, Deserialize)]
 struct NetworkV2 {
     network: NetworkV1,
     flood: bool,
 }
 
-/// An endpoint that may send from more than its addresses.
+/// Adds `allowedAddresses`.
 #[derive(Serialize, Deserialize)]
 struct EndpointV2 {
     endpoint: EndpointV1,
     allowed: Vec<PrefixV1>,
 }
 
-/// A network or an endpoint that has since an earlier version what only one can have.
+/// Wraps another body with the time at which the object acquired its exclusive resources. See `object::age`.
 #[derive(Serialize, Deserialize)]
 struct KeptV3 {
     since: Stamp,
@@ -109,11 +107,11 @@ struct KeptV3 {
     bytes: Vec<u8>,
 }
 
-/// A prefix: an address of it, and its length.
+/// A prefix as address and length.
 type PrefixV1 = (IpAddr, u8);
 
 impl Spec {
-    /// The body of a record that says this.
+    /// Encodes the spec as a record body.
     #[must_use]
     pub fn encode(&self) -> Body {
         let frozen = self.required_version().0 < numbered::SINCE;
@@ -164,16 +162,16 @@ impl KeptV3 {
     }
 }
 
-/// The body of a record that says this of a network or an endpoint, and since when it has what only one can have.
+/// Encodes a spec together with the time at which the object acquired its exclusive resources.
 pub(super) fn keep(since: Stamp, spec: &Spec) -> Body {
     let Body { version, bytes } = spec.encode();
     let bytes = bytes.to_vec();
     body(KEPT, &KeptV3 { since, version, bytes })
 }
 
-/// What [`keep`] was told.
+/// The timestamp that [`keep`] stored in a body, if any.
 pub(super) fn kept_since(body: &Body) -> Option<Stamp> {
-    // It stands first: what follows is not copied for it.
+    // The timestamp is the first field, so it can be read without copying the inner body.
     let kept = (body.version == KEPT).then(|| postcard::take_from_bytes(&body.bytes));
     kept?.ok().map(|(since, _)| since)
 }

@@ -19,8 +19,8 @@ pub(super) const SINCE: u16 = 3;
 const DEPTH_MAX: usize = 32;
 
 impl Spec {
-    /// The lowest cluster version in which all nodes can read this object, and the field that requires it, unless the kind
-    /// does.
+    /// The lowest cluster version that can read this object, and the field that requires it (`None` if the kind itself
+    /// does).
     #[must_use]
     pub fn required_version(&self) -> (u16, Option<&'static str>) {
         if matches!(self, Self::Network(spec) if spec.dhcp.as_ref().is_some_and(|it| !it.default_route)) {
@@ -70,7 +70,8 @@ pub(super) fn decode(kind: Kind, bytes: &[u8]) -> Result<Spec, BodyError> {
     Spec::from_value(kind, named.into()).map_err(|error| invalid(&error))
 }
 
-/// Skips one value that is nested at most `depth` deep. `minicbor_serde` has no such limit and would overflow the stack.
+/// Skips one value that is nested at most `depth` deep. `minicbor_serde` has no such limit and would overflow the
+/// stack.
 fn skip(decoder: &mut Decoder<'_>, depth: usize) -> Result<(), Error> {
     let items = match decoder.datatype()? {
         Type::Array | Type::ArrayIndef => decoder.array()?,
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_has_its_own_number_and_a_version_that_this_build_speaks() {
+    fn fields_have_unique_numbers_and_supported_versions() {
         for kind in Kind::ALL {
             let (schema, fields) = (json!(kind.schema(&mut Vec::new())), kind.info().fields);
             let declared: BTreeSet<&str> = schema["properties"]

@@ -1,4 +1,4 @@
-//! SecurityPolicies.
+//! The frozen version 1 encoding of a SecurityPolicy.
 
 use std::collections::BTreeMap;
 
@@ -211,7 +211,7 @@ impl TryFrom<TrafficV1> for Traffic {
     }
 }
 
-/// No ranges stand for every port.
+/// An empty list means all ports.
 fn read_ports(ends: Vec<(u16, u16)>) -> Result<Ports, SpecError> {
     let range = |(low, high)| PortRange::new(low, high).ok_or_else(|| PolicyError::Port(format!("{low}-{high}")));
     match ends.is_empty() {

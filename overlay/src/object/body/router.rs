@@ -1,4 +1,4 @@
-//! Routers.
+//! The frozen version 1 encoding of a Router.
 
 use std::net::IpAddr;
 

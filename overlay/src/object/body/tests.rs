@@ -21,10 +21,10 @@ fn endpoint() -> Spec {
     })
 }
 
-/// An endpoint that only version 2 can say.
+/// An endpoint that needs body version 2.
 fn appliance() -> Spec {
     let Spec::Endpoint(spec) = endpoint() else {
-        panic!("an endpoint")
+        panic!("expected an endpoint")
     };
     let allowed: Vec<Source> = ["10.0.0.9", "10.1.0.0/16", "fd01::/64"]
         .map(|it| it.parse().unwrap())
@@ -35,7 +35,7 @@ fn appliance() -> Spec {
     })
 }
 
-/// A domain that only version 2 can say.
+/// A domain that needs body version 2.
 fn geneve() -> Spec {
     Spec::Domain(DomainSpec {
         encapsulation: Encapsulation::Geneve,
@@ -93,10 +93,10 @@ fn network() -> Spec {
     })
 }
 
-/// A network that only version 2 can say.
+/// A network that needs body version 2.
 fn flooding() -> Spec {
     let Spec::Network(spec) = network() else {
-        panic!("a network")
+        panic!("expected a network")
     };
     Spec::Network(NetworkSpec {
         unknown_unicast: UnknownUnicast::Flood,
@@ -114,14 +114,14 @@ fn domain() -> Spec {
 }
 
 #[test]
-fn what_is_written_is_read() {
+fn specs_round_trip() {
     for spec in all() {
         assert_eq!(Spec::decode(spec.kind(), &spec.encode()), Ok(spec));
     }
 }
 
 #[test]
-fn the_bytes_of_each_version_stay() {
+fn frozen_encodings_match_golden_bytes() {
     let hex = |spec: &Spec| {
         let body = spec.encode();
         let bytes: String = body.bytes.iter().map(|b| format!("{b:02x}")).collect();
@@ -182,7 +182,7 @@ fn the_largest_objects_fit_into_a_record() {
         description,
         ..DomainSpec::default()
     };
-    // What a record holds besides its body is under a kilobyte, but for the causal context.
+    // Leave room for the record's other fields (under 1 KB) and its causal context.
     for spec in [Spec::Endpoint(endpoint), Spec::Domain(domain)] {
         assert!(
             spec.encode().bytes.len() < membership::record::RECORD_MAX - 4096,
@@ -193,7 +193,7 @@ fn the_largest_objects_fit_into_a_record() {
 }
 
 #[test]
-fn what_is_cut_damaged_longer_or_newer_is_refused() {
+fn truncated_padded_and_newer_bodies_are_rejected() {
     for spec in all() {
         let body = spec.encode();
         for length in 0..body.bytes.len() {
@@ -239,8 +239,8 @@ fn an_invalid_object_cannot_be_read() {
 }
 
 #[test]
-fn records_of_the_release_before_are_read() {
-    // As version 1 of each kind was written before there was a version 2.
+fn version_1_bodies_still_decode() {
+    // Bodies written by a release that knew only version 1.
     let body = |hex: &str| Body {
         version: 1,
         bytes: (0..hex.len() / 2)
@@ -272,7 +272,7 @@ fn an_invalid_policy_or_router_cannot_be_read() {
         error.to_string(),
         "a port is a number from 1 to 65535 or a range such as 8000-8999, not \"90-80\""
     );
-    // Network a; 10.0.0.0/33 to nowhere.
+    // Network a; a blackhole route to 10.0.0.0/33.
     let route = body(&[1, 1, b'a', 1, 0, 10, 0, 0, 0, 33, 1]);
     assert!(matches!(Spec::decode(Kind::Router, &route), Err(BodyError::Value(_))));
     let none = Spec::decode(Kind::Router, &body(&[0, 0])).unwrap_err();

@@ -1,4 +1,4 @@
-//! The further source addresses of an endpoint.
+//! An endpoint's additional source addresses (`allowedAddresses`).
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,13 +12,12 @@ use crate::object::SpecError;
 use crate::types::name::ValueError;
 use crate::types::prefix::Prefix;
 
-/// Up to 64 different prefixes, ascending, each of which holds an address that a workload may send from.
+/// Up to 64 distinct prefixes, sorted. Each contains at least one address that a workload can use.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "Vec<Source>", into = "Vec<Source>")]
 pub struct AllowedAddresses(BTreeSet<Prefix>);
 
 impl AllowedAddresses {
-    /// Most prefixes.
     pub const MAX: usize = 64;
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -58,7 +57,7 @@ impl From<AllowedAddresses> for Vec<Source> {
     }
 }
 
-/// A prefix; one of a single address is written as that address.
+/// An allowed source prefix. A host prefix is written as a plain address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Source(pub Prefix);
@@ -109,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_and_prefixes_are_one_thing() {
+    fn address_equals_its_host_prefix() {
         let some = allowed(&["fd00::5", "10.0.0.5", "10.1.0.0/16", "0.0.0.0/0"]).unwrap();
         assert_eq!(
             allowed(&["10.0.0.5/32", "fd00::5/128", "10.1.0.0/16", "0.0.0.0/0"]),
@@ -120,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_can_send_from_is_refused() {
+    fn invalid_allowed_addresses_are_rejected() {
         for (texts, part) in [
             (&["10.0.0.5", "10.0.0.5/32"][..], "10.0.0.5/32 is listed twice"),
             (&["127.0.0.1"], "nothing can be sent from 127.0.0.1/32: it is loopback"),

@@ -18,7 +18,7 @@ use crate::object::definition::{Cell, Column, Definition, Field};
 use crate::object::present::present;
 use crate::types::quantity;
 
-/// Most steps of an endpoint in one direction.
+/// Maximum number of chain steps per endpoint and direction.
 pub const STEPS_MAX: usize = 8;
 
 /// Steers the traffic of selected endpoints through functions and appliances.
@@ -44,11 +44,11 @@ pub struct ChainSpec {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ChainDirection {
-    /// Those that the endpoint accepts.
+    /// Connections that the endpoint accepts.
     Ingress,
-    /// Those that it opens.
+    /// Connections that the endpoint opens.
     Egress,
-    /// All.
+    /// Connections in both directions.
     #[default]
     Both,
 }
@@ -65,11 +65,11 @@ pub struct ChainStep {
     #[serde(default, skip_serializing_if = "Settings::is_empty")]
     #[schema(value_type = Object)]
     pub config: Settings,
-    /// The endpoint that receives what the function mirrors.
+    /// The endpoint that receives the packets that the function mirrors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub mirror_to: Option<Label>,
-    /// The function's time per packet; 100us if unset.
+    /// The function's time limit per packet; 100us if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub time_budget: Option<TimeBudget>,
@@ -85,18 +85,18 @@ pub struct ChainStep {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum StepFailMode {
-    /// They are dropped.
+    /// Packets are dropped.
     #[default]
     Closed,
-    /// They skip the step.
+    /// Packets skip the step.
     Open,
 }
 
-/// Workloads that bridge two endpoints each.
+/// A transparent L2 appliance. Each instance is a workload that bridges two endpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Appliance {
-    /// Connections are spread over these.
+    /// The instances over which connections are spread.
     #[schema(value_type = Vec<ApplianceInstance>)]
     pub instances: Bounded<ApplianceInstance, 8>,
     /// Whether instances are probed; true if unset.
@@ -127,7 +127,7 @@ pub enum FunctionName {
     Pushed(Label),
 }
 
-/// Nanoseconds per packet.
+/// A function's time limit per packet, in nanoseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct TimeBudget(pub(crate) u32);
@@ -157,7 +157,7 @@ impl Definition for ChainSpec {
 }
 
 impl ChainSpec {
-    /// Gives the steps' settings their canonical spelling. Admission refuses those that are invalid.
+    /// Rewrites the steps' settings in canonical form. Invalid settings are left for admission to reject.
     pub(crate) fn normalize(&mut self, functions: &BTreeMap<Label, FunctionSpec>) {
         for step in self.steps.iter_mut() {
             if let Some((manifest, _)) = step.function.as_ref().and_then(|it| it.resolve(functions)) {
@@ -166,7 +166,7 @@ impl ChainSpec {
         }
     }
 
-    /// The endpoints that it sends packets to.
+    /// The endpoints that the chain sends packets to: appliance ports and mirror targets.
     pub(crate) fn targets(&self) -> impl Iterator<Item = &Label> {
         self.steps
             .iter()
@@ -192,7 +192,7 @@ impl ChainStep {
 }
 
 impl FunctionName {
-    /// Its manifest, and its object unless it is bundled.
+    /// Returns the function's manifest, and its Function object unless it is bundled.
     pub(crate) fn resolve<'a>(
         &self,
         functions: &'a BTreeMap<Label, FunctionSpec>,

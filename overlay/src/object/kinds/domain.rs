@@ -14,10 +14,10 @@ use crate::object::definition::{Cell, Column, Definition, Field};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum DefaultPolicy {
-    /// It is dropped.
+    /// Drop the traffic.
     #[default]
     Deny,
-    /// It is forwarded.
+    /// Forward the traffic.
     Allow,
 }
 
@@ -25,10 +25,10 @@ pub enum DefaultPolicy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Encapsulation {
-    /// RFC 7348.
+    /// VXLAN (RFC 7348).
     #[default]
     Vxlan,
-    /// RFC 8926.
+    /// Geneve (RFC 8926).
     Geneve,
 }
 
@@ -62,20 +62,19 @@ impl Definition for DomainSpec {
     ];
 }
 
-/// A text for people: up to 256 characters, none of them a control character.
+/// Free-form text of up to 256 characters, without control characters.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Description(String);
 
 impl Description {
-    /// Most characters.
+    /// Maximum length in characters.
     pub const MAX: usize = 256;
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0

@@ -54,13 +54,13 @@ pub struct EndpointSpec {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub allowed_macs: Bounded<Mac, 64>,
-    /// If false, it may use any MAC and IP address that no other endpoint has.
+    /// If false, the endpoint may use any MAC and IP address that no other endpoint has.
     #[serde(default = "enabled", skip_serializing_if = "Clone::clone")]
     pub port_security: bool,
     /// Set on endpoints that `fabric-cni` or `fabric-netavark` manages. They are deleted when their container is gone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container: Option<Box<Container>>,
-    /// Further DNS names. Several endpoints may have the same one.
+    /// Additional DNS names. Several endpoints may have the same one.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub aliases: Bounded<DnsName, 32>,
@@ -89,13 +89,13 @@ pub struct Container {
 }
 
 impl EndpointSpec {
-    /// Whether it may use MAC addresses besides its own.
+    /// Whether the endpoint may use MAC addresses besides its own.
     #[must_use]
     pub fn has_more_macs(&self) -> bool {
         !self.port_security || !self.allowed_macs.is_empty()
     }
 
-    /// Whether it may use any address that other endpoints can be permitted too.
+    /// Whether the endpoint may use addresses that it could share with other endpoints.
     pub(crate) fn shares(&self) -> bool {
         self.has_more_macs() || !self.allowed_addresses.is_empty()
     }
@@ -127,13 +127,12 @@ impl Definition for EndpointSpec {
     }
 }
 
-/// Up to 16 addresses, each of which a workload may have in some subnet; ascending, IPv4 first.
+/// Up to 16 distinct addresses outside the reserved ranges, sorted with IPv4 first.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "Vec<IpAddr>", into = "Vec<IpAddr>")]
 pub struct Addresses(Box<[IpAddr]>);
 
 impl Addresses {
-    /// Most addresses of an endpoint.
     pub const MAX: usize = 16;
 
     fn is_empty(&self) -> bool {
@@ -173,16 +172,15 @@ impl From<Addresses> for Vec<IpAddr> {
     }
 }
 
-/// Up to 64 node names, ascending; empty means any node.
+/// Up to 64 node names, sorted. An empty list allows any node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "Vec<Label>", into = "Vec<Label>")]
 pub struct AllowedHosts(BTreeSet<Label>);
 
 impl AllowedHosts {
-    /// Most names.
     pub const MAX: usize = 64;
 
-    /// Whether the node of this name (if it has one) may attach the endpoint.
+    /// Whether a node may attach the endpoint. A node without a known name is allowed only if the list is empty.
     #[must_use]
     pub fn allow(&self, node: Option<&Label>) -> bool {
         self.0.is_empty() || node.is_some_and(|name| self.0.contains(name))
@@ -235,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_few_different_and_usable() {
+    fn addresses_must_be_distinct_usable_and_at_most_16() {
         assert_eq!(addresses(&["fd00::5", "10.0.0.5"]), addresses(&["10.0.0.5", "fd00::5"]));
         assert!(matches!(
             addresses(&["10.0.0.5", "10.0.0.5"]),

@@ -43,7 +43,7 @@ impl Definition for FloatingIPSpec {
         ("ENDPOINT", Cell::Spec("endpoint")),
     ];
 
-    // It outlives its endpoint, so that deleting a workload does not release its public address.
+    // The endpoint is not a reference: deleting a workload must not release its public address.
     fn references(&self) -> Vec<(Kind, &Label)> {
         vec![(Kind::Gateway, &self.gateway)]
     }

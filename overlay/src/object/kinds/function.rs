@@ -13,7 +13,7 @@ pub struct FunctionSpec {
     /// The SHA-256 of the package.
     #[schema(value_type = String)]
     pub digest: Digest,
-    /// The key that signed it.
+    /// The public key that signed the package.
     #[schema(value_type = String)]
     pub signer: Signer,
     /// The package's manifest.

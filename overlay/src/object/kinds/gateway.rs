@@ -53,7 +53,8 @@ pub struct GatewaySpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u16>)]
     pub port_block_size: Option<Ranged<16, 64_512>>,
-    /// Blocks per endpoint and address family. If unset, an endpoint may take as many as it leaves free, up to 256.
+    /// The maximum number of SNAT port blocks per endpoint and address family. If unset, an endpoint may take as many
+    /// as it leaves free, up to 256.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u16>)]
     pub max_port_blocks: Option<Ranged<1, 64>>,
@@ -69,7 +70,7 @@ pub struct GatewaySpec {
 pub enum GatewayMode {
     /// Each host masquerades behind its own address.
     Host,
-    /// Translated, through gateway nodes.
+    /// Packets leave through gateway nodes, with source NAT.
     Nat,
     /// As `nat`, except for the routed prefixes.
     Routed,
@@ -112,19 +113,19 @@ impl GatewaySpec {
         self.port_block_size.map_or(128, Ranged::get)
     }
 
-    /// Most blocks per endpoint and address family.
+    /// Maximum number of port blocks per endpoint and address family.
     #[must_use]
     pub fn max_blocks(&self) -> usize {
         self.max_port_blocks.map_or(256, Ranged::get).into()
     }
 
-    /// Whether the address is in its pool.
+    /// Whether the address is in the gateway's address pool.
     #[must_use]
     pub fn pools(&self, address: IpAddr) -> bool {
         self.address_pool.iter().any(|prefix| prefix.contains(address))
     }
 
-    /// Whether it carries the family of this address.
+    /// Whether the gateway forwards traffic of this address's family.
     #[must_use]
     pub fn carries(&self, address: IpAddr) -> bool {
         self.mode == GatewayMode::Host || self.next_hops.iter().any(|hop| hop.is_ipv4() == address.is_ipv4())

@@ -1,4 +1,4 @@
-//! Labels: what selectors select endpoints by.
+//! Endpoint labels, which selectors match.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -7,26 +7,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::object::SpecError;
 
-/// Up to 32 keys with their values, ascending by key. Every endpoint of the cluster has some on every host: what they take is
-/// what is in them.
+/// Up to 32 key-value pairs, sorted by key. Every host stores the labels of every endpoint, so they are boxed without
+/// spare capacity.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(try_from = "BTreeMap<String, String>", into = "BTreeMap<String, String>")]
 pub struct Labels(Box<[(Box<str>, Box<str>)]>);
 
 impl Labels {
-    /// Most labels of an endpoint.
     pub const MAX: usize = 32;
-    /// Longest key, longest value, in characters.
+    /// Maximum length of a key or value, in characters.
     pub const TEXT_MAX: usize = 63;
 
-    /// The value of a key.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&str> {
         let at = self.0.binary_search_by(|(other, _)| (**other).cmp(key)).ok()?;
         Some(&self.0.get(at)?.1)
     }
 
-    /// Keys with their values, ascending by key.
+    /// Iterates over the pairs in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(key, value)| (&**key, &**value))
     }
@@ -61,7 +59,6 @@ impl TryFrom<BTreeMap<String, String>> for Labels {
 pub struct LabelKey(String);
 
 impl LabelKey {
-    /// The text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -97,7 +94,6 @@ impl From<LabelKey> for String {
 pub struct LabelValue(String);
 
 impl LabelValue {
-    /// The text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -122,7 +118,7 @@ impl From<LabelValue> for String {
     }
 }
 
-/// Sets of values are asked for texts.
+/// Allows looking up a `&str` in a set of values.
 impl Borrow<str> for LabelValue {
     fn borrow(&self) -> &str {
         &self.0
@@ -164,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_have_limits() {
+    fn invalid_or_too_many_labels_are_rejected() {
         let long = "x".repeat(64);
         assert!(labels(&[("app.kubernetes.io/name", "web-1"), ("empty", "")]).is_ok());
         for key in ["", "-a", "a/", "a b", "ä", &long] {

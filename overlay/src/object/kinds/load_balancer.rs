@@ -1,4 +1,4 @@
-//! LoadBalancer: spreads connections to a service address over endpoints.
+//! LoadBalancer: spreads connections to a virtual IP over endpoints.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub struct LoadBalancerSpec {
     /// Virtual IPs: unused addresses of a subnet or of a gateway's pool.
     #[schema(value_type = Vec<String>)]
     pub addresses: Bounded<IpAddr, 8>,
-    /// The ports that it serves.
+    /// The ports that the load balancer serves.
     #[schema(value_type = Vec<ServicePort>)]
     pub ports: Bounded<ServicePort, 64>,
     /// The endpoints that receive connections.
@@ -51,7 +51,7 @@ pub struct ServicePort {
     /// The port that clients use.
     #[schema(value_type = u16)]
     pub port: PortNumber,
-    /// The backends' port; the same if unset.
+    /// The backends' port; the same as `port` if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u16>)]
     pub target_port: Option<PortNumber>,
@@ -123,7 +123,7 @@ pub enum Affinity {
 pub enum HealthCheckType {
     /// The backend accepts a connection.
     Tcp,
-    /// It answers a GET with a status from 200 to 399.
+    /// The backend answers a GET with a status from 200 to 399.
     Http,
 }
 
@@ -149,7 +149,7 @@ impl Definition for LoadBalancerSpec {
 }
 
 impl LoadBalancerSpec {
-    /// The port of its health check.
+    /// The port that health checks connect to.
     #[must_use]
     pub fn health_port(&self) -> Option<u16> {
         let first = || {

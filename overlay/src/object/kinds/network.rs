@@ -84,8 +84,8 @@ impl NetworkSpec {
         self.subnets.iter().copied().find(|subnet| subnet.contains(address))
     }
 
-    /// The gateway that a part of a subnet holds. A prefix wider than the subnet, as 0.0.0.0/0 of a way out, holds none:
-    /// where an address has an owner, the owner comes before it.
+    /// Returns the router address and subnet if `prefix` lies within a subnet and covers its router address. A wider
+    /// prefix, such as 0.0.0.0/0, does not conflict, because an address's exact owner takes precedence over prefixes.
     #[must_use]
     pub fn gateway_in(&self, prefix: Prefix) -> Option<(IpAddr, Subnet)> {
         let parted = self
@@ -121,13 +121,12 @@ impl TryFrom<u32> for PacketRate {
     }
 }
 
-/// One to eight subnets, of which no two overlap, in the order given.
+/// One to eight non-overlapping subnets, in the order given.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<Subnet>", into = "Vec<Subnet>")]
 pub struct Subnets(Vec<Subnet>);
 
 impl Subnets {
-    /// Most subnets of a network.
     pub const MAX: usize = 8;
 }
 
@@ -182,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn subnets_are_a_few_that_do_not_overlap() {
+    fn network_needs_one_to_eight_disjoint_subnets() {
         assert!(subnets(&["10.0.0.0/24", "10.0.1.0/24", "fd00::/64"]).is_ok());
         assert_eq!(subnets(&[]), Err(SpecError::NoSubnet));
         let many: Vec<String> = (0..9).map(|n| format!("10.0.{n}.0/24")).collect();

@@ -1,5 +1,5 @@
-//! Router: joins networks of a domain. On every host it has the same MAC address and, in each subnet of its networks, the
-//! subnet's gateway address.
+//! Router: connects networks of a domain. It has the same MAC address on every host, and the first usable address of
+//! each connected subnet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -46,41 +46,33 @@ impl Definition for RouterSpec {
     }
 }
 
-/// Why a part of a Router does not exist with this content.
+/// Why a Router is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RouterError {
-    /// A router without any.
     #[error("a router needs at least one network")]
     NoNetwork,
-    /// Twice in one list.
     #[error("network {0} is listed twice")]
     NetworkTwice(Label),
-    /// Twice in one list.
+    /// Two routes have the same prefix.
     #[error("there are two routes to {0}; write one with several `via` to use them all")]
     RouteTwice(Prefix),
-    /// No packet to it is routed.
+    /// The prefix lies in a reserved range.
     #[error("nothing can be routed to {0}: {1}")]
     Unroutable(Prefix, &'static str),
-    /// Neither or both of the two forms of a route.
+    /// A route has neither or both of `via` and `blackhole`.
     #[error("a route to {0} has either `via` with one to {max} addresses or `blackhole: true`", max = Hops::MAX)]
     Target(Prefix),
-    /// A next hop of the other family.
+    /// The next hop and the prefix are of different address families.
     #[error("{hop} cannot be a next hop to {prefix}: one is IPv4, the other IPv6")]
-    Family {
-        /// The next hop.
-        hop: IpAddr,
-        /// The destination.
-        prefix: Prefix,
-    },
+    Family { hop: IpAddr, prefix: Prefix },
 }
 
-/// One to 64 different networks, ascending.
+/// A router's connected networks: 1 to 64 distinct names, sorted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<Label>", into = "Vec<Label>")]
 pub struct Joined(BTreeSet<Label>);
 
 impl Joined {
-    /// Most networks of a router.
     pub const MAX: usize = 64;
 }
 
@@ -116,13 +108,12 @@ impl From<Joined> for Vec<Label> {
     }
 }
 
-/// Up to 256 routes to different prefixes, ascending.
+/// Up to 256 static routes with distinct prefixes, sorted.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "Vec<StaticRoute>", into = "Vec<StaticRoute>")]
 pub struct Routes(BTreeMap<Prefix, Target>);
 
 impl Routes {
-    /// Most routes of a router.
     pub const MAX: usize = 256;
 
     fn is_empty(&self) -> bool {
@@ -160,7 +151,7 @@ impl From<Routes> for Vec<StaticRoute> {
     }
 }
 
-/// A route.
+/// A validated static route.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Raw", into = "Raw")]
 pub struct StaticRoute {
@@ -169,7 +160,7 @@ pub struct StaticRoute {
 }
 
 impl StaticRoute {
-    /// A route to a prefix, if there can be one.
+    /// Fails if the prefix is reserved, or a next hop is of the other address family.
     pub fn new(prefix: Prefix, target: Target) -> Result<Self, RouterError> {
         if let Some(why) = prefix.unusable() {
             return Err(RouterError::Unroutable(prefix, why));
@@ -186,19 +177,18 @@ impl StaticRoute {
 /// Where a route leads.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
-    /// To whoever has one of these addresses; which one, the flow's hash says.
+    /// Forward to one of these next hops, chosen by flow hash.
     Via(Hops),
-    /// Nowhere, silently.
+    /// Drop silently.
     Blackhole,
 }
 
-/// One to eight different addresses, ascending.
+/// One to eight distinct next hop addresses, sorted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<IpAddr>", into = "Vec<IpAddr>")]
 pub struct Hops(BTreeSet<IpAddr>);
 
 impl Hops {
-    /// Most next hops of a route.
     pub const MAX: usize = 8;
 }
 
@@ -288,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_router_joins_networks_and_knows_routes() {
+    fn router_spec_parses_and_round_trips() {
         let text = "networks: [b, a]\nroutes:\n- prefix: 0.0.0.0/0\n  via: [10.0.0.9, 10.0.0.8]\n- prefix: fd00::/8\n  blackhole: true\n";
         let spec: RouterSpec = serde_norway::from_str(text).unwrap();
         assert_eq!(spec.networks.iter().map(Label::as_str).collect::<Vec<_>>(), ["a", "b"]);
@@ -301,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_routed_is_refused() {
+    fn invalid_networks_and_routes_are_rejected() {
         let route = |route: &str| error(&format!("networks: [a]\nroutes: [{route}]"));
         let table = [
             (error("networks: []"), "at least one network"),

@@ -31,7 +31,8 @@ pub struct Dhcp {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub boot_file: Option<BootFile>,
-    /// Whether to offer the router as the default route; true if unset. Its prefixes are offered in any case.
+    /// Whether to offer the router as the default route; true if unset. Routes to the router's other prefixes are
+    /// always offered.
     #[serde(default = "enabled", skip_serializing_if = "Clone::clone")]
     pub default_route: bool,
 }
@@ -66,7 +67,6 @@ pub struct ServiceError {
 pub struct BootFile(String);
 
 impl BootFile {
-    /// The name.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -93,7 +93,6 @@ impl TryFrom<String> for BootFile {
 pub struct Forwarder(SocketAddr);
 
 impl Forwarder {
-    /// Its address and port.
     #[must_use]
     pub fn address(self) -> SocketAddr {
         self.0
@@ -254,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invalid_settings_say_what_is_expected() {
+    fn errors_describe_the_expected_value() {
         let cases = [
             ("forwarders: [dns.example]", "a unicast address"),
             ("forwarders: ['192.0.2.1:0']", "a unicast address"),

@@ -1,14 +1,14 @@
-//! Why a rule cannot be what it was given.
+//! Validation errors for a SecurityPolicy.
 
 use super::ports::PortRange;
 
-/// Why a part of a SecurityPolicy does not exist with this content.
+/// Why a SecurityPolicy is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PolicyError {
-    /// More rules than a policy has.
+    /// The policy has too many rules.
     #[error("at most {max} rules are allowed in both directions together, not {0}; split the policy", max = super::Rules::MAX)]
     Rules(usize),
-    /// Not a priority.
+    /// The priority is out of range.
     #[error("a priority is a number from 0 to 65535, not {0}")]
     Priority(u64),
     /// `to` in an ingress rule.
@@ -17,42 +17,40 @@ pub enum PolicyError {
     /// `from` in an egress rule.
     #[error("egress rules use `to`; `from` belongs in an ingress rule")]
     FromInEgress,
-    /// Neither or both of the two forms of a peer.
+    /// A peer has neither or both of `selector` and `cidrs`.
     #[error("specify either `selector` or `cidrs`; omit the field to match any peer")]
     Peer,
-    /// Not a protocol.
+    /// The protocol is unknown.
     #[error("a protocol is any, tcp, udp, sctp, icmp, icmpv6 or a number from 0 to 255, not {0}")]
     Protocol(String),
-    /// Ports of a protocol that has none, or of several.
+    /// `ports` is set, but the protocol is not TCP, UDP or SCTP.
     #[error("`ports` apply only to tcp, udp and sctp; set `protocol`")]
     PortsWithout,
-    /// A list without elements would be read as "all" by some and as "none" by others.
+    /// An empty `ports` list is ambiguous: it could mean all ports or none.
     #[error("`ports` is empty; leave it out for all ports")]
     NoPorts,
-    /// Not a port and not a range.
+    /// The text is neither a port nor a port range.
     #[error("a port is a number from 1 to 65535 or a range such as 8000-8999, not {0:?}")]
     Port(String),
     /// Two ranges have a port in common.
     #[error("{0} and {1} overlap")]
     PortsOverlap(PortRange, PortRange),
-    /// Type or code of another protocol.
+    /// An ICMP type or code is set for another protocol.
     #[error("`icmpType` and `icmpCode` apply only to protocol icmp")]
     IcmpWithout,
-    /// A code says nothing without its type.
     #[error("`icmpCode` needs an `icmpType`")]
     CodeWithoutType,
-    /// Not a byte.
+    /// An ICMP type or code exceeds 255.
     #[error("{field} is a number from 0 to 255, not {given}")]
     Icmp {
         /// `icmpType` or `icmpCode`.
         field: &'static str,
-        /// As written.
         given: u64,
     },
-    /// An operator that compares, without anything to compare with.
+    /// `In` or `NotIn` has no values.
     #[error("{0} needs at least one value")]
     NoValues(&'static str),
-    /// An operator that does not compare.
+    /// `Exists` or `DoesNotExist` has values.
     #[error("{0} has no values")]
     Values(&'static str),
 }

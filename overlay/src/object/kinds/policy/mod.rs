@@ -20,18 +20,18 @@ pub use ports::{PortRange, Ports};
 pub use rule::{Action, Cidrs, Peer, Rule, Traffic};
 pub use selector::{Requirement, Requirements, Selector, Test, Values};
 
-/// The name of the policy that denies everything during a large apply. It sorts first among those of the highest priority.
+/// The name of the policy that denies everything during a large apply. It sorts first among those of the highest
+/// priority.
 pub const FENCE: &str = "0-apply-in-progress";
 
 /// The content of a SecurityPolicy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Raw", into = "Raw")]
 pub struct SecurityPolicySpec {
-    /// Of two policies the one with the higher priority is asked first; at the same priority the lower name.
+    /// Policies with a higher priority are evaluated first, and equal ones in name order.
     pub priority: u16,
-    /// The endpoints whose connections it speaks of.
+    /// Selects the endpoints that the policy applies to.
     pub applies_to: Selector,
-    /// What it says of them.
     pub rules: Rules,
     /// A free-form description.
     pub description: Description,
@@ -54,11 +54,11 @@ impl Definition for SecurityPolicySpec {
 }
 
 impl SecurityPolicySpec {
-    /// The priority of a policy that names none.
+    /// The default priority.
     pub const PRIORITY: u16 = 1000;
 }
 
-/// Up to 256 rules, each list in the order in which they are asked.
+/// Up to 256 rules in total, each list in evaluation order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Rules {
     ingress: Vec<Rule>,
@@ -66,10 +66,9 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// Most rules of a policy.
     pub const MAX: usize = 256;
 
-    /// These rules, if they are not too many.
+    /// Fails if the two lists together exceed [`Self::MAX`].
     pub fn new(ingress: Vec<Rule>, egress: Vec<Rule>) -> Result<Self, PolicyError> {
         match ingress.len() + egress.len() {
             0..=Self::MAX => Ok(Self { ingress, egress }),
@@ -77,13 +76,13 @@ impl Rules {
         }
     }
 
-    /// For connections that the endpoints receive.
+    /// The rules for connections to the selected endpoints.
     #[must_use]
     pub fn ingress(&self) -> &[Rule] {
         &self.ingress
     }
 
-    /// For connections that the endpoints open.
+    /// The rules for connections from the selected endpoints.
     #[must_use]
     pub fn egress(&self) -> &[Rule] {
         &self.egress

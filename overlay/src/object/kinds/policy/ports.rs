@@ -10,17 +10,17 @@ use serde::{Deserialize, Serialize};
 use super::PolicyError;
 use crate::object::SpecError;
 
-/// Every port, or one to 16 ranges of which no two overlap, ascending.
+/// Either all ports, or 1 to 16 non-overlapping ranges in ascending order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Ports(BTreeSet<PortRange>);
 
 impl Ports {
-    /// Most ranges.
+    /// Maximum number of ranges.
     pub const MAX: usize = 16;
     /// Every port.
     pub const ALL: Self = Self(BTreeSet::new());
 
-    /// These ports, of which there must be one.
+    /// Validates a list of ranges, which must not be empty.
     pub fn of(given: Vec<PortRange>) -> Result<Self, SpecError> {
         if given.is_empty() {
             return Err(PolicyError::NoPorts.into());
@@ -36,12 +36,12 @@ impl Ports {
         Ok(Self(ranges))
     }
 
-    /// As written: nothing for every port.
+    /// The ranges as the manifest lists them: empty for all ports.
     pub fn written(&self) -> impl ExactSizeIterator<Item = PortRange> + '_ {
         self.0.iter().copied()
     }
 
-    /// The ranges; one range of all for every port.
+    /// The ranges to match: `0..=65535` for all ports.
     pub fn ranges(&self) -> Vec<RangeInclusive<u16>> {
         if self.0.is_empty() {
             vec![0..=u16::MAX]
@@ -51,7 +51,7 @@ impl Ports {
     }
 }
 
-/// A port, or all from one to another.
+/// A single port or an inclusive range.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "Scalar", into = "String")]
 pub struct PortRange {
@@ -60,13 +60,13 @@ pub struct PortRange {
 }
 
 impl PortRange {
-    /// All from the one to the other, both at least 1; none if they are in the wrong order.
+    /// Returns `None` unless `1 <= low <= high`.
     #[must_use]
     pub fn new(low: u16, high: u16) -> Option<Self> {
         (1 <= low && low <= high).then_some(Self { low, high })
     }
 
-    /// The lowest and the highest.
+    /// The lowest and highest port.
     #[must_use]
     pub fn ends(self) -> (u16, u16) {
         (self.low, self.high)
@@ -122,7 +122,7 @@ impl fmt::Debug for PortRange {
     }
 }
 
-/// What people write with and without quotes.
+/// A manifest value that may be a number or a string.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(
     untagged,
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_are_some_that_do_not_overlap() {
+    fn port_list_needs_1_to_16_disjoint_ranges() {
         let ports = |texts: &[&str]| Ports::of(texts.iter().map(|text| text.parse().unwrap()).collect());
         assert_eq!(ports(&["443", "80"]).unwrap().ranges(), [80..=80, 443..=443]);
         assert_eq!(Ports::ALL.ranges(), [0..=65535]);

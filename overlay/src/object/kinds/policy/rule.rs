@@ -1,4 +1,4 @@
-//! A rule of a SecurityPolicy: what happens to connections with whom, of what.
+//! A SecurityPolicy rule: its action, peer and protocol match.
 
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -30,33 +30,30 @@ pub enum Action {
 /// A rule of either direction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
-    /// What happens.
     pub action: Action,
-    /// The far end; `None` means anybody.
+    /// The remote side; `None` matches any.
     pub peer: Option<Peer>,
-    /// What is spoken.
+    /// The protocol and ports to match.
     pub traffic: Traffic,
-    /// For people.
     pub description: Description,
 }
 
-/// The far end of a rule.
+/// The remote side of the connections that a rule matches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "RawPeer", into = "RawPeer")]
 pub enum Peer {
-    /// The endpoints of the domain that it selects.
+    /// The domain's endpoints that match the selector.
     Selector(Selector),
-    /// Whoever has an address in one of these; nobody if there are none.
+    /// Any address in these prefixes. An empty list matches nothing.
     Cidrs(Cidrs),
 }
 
-/// Up to 64 different prefixes, ascending.
+/// Up to 64 distinct prefixes, sorted.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "Vec<Prefix>", into = "Vec<Prefix>")]
 pub struct Cidrs(BTreeSet<Prefix>);
 
 impl Cidrs {
-    /// Most prefixes of a rule.
     pub const MAX: usize = 64;
 }
 
@@ -89,7 +86,7 @@ impl From<Cidrs> for Vec<Prefix> {
     }
 }
 
-/// What a rule says of the upper layer.
+/// The protocol and destination ports that a rule matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Traffic {
     /// Every protocol.
@@ -100,7 +97,7 @@ pub enum Traffic {
     Udp(Ports),
     /// SCTP to these ports.
     Sctp(Ports),
-    /// ICMP over IPv4, ICMPv6 over IPv6: every one, of a type, or of a type and code.
+    /// ICMP or ICMPv6, optionally restricted to a type, or a type and code.
     Icmp(Option<(u8, Option<u8>)>),
     /// This protocol number.
     Number(u8),
@@ -249,7 +246,8 @@ fn traffic(
         ("udp", ..) | ("17", true, _) => Traffic::Udp(ports()?),
         ("sctp", ..) | ("132", true, _) => Traffic::Sctp(ports()?),
         ("icmp", ..) => Traffic::Icmp(icmp),
-        // A type matches in both families, so one family may name only a type that the other does not use.
+        // An ICMP rule matches both families, so a single-family protocol accepts only types that the other does not
+        // use.
         ("1", ..) if matches!(icmp, Some((0 | 5..128, _))) => Traffic::Icmp(icmp),
         ("58" | "icmpv6" | "icmp6" | "ipv6-icmp", ..) if matches!(icmp, Some((128.., _))) => Traffic::Icmp(icmp),
         ("icmpv6" | "icmp6" | "ipv6-icmp", ..) => Traffic::Number(58),
@@ -263,12 +261,12 @@ fn traffic(
     }
 }
 
-/// A rule for connections that the policy's endpoints receive.
+/// A rule for connections to the policy's endpoints.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(try_from = "Raw", into = "Raw")]
 pub(super) struct Ingress(pub(super) Rule);
 
-/// A rule for connections that the policy's endpoints open.
+/// A rule for connections from the policy's endpoints.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(try_from = "Raw", into = "Raw")]
 pub(super) struct Egress(pub(super) Rule);

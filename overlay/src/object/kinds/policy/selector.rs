@@ -1,5 +1,5 @@
-//! Selectors: which endpoints of a domain, by their labels. As in Kubernetes an empty selector selects every endpoint;
-//! there is no selector that was left out.
+//! Label selectors for endpoints. As in Kubernetes, an empty selector selects every endpoint. There is no null
+//! selector.
 
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -31,7 +31,7 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// Whether it selects an endpoint with these labels.
+    /// Whether an endpoint with these labels matches.
     #[must_use]
     pub fn selects(&self, labels: &Labels) -> bool {
         let equal = self
@@ -45,20 +45,19 @@ impl Selector {
                 .all(|requirement| requirement.holds(labels))
     }
 
-    /// Whether it selects every endpoint, whatever its labels.
+    /// Whether the selector has no conditions, and so matches every endpoint.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.match_labels.is_empty() && self.match_expressions.is_empty()
     }
 }
 
-/// Up to 32 requirements, ascending.
+/// Up to 32 requirements, sorted.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(try_from = "Vec<Requirement>", into = "Vec<Requirement>")]
 pub struct Requirements(BTreeSet<Requirement>);
 
 impl Requirements {
-    /// Most requirements of a selector.
     pub const MAX: usize = 32;
 
     fn is_empty(&self) -> bool {
@@ -89,31 +88,27 @@ impl From<Requirements> for Vec<Requirement> {
     }
 }
 
-/// What must hold of one label.
+/// A condition on one label.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "Raw", into = "Raw")]
 pub struct Requirement {
-    /// The label.
     pub key: LabelKey,
-    /// What must hold.
     pub test: Test,
 }
 
-/// What must hold of a label. As in Kubernetes, an endpoint without the label passes `NotIn`.
+/// A requirement's operator and values. As in Kubernetes, an endpoint without the label passes `NotIn`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Test {
-    /// It is there and has one of these values.
+    /// The label has one of these values.
     In(Values),
-    /// It is not there or has none of these values.
+    /// The label is absent or has none of these values.
     NotIn(Values),
-    /// It is there.
     Exists,
-    /// It is not there.
     DoesNotExist,
 }
 
 impl Requirement {
-    /// Whether it holds of an endpoint with these labels.
+    /// Whether the labels satisfy the requirement.
     #[must_use]
     pub fn holds(&self, labels: &Labels) -> bool {
         match (&self.test, labels.get(self.key.as_str())) {
@@ -125,15 +120,14 @@ impl Requirement {
     }
 }
 
-/// One to 64 values of a label, ascending.
+/// 1 to 64 label values, sorted.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Values(BTreeSet<LabelValue>);
 
 impl Values {
-    /// Most values of a requirement.
     pub const MAX: usize = 64;
 
-    /// These values, of which there must be one; `operator` is what an error calls their operator.
+    /// Validates a list of values, which must not be empty. `operator` is used in the error message.
     pub(in crate::object) fn new(operator: &'static str, given: Vec<LabelValue>) -> Result<Self, SpecError> {
         SpecError::limit("values", Self::MAX, given.len())?;
         if given.is_empty() {
@@ -293,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_selector_that_says_nothing_clear_does_not_exist() {
+    fn ambiguous_and_malformed_selectors_are_rejected() {
         let table = [
             ("matchLabels:", "it is empty"),
             ("matchExpressions:", "it is empty"),
