@@ -1,8 +1,9 @@
-//! Builds the eBPF programs of `ebpf/` for the BPF target. Their object lies in `OUT_DIR/fabric`, and those of the functions
-//! of `functions/` beside it: under their names those in Rust, as `NAME.o` those in C. So is what tests load besides.
+//! Builds the eBPF programs of `ebpf/` into `OUT_DIR/fabric`. The functions of `functions/` and the test programs also
+//! go to `OUT_DIR`, as `NAME` if written in Rust and as `NAME.o` if written in C.
 //!
-//! The toolchain is rustup's nightly if it has `rust-src`, else the one that `deploy/setup.sh` links as `debian-rustc`;
-//! without rustup, the cargo that runs this. One that is no nightly is let to use `-Z build-std` for this inner build.
+//! It uses rustup's nightly toolchain if that has `rust-src`, else the one that `deploy/setup.sh` links as
+//! `debian-rustc`. Without rustup it uses plain `cargo`. `RUSTC_BOOTSTRAP` lets a stable toolchain use `-Z build-std`
+//! for this inner build.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -30,7 +31,7 @@ const FUNCTIONS_IN_C: [&str; 13] = [
     "refused/pin",
     "refused/large",
 ];
-/// What the packet tests load besides.
+/// Helper programs for the packet tests.
 const TESTS_IN_C: [&str; 4] = [
     "tests/packets/clock",
     "tests/packets/linear",
@@ -68,8 +69,8 @@ fn main() -> Result<()> {
     )
 }
 
-/// Builds the eBPF workspace in `target/ebpf`, which clippy, test and release builds share. `aya-build` would compile it,
-/// with `core`, once per `OUT_DIR`.
+/// Builds the eBPF workspace in `target/ebpf`, which clippy, test and release builds share. `aya-build` would compile
+/// it, with `core`, once per `OUT_DIR`.
 fn in_rust(manifest: &Path, output: &Path) -> Result<()> {
     let path = search_path()?;
     if !found(Command::new("bpf-linker").env("PATH", &path).arg("--version")) {
@@ -124,7 +125,7 @@ fn search_path() -> Result<OsString> {
     )?)
 }
 
-/// Compiles what is written in C, by names without their ending.
+/// Compiles C sources. `names` are paths without the `.c` extension.
 fn in_c(manifest: &Path, output: &Path, names: impl Iterator<Item = PathBuf>) -> Result<()> {
     if !found(Command::new("clang").arg("--version")) {
         bail!("clang is not in PATH: {SETUP}");

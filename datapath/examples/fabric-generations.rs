@@ -1,8 +1,9 @@
-//! How many decisions the slow path had to make again because something they were made from changed: over the flows that
-//! are remembered, the sum of how often each slot that a flow depends on was counted up between two looks at the pinned
-//! maps. That is a bound: a flow without packets between two changes was decided once for both. For
-//! `tests/bench.sh datapath`; takes the folder of the maps' pins and reads a line of standard input before each look but
-//! the first.
+//! Estimates how many flow cache entries were invalidated between two snapshots of the pinned maps, for `tests/bench.sh
+//! datapath`.
+//!
+//! It sums, over all cached flows, the increments of each generation counter that the flow depends on. This is an upper
+//! bound, because a flow that is idle between two increments takes the slow path only once. The argument is the
+//! directory of the pins. Each line on standard input triggers the next snapshot.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -31,13 +32,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// What the flows depend on: slot → its generation and how many flows.
+/// Generation slot → its counter value and the number of flows that depend on it.
 type Look = BTreeMap<u32, (u32, u32)>;
 
 fn look(generations: &Array<MapData, u32>, flows: &HashMap<MapData, FlowKey, Flow>) -> Result<Look, Box<dyn Error>> {
     let mut look = Look::new();
     for flow in flows.iter() {
-        // The walk ends early where a flow is forgotten meanwhile; few are with little traffic.
+        // Iteration ends early if a flow is evicted meanwhile, which is rare under light traffic.
         let Ok((_, flow)) = flow else { break };
         for slot in flow.slots {
             look.entry(slot).or_insert((generations.get(&slot, 0)?, 0)).1 += 1;

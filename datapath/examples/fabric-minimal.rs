@@ -1,5 +1,5 @@
-//! Attaches the yardstick of `tests/bench.sh datapath`, the minimal tunnel of `ebpf/src/bin/minimal.rs`, in the namespace it
-//! runs in, prints the numbers of its programs (what a workload sends, what arrives) and stays until standard input ends.
+//! Attaches the minimal tunnel of `ebpf/src/bin/minimal.rs`, the baseline of `tests/bench.sh datapath`, in the current
+//! network namespace. Prints the IDs of its send and receive programs, and runs until standard input is closed.
 
 use std::env;
 use std::error::Error;
@@ -19,7 +19,7 @@ const USAGE: &str = "usage: fabric-minimal \
     INTERFACE WORKLOAD-ADDRESS WORKLOAD-MAC FAR-WORKLOAD-ADDRESS FAR-WORKLOAD-MAC";
 const VNI: u16 = 7;
 
-/// As the program has it.
+/// Must match the struct in the eBPF program.
 #[repr(C)]
 #[derive(Clone, Copy)]
 struct Tunnel {
@@ -28,7 +28,7 @@ struct Tunnel {
     ifindex: u32,
 }
 
-/// As the program has it.
+/// Must match the struct in the eBPF program.
 #[repr(C)]
 #[derive(Clone, Copy)]
 struct Workload {
@@ -100,7 +100,7 @@ fn put<V: Pod>(ebpf: &mut Ebpf, map: &'static str, key: u32, value: V) -> Result
     Ok(map.insert(key, value, 0)?)
 }
 
-/// The program's number.
+/// Loads and attaches a program, and returns its ID.
 fn attach(ebpf: &mut Ebpf, program: &'static str, interface: &str) -> Result<u32, Box<dyn Error>> {
     let program: &mut SchedClassifier = ebpf.program_mut(program).ok_or(program)?.try_into()?;
     object::load(program)?;
@@ -108,7 +108,7 @@ fn attach(ebpf: &mut Ebpf, program: &'static str, interface: &str) -> Result<u32
     Ok(program.info()?.id())
 }
 
-/// The outer headers, lengths and checksums zero, and the workload's Ethernet header.
+/// Builds the header template: the outer headers, with zero lengths and checksums, and the inner Ethernet header.
 fn tunnel(ours: (Ipv4Addr, [u8; 6]), theirs: (Ipv4Addr, [u8; 6]), workloads: [[u8; 6]; 2], ifindex: u32) -> Tunnel {
     let mut header = [0; 64];
     header[..6].copy_from_slice(&theirs.1);

@@ -5,22 +5,23 @@ use std::path::PathBuf;
 
 use membership::id::NodeId;
 
-/// Where the datapath lives.
+/// The configuration of a host's datapath.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// A mounted bpf file system, or where to mount one; pins go under `fabric/<node id>/` in it.
+    /// The bpffs mount point, which is mounted if needed. Pins go under `fabric/<node id>/` in it.
     pub bpffs: PathBuf,
-    /// Whose datapath it is.
+    /// The ID of this node.
     pub node: NodeId,
-    /// Our tunnel addresses; the interfaces that carry them are the underlay interfaces.
+    /// The local IPv4 tunnel address. The interfaces that have a tunnel address are the underlay interfaces.
     pub ipv4: Option<Ipv4Addr>,
-    /// See `ipv4`.
+    /// The local IPv6 tunnel address.
     pub ipv6: Option<Ipv6Addr>,
-    /// UDP port of VXLAN, the same on all hosts: there is no tunnel to a host with another one.
+    /// UDP port of VXLAN. It must be the same on all hosts: no tunnel is set up to a host that uses another port.
     pub port: u16,
     /// UDP port of Geneve, the same on all hosts (IANA: 6081).
     pub geneve_port: u16,
-    /// VXLAN packets with reserved bits set are dropped, not only counted (RFC 7348 section 5 has them ignored).
+    /// Drops VXLAN packets that have reserved bits set, instead of only counting them (RFC 7348 section 5 says to
+    /// ignore the bits).
     pub strict_vxlan: bool,
     /// The number of established connections that conntrack holds.
     pub connections: u32,

@@ -1,4 +1,4 @@
-//! Why the datapath cannot open or obey. Texts say what to do; the cause is the error's source.
+//! The datapath's error type. Messages suggest a remedy, and the underlying cause is the error's source.
 
 use std::io;
 use std::net::IpAddr;
@@ -7,19 +7,19 @@ use std::path::{Path, PathBuf};
 use aya::maps::MapError;
 use aya::programs::ProgramError;
 
-/// Why the datapath cannot open or obey.
+/// Why the datapath cannot be opened or updated.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A capability that the datapath needs is missing.
     #[error("{0} is missing: run as root, or with CAP_NET_ADMIN, CAP_SYS_ADMIN and CAP_BPF")]
     Capability(&'static str),
-    /// Older than the oldest kernel that is supported.
+    /// The kernel is older than the minimum supported version.
     #[error("Linux {0} is too old for the eBPF programs: install 6.1 or later")]
     Kernel(String),
-    /// There is no bpf file system and none can be mounted.
+    /// bpffs is not mounted and cannot be mounted.
     #[error("no bpf file system at {path}: run `mount -t bpf bpf {path}`")]
     Bpffs {
-        /// Where it should be.
+        /// The mount point.
         path: PathBuf,
         /// Why it could not be mounted.
         source: io::Error,
@@ -30,11 +30,11 @@ pub enum Error {
     /// A program is refused or cannot be attached.
     #[error("cannot {action} the eBPF program {program}")]
     Program {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// The program.
+        /// The program's name.
         program: &'static str,
-        /// Why not.
+        /// The cause.
         source: Box<ProgramError>,
     },
     /// The eBPF object lacks a part that this build needs.
@@ -43,61 +43,61 @@ pub enum Error {
     /// A map cannot be read or written.
     #[error("cannot {action} the eBPF map {table}: is something else removing pins?")]
     Map {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// The map.
+        /// The map's name.
         table: &'static str,
-        /// Why not.
+        /// The cause.
         source: Box<MapError>,
     },
-    /// A change of some stations reaches further than that.
+    /// The change cannot be applied incrementally.
     #[error("the domain {0} has to be applied as a whole")]
     Whole(overlay::name::DomainName),
-    /// A map has no room left.
+    /// A map is full.
     #[error("the eBPF map {table} is full: this host has more entries than the datapath can hold")]
     Full {
-        /// The map.
+        /// The map's name.
         table: &'static str,
     },
-    /// Something cannot be pinned.
+    /// A map, program or link cannot be pinned.
     #[error("cannot pin {path}")]
     Pin {
-        /// Where.
+        /// The pin's path.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         source: Box<aya::pin::PinError>,
     },
-    /// A file, mostly a pin or a sysctl, cannot be used.
+    /// A file operation failed, usually on a pin or a sysctl.
     #[error("cannot {action} {path}")]
     File {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
         /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
     /// The kernel refused a netlink request.
     #[error("cannot {action}")]
     Netlink {
-        /// What was tried.
+        /// The operation that failed.
         action: String,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
     /// Another build's programs use an interface.
     #[error("{0} is in use by the previous datapath; the change applies when the upgrade completes")]
     InUse(String),
-    /// No interface carries a tunnel address.
+    /// No interface has the local tunnel address.
     #[error("no interface carries {0}: add the address to an interface or change the node's tunnel address")]
     Address(IpAddr),
-    /// A thread that works in another network namespace did not come to an end.
+    /// A worker thread in another network namespace ended without a result.
     #[error("a thread for work in the network namespace {0} ended early")]
     Thread(PathBuf),
 }
 
 impl Error {
-    /// Names a map in an error of aya's; "no space" becomes [`Error::Full`].
+    /// Wraps an aya error with the map's name. `E2BIG` becomes [`Error::Full`].
     pub(crate) fn map(action: &'static str, table: &'static str) -> impl FnOnce(MapError) -> Self {
         move |source| match io_kind(&source) {
             Some(nix::libc::E2BIG) => Self::Full { table },
@@ -137,7 +137,7 @@ impl Error {
         }
     }
 
-    /// The whole error in one line, with what caused it.
+    /// Formats the error and its chain of causes on one line.
     pub(crate) fn words(&self) -> String {
         let mut words = self.to_string();
         let mut cause = std::error::Error::source(self);
@@ -148,7 +148,7 @@ impl Error {
         words
     }
 
-    /// The errno of a refused netlink request.
+    /// The errno of a failed netlink request or file operation.
     pub(crate) fn errno(&self) -> Option<i32> {
         match self {
             Self::Netlink { source, .. } | Self::File { source, .. } => source.raw_os_error(),
@@ -156,7 +156,7 @@ impl Error {
         }
     }
 
-    /// Whether the kernel says that the interface of a request is not there (any more).
+    /// Whether the request failed because its interface does not exist.
     pub(crate) fn is_gone(&self) -> bool {
         self.errno() == Some(nix::libc::ENODEV)
     }
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_map_is_told_from_a_broken_one() {
+    fn full_map_is_distinguished_from_other_errors() {
         let refused = |errno| MapError::IoError(io::Error::from_raw_os_error(errno));
         let full = Error::map("write", "PORTS")(refused(nix::libc::E2BIG));
         assert!(matches!(full, Error::Full { table: "PORTS" }));

@@ -1,10 +1,11 @@
-//! Everything between [`overlay::forwarding::Forwarding`] and the kernel: eBPF programs and maps, interfaces, next
-//! hops. It decides nothing: it obeys `Forwarding`, reads back what is installed and applies the difference.
+//! Programs the kernel from an [`overlay::forwarding::Forwarding`]: eBPF programs and maps, interfaces and next hops.
+//! This crate makes no policy decisions. It reads back the installed state and applies the difference to the desired
+//! one.
 //!
 //! Start at [`Datapath`] in `host/`. `deploy/guide/architecture.md` has the folder map.
 //!
-//! All of it works in the network namespace of the calling thread: open a [`Datapath`] and use it on a runtime whose
-//! threads are in the host's namespace.
+//! Everything acts on the calling thread's network namespace, so open and use a [`Datapath`] on a runtime whose threads
+//! are in the host's namespace.
 
 mod bpf;
 mod config;

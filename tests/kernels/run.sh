@@ -18,15 +18,13 @@ readonly MODULES=(llc stp bridge veth sch_ingress cls_bpf tun udp_tunnel ip6_udp
     libcrc32c sctp garp mrp 8021q)
 # The default tests, by part of their names: random packets against the model, and real traffic. Loading the programs under
 # emulation takes most of each test's time.
-readonly PACKETS=(differential::the_programs nat::the_programs)
+readonly PACKETS=(differential::programs_match nat::programs_translate)
 readonly NAMESPACES=(each_other_over_ipv4)
 # With --all, these too, and all of `packets`. All of the others would take too long.
-readonly WIRE=(geneves_device_is_checked across_hosts_over_ipv4_where sctp_through tagged_frames
-    by_geneves_device across_hosts_over_ipv6_where on_one_host frames_of_a_tap_in_pieces
-    program_does_not_take on_the_underlay on_a_workloads_interface)
-readonly MORE_NAMESPACES=(a_kill_and_a_start functions_do_not
-    purge_leaves another_shape stubs_ two_nodes host_side a_tap functions_are_swapped functions_that
-    asks_geneves_device)
+readonly WIRE=(geneve_device unresolved_next_hop filters_sctp tagged_frames on_one_host non_linear_tap_frames_are_forwarded
+    without_underlay_program third_party_programs)
+readonly MORE_NAMESPACES=(kill_and_restart functions_do_not purge_removes wrong_layout stubs_ two_nodes host_side
+    vm_on_tap functions_are_swapped invalid_functions covers_geneve_device)
 readonly SUCCESS=FABRIC-KERNEL-OK
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)

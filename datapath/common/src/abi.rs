@@ -60,22 +60,22 @@ layouts! {
     Edit {
         /// Offset in the frame.
         offset: u32,
-        /// How many.
+        /// The number of bytes.
         length: u32,
-        /// Their new values.
+        /// The new bytes.
         bytes: [u8; 32],
     }
 }
 
 const _: () = assert!(size_of::<Context>() == 776);
 
-/// The selected endpoint sends the packet.
+/// `Headers::flags`: the selected endpoint sent the packet.
 pub const OUTGOING: u32 = 1;
-/// The connection's responder sends it.
+/// `Headers::flags`: the connection's responder sent the packet.
 pub const FROM_RESPONDER: u32 = 2;
-/// It is a fragment.
+/// `Headers::flags`: the packet is a fragment.
 pub const FRAGMENT: u32 = 4;
-/// It is a fragment other than the first.
+/// `Headers::flags`: the packet is a fragment other than the first.
 pub const LATER_FRAGMENT: u32 = 8;
 
 /// Verdict: continue with the next step.
@@ -90,8 +90,8 @@ pub const MIRROR: u32 = 3;
 pub const REPLY: u32 = 4;
 
 impl Context {
-    /// Whether a step with these `STEP_*` flags may give this verdict and make these requests. `headers` must be a copy that the
-    /// function cannot write.
+    /// Whether a step with these `STEP_*` flags may return this verdict and request these edits. `headers` must be a
+    /// copy that the function cannot write.
     #[must_use]
     #[inline(always)]
     pub fn is_valid(&self, headers: &Headers, verdict: u32, flags: u32) -> bool {

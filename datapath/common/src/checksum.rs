@@ -1,7 +1,7 @@
-//! The Internet checksum (RFC 1071) over sums of 16-bit words. Words are taken as they stand in memory, so the result
-//! is stored as it is, whatever the byte order (RFC 1071 section 2(B)).
+//! The Internet checksum (RFC 1071) over sums of 16-bit words. Words are summed as they are in memory, so the result
+//! needs no byte swap on any host (RFC 1071 section 2(B)).
 
-/// The checksum of words whose sum is `sum`.
+/// Folds a sum of 16-bit words into their checksum.
 #[must_use]
 #[inline(always)]
 pub const fn folded(sum: u64) -> u16 {
@@ -28,7 +28,7 @@ mod tests {
     }
 
     #[test]
-    fn the_example_of_rfc_1071() {
+    fn checksum_matches_the_rfc_1071_example() {
         assert_eq!(of(&[0x0001, 0xf203, 0xf4f5, 0xf6f7]), !0xddf2);
     }
 
@@ -40,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_word_equals_a_sum_from_scratch() {
+    fn incremental_update_equals_full_recomputation() {
         for (old, new) in [(0x4500, 0x4503), (0x4503, 0x4500), (0, 0xffff), (0xffff, 1)] {
             let before = of(&[old, 0x1234, 0xc0a8, 0x0001]);
             assert_eq!(

@@ -1,4 +1,4 @@
-//! The states of a connection and how long it lives in each, without a packet of it.
+//! The conntrack state machine and its idle timeouts.
 //!
 //! ```text
 //!  TCP   SYN or picked up        SYN|ACK back      ACK                  FIN          FIN back
@@ -8,18 +8,18 @@
 //!  UDP and all others ─► OneWay ── anything back ─► TwoWay          ICMP echo ─► Echo
 //! ```
 
-/// TCP's flags as they stand in its header.
+/// The FIN bit of the TCP flags.
 pub const FIN: u32 = 0x01;
-/// See [`FIN`].
+/// The SYN bit.
 pub const SYN: u32 = 0x02;
-/// See [`FIN`].
+/// The RST bit.
 pub const RST: u32 = 0x04;
-/// See [`FIN`].
+/// The ACK bit.
 pub const ACK: u32 = 0x10;
-/// The flags that say what a segment is for.
+/// The TCP flags that the state machine considers.
 pub const FLAGS: u32 = FIN | SYN | RST | ACK;
 
-/// Protocol numbers with states of their own.
+/// IP protocol numbers that have their own states.
 const ICMP: u32 = 1;
 const TCP: u32 = 6;
 const ICMP6: u32 = 58;
@@ -27,31 +27,31 @@ const ICMP6: u32 = 58;
 /// The port of TFTP requests (RFC 1350).
 pub const TFTP_PORT: u32 = 69;
 
-/// How far a connection is.
+/// The state of a tracked connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u32)]
 pub enum State {
-    /// TCP: the initiator was heard.
+    /// TCP: only the initiator has sent packets.
     Opening = 1,
-    /// TCP: the responder said SYN|ACK.
+    /// TCP: the responder has sent SYN|ACK.
     Opened = 2,
-    /// TCP: both were heard, and the initiator again.
+    /// TCP: the handshake is complete, or a connection picked up mid-stream has had a reply.
     Established = 3,
-    /// TCP: the initiator said FIN.
+    /// TCP: the initiator has sent FIN.
     ClosingByInitiator = 4,
-    /// TCP: the responder said FIN.
+    /// TCP: the responder has sent FIN.
     ClosingByResponder = 5,
     /// TCP: both sent FIN, or the handshake was reset.
     Closed = 6,
-    /// Without a handshake: the initiator was heard.
+    /// Connectionless protocols: only the initiator has sent packets.
     OneWay = 7,
-    /// Without a handshake: both were heard.
+    /// Connectionless protocols: both ends have sent packets.
     TwoWay = 8,
     /// ICMP echo.
     Echo = 9,
     /// TCP: one end sent RST. Sequence numbers are not tracked, so the other end may have ignored it (RFC 5961).
     Reset = 10,
-    /// UDP: a TFTP transfer, which a server began from a port of its choice. Rules see it as port [`TFTP_PORT`].
+    /// UDP: a TFTP transfer, which the server started from a port of its choice. Rules see it as port [`TFTP_PORT`].
     Tftp = 11,
 }
 
@@ -76,7 +76,7 @@ impl State {
         })
     }
 
-    /// Of a connection whose first packet is of this protocol. What is picked up in the middle is no further than a SYN.
+    /// The initial state for a protocol. A TCP connection picked up mid-stream starts like one that sent a SYN.
     #[must_use]
     #[inline(always)]
     pub const fn first(protocol: u32) -> Self {
@@ -87,7 +87,7 @@ impl State {
         }
     }
 
-    /// After a packet with these TCP flags (0 for other protocols), of the responder if `reply`.
+    /// The state after a packet with these TCP flags (0 for other protocols). `reply` means that the responder sent it.
     #[must_use]
     #[inline(always)]
     pub const fn step(self, flags: u32, reply: bool) -> Self {
@@ -108,7 +108,7 @@ impl State {
         }
     }
 
-    /// After a FIN. Alone, the initiator gets no further than its SYN did.
+    /// The state after a FIN. An unanswered connection stays in `Opening`.
     #[inline(always)]
     const fn finish(self, reply: bool) -> Self {
         match (self, reply) {
@@ -119,7 +119,7 @@ impl State {
         }
     }
 
-    /// After a SYN without ACK.
+    /// The state after a SYN without ACK.
     #[inline(always)]
     const fn restart(self, reply: bool) -> Self {
         match (self, reply) {
@@ -131,7 +131,7 @@ impl State {
         }
     }
 
-    /// Seconds without a packet after which it is gone (RFC 5382 REQ-5, RFC 4787 REQ-5, RFC 5508 REQ-2).
+    /// The idle timeout in seconds (RFC 5382 REQ-5, RFC 4787 REQ-5, RFC 5508 REQ-2).
     #[must_use]
     #[inline(always)]
     pub const fn timeout(self) -> u32 {
@@ -145,16 +145,17 @@ impl State {
         }
     }
 
-    /// Whether plain packets that follow, of the responder if `reply`, mean no more than that it lives, whatever the other
-    /// end sends meanwhile: of one where only the initiator was heard a plain ACK may come to mean more, and of one that
-    /// is over there is hardly more to come.
+    /// Whether further data packets in this direction (the responder's if `reply`) only refresh the timeout, whatever
+    /// the other end sends meanwhile. False in `Opening`, where a later plain ACK may change the state, and in
+    /// `Closed`, where few packets follow.
     #[must_use]
     #[inline(always)]
     pub const fn settled(self, reply: bool) -> bool {
         !matches!(self, Self::Opening | Self::Closed) && self.step(ACK, reply) as u32 == self as u32
     }
 
-    /// Whether both ends took part, so that nobody can fill the map of such connections alone.
+    /// Whether the connection belongs in the table of established ones. That takes packets from both ends, so a single
+    /// sender cannot fill the table.
     #[must_use]
     #[inline(always)]
     pub const fn permanent(self) -> bool {
@@ -164,8 +165,8 @@ impl State {
         )
     }
 
-    /// Whether a connection in this state that was `seen` last is still there at `now` (seconds; both may be a little
-    /// ahead of the other, on another CPU).
+    /// Whether a connection last `seen` at that time has not expired at `now`. Both are in seconds, and either may be
+    /// slightly ahead because it was read on another CPU.
     #[must_use]
     #[inline(always)]
     pub const fn live(self, seen: u32, now: u32) -> bool {
@@ -173,7 +174,7 @@ impl State {
     }
 }
 
-/// Whether a TCP stack sends these flags together.
+/// Whether this is a valid combination of TCP flags.
 #[must_use]
 #[inline(always)]
 pub const fn sane(flags: u32) -> bool {
@@ -181,8 +182,8 @@ pub const fn sane(flags: u32) -> bool {
     flags == ACK || flags == SYN || flags == SYN | ACK || flags == FIN | ACK || flags == RST || flags == RST | ACK
 }
 
-/// Seconds from `then` to `now` on a clock that wraps (serial numbers as RFC 1982); none where another CPU's clock was
-/// ahead.
+/// Seconds from `then` to `now` on a wrapping clock (RFC 1982 serial numbers). Returns 0 if `then` is ahead, as when it
+/// was read on another CPU.
 #[must_use]
 #[inline(always)]
 pub const fn elapsed(then: u32, now: u32) -> u32 {
@@ -218,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_survive_the_way_through_a_map() {
+    fn state_numbers_round_trip() {
         for state in ALL {
             assert_eq!(State::from_number(state as u32), Some(state));
         }
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_handshake_data_and_an_orderly_end() {
+    fn tcp_handshake_and_orderly_close() {
         walk(
             6,
             &[
@@ -247,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn the_initiator_alone_gets_nowhere() {
+    fn unanswered_connection_stays_half_open() {
         walk(
             6,
             &[
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn picked_up_in_the_middle() {
+    fn midstream_pickup_and_simultaneous_open_become_established() {
         walk(6, &[(ACK, false, State::Opening), (ACK, true, State::Established)]);
         walk(
             6,
@@ -274,14 +275,18 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_ends_it_and_a_syn_starts_anew() {
+    fn rst_ends_and_syn_reopens_a_connection() {
         for state in ALL.into_iter().filter(|state| *state < State::OneWay) {
             for reply in [false, true] {
                 let expected = if state.permanent() { State::Reset } else { State::Closed };
                 assert_eq!(state.step(RST, reply), expected, "{state:?}");
             }
         }
-        assert_eq!(State::Closed.step(SYN, true), State::Opening, "the responder may, too");
+        assert_eq!(
+            State::Closed.step(SYN, true),
+            State::Opening,
+            "the responder may reopen it too"
+        );
         assert_eq!(State::ClosingByResponder.step(SYN, true), State::ClosingByResponder);
         assert_eq!(State::ClosingByInitiator.step(SYN, false), State::Opening);
         assert_eq!(
@@ -292,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_connection_outlives_an_ignored_reset() {
+    fn idle_connection_survives_an_ignored_rst() {
         let reset = State::Established.step(RST, false);
         assert_eq!(reset.timeout(), State::Established.timeout());
         assert_eq!(
@@ -302,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_handshake() {
+    fn udp_and_icmp_echo_transitions() {
         walk(
             17,
             &[
@@ -316,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_both_ends_made_is_permanent() {
+    fn one_end_alone_cannot_reach_a_permanent_state() {
         for state in ALL {
             let alone = [State::first(6), State::first(17), State::first(1)]
                 .into_iter()
@@ -326,9 +331,9 @@ mod tests {
         }
     }
 
-    /// Until it opens anew or is reset, which ends what is remembered of it.
+    /// This holds until the connection is reopened or reset, which removes its flow cache entries.
     #[test]
-    fn nothing_the_other_end_sends_gives_a_meaning_to_plain_packets_of_a_settled_one() {
+    fn plain_ack_never_changes_a_settled_state() {
         for (state, reply) in ALL.into_iter().flat_map(|state| [(state, false), (state, true)]) {
             let mut reached = ALL.map(|one| one == state && state.settled(reply));
             for _ in ALL {
@@ -346,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn it_lives_as_long_as_it_says() {
+    fn connection_expires_at_its_timeout() {
         for state in ALL {
             assert!(state.live(100, 100 + state.timeout() - 1), "{state:?}");
             assert!(!state.live(100, 100 + state.timeout()), "{state:?}");
@@ -355,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn sane_flags() {
+    fn only_valid_tcp_flag_combinations_are_sane() {
         const PSH_URG_ECE_CWR: u32 = 0xe8;
         let sane_ones = [SYN, SYN | ACK, ACK, ACK | FIN, RST, RST | ACK];
         for flags in 0..0x100 {
@@ -365,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn time_goes_on_where_the_clock_wraps() {
+    fn elapsed_handles_wraparound_and_clock_skew() {
         assert_eq!(elapsed(5, 12), 7);
         assert_eq!(elapsed(u32::MAX - 4, 5), 10);
         assert_eq!(elapsed(12, 11), 0, "another clock was ahead");

@@ -1,5 +1,5 @@
-//! Why a packet is dropped. The one numbered table: kernel, metrics and command line use these numbers and names.
-//! A number is never given to another reason.
+//! Drop reasons. The eBPF programs, the metrics and the command line all use these numbers and names. Numbers are never
+//! reused.
 
 macro_rules! reasons {
     ($($(#[doc = $text:literal])+ $name:ident = $number:literal, $label:literal;)+) => {
@@ -9,7 +9,7 @@ macro_rules! reasons {
         pub enum Reason { $($(#[doc = $text])+ $name = $number,)+ }
 
         impl Reason {
-            /// Every reason, by number.
+            /// All reasons, in numeric order.
             pub const ALL: &'static [Self] = &[$(Self::$name,)+];
 
             /// The name that operators see.
@@ -28,111 +28,111 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// The frame or one of its headers ends early.
+    /// The frame is shorter than its headers require.
     Truncated = 1, "truncated";
-    /// A header contradicts itself: version, header length, total length.
+    /// A header has an invalid version, header length or total length.
     Malformed = 2, "malformed";
-    /// The interface belongs to no endpoint that is programmed.
+    /// The interface has no programmed endpoint.
     UnknownPort = 3, "unknown_port";
-    /// Source MAC is not the endpoint's.
+    /// The source MAC address is not the endpoint's.
     SourceMac = 4, "source_mac";
-    /// Source address is not the endpoint's.
+    /// The source IP address is not the endpoint's.
     SourceAddress = 5, "source_address";
-    /// An ARP sender or an ND answer for an address that is not the endpoint's.
+    /// ARP or ND claims an address that is not the endpoint's.
     NeighbourSpoof = 6, "neighbour_spoof";
-    /// Nobody has the address that ARP or ND asks for.
+    /// No endpoint has the address that ARP or ND asks for.
     UnknownNeighbour = 7, "unknown_neighbour";
-    /// Nobody has the destination MAC.
+    /// The destination MAC address is unknown.
     UnknownDestination = 8, "unknown_destination";
-    /// The workload reaches for the host's own side of its link.
+    /// The frame is addressed to the host side of the workload's link.
     HostLink = 9, "host_link";
-    /// Broadcast or multicast that has no member, or that is not carried.
+    /// A broadcast or multicast frame has no receiver, or is link-local.
     Multicast = 10, "multicast";
-    /// An ethertype that is not carried.
+    /// The EtherType is not forwarded.
     EtherType = 11, "ether_type";
-    /// The domain's policy denies it.
+    /// The domain's policy denies the packet.
     Policy = 12, "policy";
-    /// Larger than the network's or the path's MTU.
+    /// The packet exceeds the network's or the path's MTU.
     Mtu = 13, "mtu";
-    /// The tunnel's outer source is no host of the cluster.
+    /// The tunnel's outer source is not a host of the cluster.
     UnknownVtep = 14, "unknown_vtep";
-    /// The VNI is not in use here.
+    /// The VNI is not in use on this host.
     UnknownVni = 15, "unknown_vni";
     /// A VXLAN header without the I flag.
     VxlanFlags = 16, "vxlan_flags";
-    /// An inner source MAC or address that does not live at the host the tunnel came from.
+    /// The inner source MAC or IP address is not attached at the sending host.
     WrongVtep = 17, "wrong_vtep";
-    /// A tunnelled frame for a station that is not here (split horizon).
+    /// The destination of a tunnelled frame is not on this host (split horizon).
     NotHere = 18, "not_here";
-    /// No way to the host behind the tunnel.
+    /// There is no underlay route to the remote host.
     NoRoute = 19, "no_route";
     /// The kernel refused to rewrite or redirect the packet.
     Kernel = 20, "kernel";
-    /// Left the host side of a workload's interface without our doing.
+    /// The host's own stack sent the packet on a workload's interface.
     NotForwarded = 21, "not_forwarded";
     /// Outer CE on an inner packet that is not ECN-capable (RFC 6040 section 4.2).
     Ecn = 22, "ecn";
     /// A fragment of an outer packet (RFC 7348 section 4.3).
     OuterFragment = 23, "outer_fragment";
-    /// A router advertisement or a DHCP server's answer from a workload.
+    /// A workload sent a router advertisement or a DHCP server reply.
     RogueServer = 24, "rogue_server";
-    /// A neighbour solicitation for the asker's own address (duplicate address detection): nobody else has it.
+    /// Duplicate address detection for the sender's own address, which correctly gets no reply.
     DadProbe = 25, "dad_probe";
-    /// The stub found no program: the set is not loaded.
+    /// A tail call found no program.
     NoProgram = 26, "no_program";
-    /// An answer to a question nobody has to see: gratuitous ARP, unsolicited NA for the endpoint's own address.
+    /// A gratuitous ARP or unsolicited NA for the endpoint's own address, which all hosts already know.
     Gratuitous = 27, "gratuitous";
-    /// TCP flags that no stack sends together.
+    /// An invalid combination of TCP flags.
     TcpFlags = 28, "tcp_flags";
-    /// A later fragment whose first one was not seen or was dropped.
+    /// A later fragment whose first fragment was not seen or was dropped.
     FragmentState = 29, "fragment_state";
     /// A first fragment without its upper-layer header, or a later one that would overwrite it (RFC 3128, RFC 8200).
     TinyFragment = 30, "tiny_fragment";
-    /// An address that no packet of a workload may carry: loopback, unspecified, reserved, or source equal to destination.
+    /// A loopback, unspecified or reserved address, or a source equal to the destination.
     Martian = 31, "martian";
-    /// TTL or hop limit ran out at the router.
+    /// The TTL or hop limit expired at the router.
     TtlExceeded = 32, "ttl_exceeded";
     /// The router has no route to the destination.
     Unroutable = 33, "unroutable";
     /// A blackhole route.
     Blackhole = 34, "blackhole";
-    /// More than the endpoint may cause: ICMP errors, floods, slow-path runs, punts.
+    /// The endpoint exceeded a rate limit, such as that of ICMP errors, BUM frames, slow-path packets or punts.
     RateLimit = 35, "rate_limit";
-    /// An ICMP error that quotes no connection of the domain, or an answer nobody asked for.
+    /// An ICMP error that quotes no tracked connection of the domain, or an unsolicited reply.
     Unrelated = 36, "unrelated";
-    /// A Geneve header of another version (RFC 8926 section 3.4).
+    /// An unsupported Geneve version (RFC 8926 section 3.4).
     GeneveVersion = 37, "geneve_version";
-    /// A Geneve header with a critical option that is not known, or whose options contradict its length.
+    /// A Geneve header with an unknown critical option, or with inconsistent option lengths.
     GeneveOption = 38, "geneve_option";
     /// A Geneve control packet (O bit).
     GeneveControl = 39, "geneve_control";
-    /// A Geneve payload that is no Ethernet frame.
+    /// The Geneve payload is not an Ethernet frame.
     GeneveProtocol = 40, "geneve_protocol";
-    /// For the router itself, which does not speak it.
+    /// The packet is addressed to the router, which does not serve that protocol or port.
     RouterPort = 41, "router_port";
-    /// A function of the domain's chain dropped it.
+    /// A function of the domain's chain dropped the packet.
     Function = 42, "function";
-    /// A function of the domain's chain is missing or returned what means nothing, and the chain fails closed.
+    /// A fail-closed function is missing or returned an invalid verdict.
     FunctionFailed = 43, "function_failed";
-    /// The kernel dropped it when it came in by an interface of ours.
+    /// The kernel dropped the packet on receipt at a Fabric interface.
     DeviceReceive = 44, "device_receive";
-    /// The kernel dropped it when it left by an interface of ours.
+    /// The kernel dropped the packet on transmission at a Fabric interface.
     DeviceTransmit = 45, "device_transmit";
-    /// A super-packet that is in a tunnel already, where no tunnel device of the kernel is there to cut it into packets.
+    /// A GSO packet that is already encapsulated, on a host without a kernel tunnel device to segment it.
     Unsegmentable = 46, "unsegmentable";
     /// A tunnel packet to an address of this host that is not its tunnel address.
     OtherAddress = 47, "other_address";
-    /// The destination address is exactly another station's than the destination MAC leads to.
+    /// The destination IP address belongs to a different FDB entry than the destination MAC address.
     DestinationAddress = 48, "destination_address";
-    /// A VXLAN header with a reserved bit set, where these are not ignored (RFC 7348 section 5 says to ignore them).
+    /// A VXLAN header with a reserved bit set, in strict mode. By default they are ignored (RFC 7348 section 5).
     VxlanReserved = 49, "vxlan_reserved";
-    /// The outer UDP length is not what the outer IP length leaves for it.
+    /// The outer UDP and IP lengths disagree.
     OuterLength = 50, "outer_length";
     /// The outer TTL or hop limit is 0.
     OuterTtl = 51, "outer_ttl";
     /// The outer IPv4 header's checksum is wrong.
     OuterChecksum = 52, "outer_checksum";
-    /// The port waits for its endpoint to move here.
+    /// The port is a standby port, whose endpoint has not migrated here yet.
     Standby = 53, "standby";
     /// A DHCP or DNS request that cannot be parsed.
     ServiceMalformed = 54, "service_malformed";
@@ -140,12 +140,12 @@ reasons! {
     ServiceRefused = 55, "service_refused";
     /// The endpoint has too many requests, connections or forwarded queries pending in the daemon.
     ServiceBusy = 56, "service_busy";
-    /// A path probe that is none: length, magic, version or kind; or such a frame of the self-test between hosts, and any
-    /// of these where no VXLAN device takes it.
+    /// A path probe or self-test frame with an invalid length, magic, version or kind, or any self-test frame on a host
+    /// without a VXLAN device.
     ProbeMalformed = 60, "probe_malformed";
-    /// More path probes, or frames of the self-test, from one host than are answered.
+    /// A host exceeded the rate limit for path probes or self-test frames.
     ProbeRate = 61, "probe_rate";
-    /// An answer to a path probe that nobody here sent.
+    /// A probe reply that matches no outstanding probe.
     ProbeUnexpected = 62, "probe_unexpected";
     /// No SNAT port is free for this destination.
     PortsExhausted = 63, "ports_exhausted";
@@ -173,7 +173,7 @@ mod tests {
     use std::format;
 
     #[test]
-    fn operators_find_every_reason() {
+    fn every_reason_is_documented() {
         let document = include_str!("../../DROPS.md");
         for reason in Reason::ALL {
             let row = format!("\n| {} | `{}` | ", *reason as u32, reason.name());
@@ -183,6 +183,6 @@ mod tests {
             .lines()
             .filter(|line| line.starts_with("| ") && line.contains("` |"))
             .count();
-        assert_eq!(rows, Reason::ALL.len(), "DROPS.md has a row that is no reason's");
+        assert_eq!(rows, Reason::ALL.len(), "DROPS.md has a row for an unknown reason");
     }
 }

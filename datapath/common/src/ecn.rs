@@ -9,8 +9,8 @@ pub const ECT_0: u8 = 0b10;
 /// Congestion experienced.
 pub const CE: u8 = 0b11;
 
-/// What the inner header carries after decapsulation (RFC 6040 figure 4), `None` where the packet must be dropped.
-/// Only the two low bits of the arguments count.
+/// The inner ECN field after decapsulation (RFC 6040 figure 4), or `None` if the packet must be dropped. Only the two
+/// low bits of the arguments are used.
 #[must_use]
 #[inline(always)]
 pub const fn decapsulated(inner: u8, outer: u8) -> Option<u8> {
@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_cell_of_figure_4() {
+    fn decapsulation_matches_rfc_6040_figure_4() {
         let columns = [NOT_ECT, ECT_0, ECT_1, CE];
         let rows = [
             (NOT_ECT, [Some(NOT_ECT), Some(NOT_ECT), Some(NOT_ECT), None]),
@@ -46,7 +46,7 @@ mod tests {
                 assert_eq!(
                     decapsulated(inner | 0xfc, outer | 0x28),
                     expected,
-                    "other bits do not count"
+                    "the upper bits are ignored"
                 );
             }
         }

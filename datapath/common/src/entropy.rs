@@ -1,11 +1,12 @@
-//! A flow's hash, so that the underlay spreads flows over its paths and queues and keeps each in order.
+//! The flow hash, which lets the underlay spread flows over its paths and queues while keeping each flow in order.
 
-/// Accumulates words of a flow's key. Not keyed: who chooses ports can choose the path of his own flows, nothing more.
+/// A running hash over the words of a flow's key. It is not keyed: by choosing ports, a sender can only choose the
+/// paths of its own flows.
 #[derive(Debug, Clone, Copy)]
 pub struct Entropy(u64);
 
 impl Entropy {
-    /// Of no words.
+    /// The initial state.
     #[must_use]
     #[inline(always)]
     #[expect(clippy::new_without_default, reason = "one way to make it")]
@@ -13,7 +14,7 @@ impl Entropy {
         Self(0x243f_6a88_85a3_08d3)
     }
 
-    /// With one word more.
+    /// Mixes in one word.
     #[must_use]
     #[inline(always)]
     pub const fn with(self, word: u64) -> Self {
@@ -21,8 +22,8 @@ impl Entropy {
         Self(mixed ^ (mixed >> 32))
     }
 
-    /// Of a flow: addresses as words in memory order, the protocol and, where it has some, the two ports as one word.
-    /// All fragments of a packet are of one flow if `upper` is zero for them.
+    /// Hashes a flow. The addresses are words in memory order, and `upper` combines the protocol and any ports. Pass
+    /// zero as `upper` for fragments, so that all fragments of a packet get the same hash.
     #[must_use]
     #[inline(always)]
     pub const fn of(v4: bool, source: [u32; 4], destination: [u32; 4], upper: u64) -> Self {
@@ -37,8 +38,8 @@ impl Entropy {
             .with((destination[0] as u64) << 32 | destination[1] as u64)
     }
 
-    /// Which of `count` equal next hops the flow takes; 0 where there are none. Other bits than those that make the
-    /// source port, so that flows to one hop still spread.
+    /// Selects one of `count` equal-cost next hops, or 0 if there are none. It uses other bits than the source port, so
+    /// that the flows to one hop still spread.
     #[must_use]
     #[inline(always)]
     pub const fn hop(self, count: u32) -> u32 {
@@ -75,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbouring_flows_spread_evenly() {
+    fn consecutive_ports_spread_evenly() {
         let mut buckets = [0_u32; 16];
         for flow in 0..16_000_u64 {
             let port = Entropy::new().with(0x0a00_0001_0a00_0002).with(6 | flow << 16).port();
@@ -88,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn hops_share_flows_evenly_and_each_still_spreads() {
+    fn next_hop_and_source_port_spread_independently() {
         let mut hops = [0_u32; 3];
         let mut ports = [[0_u32; 16]; 3];
         for flow in 0..12_000_u64 {
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn every_part_of_a_flow_counts() {
+    fn every_field_affects_the_hash() {
         let (a, b) = ([1, 2, 3, 4], [5, 6, 7, 8]);
         let flow = Entropy::of(false, a, b, 9);
         for (what, other) in [
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_label_has_twenty_bits() {
+    fn flow_label_fits_twenty_bits() {
         assert!((0..1000).all(|flow| Entropy::new().with(flow).flow_label() < 1 << 20));
     }
 }

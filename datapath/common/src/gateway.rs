@@ -1,13 +1,14 @@
 //! Map keys and values of gateways, and the transit format.
 //!
-//! A transit frame carries a packet with its external addresses between a gateway node and a workload's host. Its source MAC is
-//! the workload's. Its destination MAC is 0x02, a `FRAME_*` byte and a 32-bit number: outbound the workload's VNI, inbound the
-//! [`crate::nat::backend_id`] of the inner address or a position in a search.
+//! A transit frame carries a packet with its external addresses between a gateway node and a workload's host. Its
+//! source MAC is the workload's. Its destination MAC is 0x02, a `FRAME_*` byte and a 32-bit number. Outbound, the
+//! number is the workload's VNI. Inbound, it is the [`crate::nat::backend_id`] of the inner address, or a position in
+//! the list of hosts that are searched for a connection.
 
 use crate::Address;
 
 layouts! {
-    /// Value of `GATEWAYS`, by the VNI of each of its router's segments.
+    /// Value of `GATEWAYS`, keyed by the VNI of each segment of the gateway's router.
     Gateway {
         /// Its key in `UPLINKS`. With `GATEWAY_HOST`, the only `HostRoute::interface` to use, or 0 for any.
         uplink: u64,
@@ -29,7 +30,7 @@ layouts! {
         readiness: u32,
         /// 1 while this node answers ARP and ND.
         announces: u32,
-        /// This node's external interface; 0 if it is no gateway node.
+        /// This node's external interface; 0 if it is not a gateway node.
         ifindex: u32,
         /// That interface's MAC address.
         mac: [u8; 6],
@@ -73,7 +74,7 @@ layouts! {
         next_hop: Address,
     }
 
-    /// Value of `ON_LINK`, by interface and address: a machine that may be on a gateway's external segment.
+    /// Value of `ON_LINK`, keyed by interface and address: a possible neighbour on a gateway's external segment.
     OnLink {
         /// Its MAC address; zero while packets go to the next hop.
         mac: [u8; 6],
@@ -92,7 +93,7 @@ layouts! {
     }
 }
 
-/// Most nodes of a gateway.
+/// The maximum number of nodes of a gateway.
 pub const NODES_MAX: usize = 8;
 /// The reserved VNI from a gateway node to a workload's host.
 pub const TRANSIT_IN: u32 = 0xff_fffd;
@@ -103,19 +104,20 @@ pub const TRANSIT_OUT: u32 = 0xff_fffc;
 pub const FRAME_DIRECT: u8 = 0;
 /// Inbound: a workload's former host has passed the frame on.
 pub const FRAME_FORWARDED: u8 = 1;
-/// Inbound: a host returns the frame to the gateway node, because it does not know the connection. The number is the position at
-/// which the search continues.
+/// Inbound: a host returns the frame to the gateway node, because it does not know the connection. The number is the
+/// position at which the search continues.
 pub const FRAME_RETURNED: u8 = 2;
-/// Inbound: only for a host that knows the connection. The number is that host's position in the search.
+/// Inbound: a search, which a host accepts only if it knows the connection. The number is that host's position in the
+/// search.
 pub const FRAME_SEARCH: u8 = 3;
-/// Outbound: the packet answers a connection that its destination opened, so that may be a node.
+/// Outbound: a reply in a connection that was opened from outside, so its destination may be a node's address.
 pub const FRAME_REPLY: u8 = 1;
 
-/// Mode `host`.
+/// `Gateway::flags`: the gateway is in mode `host`.
 pub const GATEWAY_HOST: u32 = 1;
-/// It has an IPv4 SNAT address.
+/// `Gateway::flags`: the gateway has an IPv4 SNAT address.
 pub const GATEWAY_SNAT4: u32 = 2;
-/// It has an IPv6 SNAT address.
+/// `Gateway::flags`: the gateway has an IPv6 SNAT address.
 pub const GATEWAY_SNAT6: u32 = 4;
 
 /// An SNAT address.
@@ -142,5 +144,6 @@ pub const EXIT_LINK: u32 = 1;
 pub const EXIT_ROUTE: u32 = 2;
 /// `Actions::exit`: received again by that interface.
 pub const EXIT_HAIRPIN: u32 = 3;
-/// `Actions::exit`: out of that interface, to `HostRoute::next_hop`. The kernel may select a next hop of another interface.
+/// `Actions::exit`: out of that interface, to `HostRoute::next_hop`. The kernel may select a next hop of another
+/// interface.
 pub const EXIT_NEXT_HOP: u32 = 4;

@@ -1,4 +1,4 @@
-//! How keys and values of maps are written down: `repr(C)` without padding, which is asserted.
+//! The macro that defines map keys and values as `repr(C)` structs, and asserts that they have no padding.
 
 macro_rules! layouts {
     ($($(#[doc = $text:literal])+ $name:ident { $($(#[doc = $ftext:literal])+ $field:ident: $ty:ty,)+ })+) => {
@@ -14,7 +14,7 @@ macro_rules! layouts {
 
             impl $name {
                 /// All fields zero.
-                // SAFETY: it consists of integers.
+                // SAFETY: all fields are integers or arrays of them, for which zero is valid.
                 pub const ZERO: Self = unsafe { core::mem::zeroed() };
             }
 

@@ -1,26 +1,28 @@
-//! What the eBPF programs and user space share: the layouts of the maps' keys and values, drop reasons, flags; and what
-//! needs no kernel, kept here so that its tests run on the host: the arithmetic of headers ([`checksum`], [`ecn`],
-//! [`entropy`]), the states of connections ([`connection`]), the places of generations ([`slot`]), quotas ([`limit`]), what a
-//! decision is sealed with ([`seal`]).
-//! Layouts are `repr(C)` without padding; numbers are in host byte order, addresses in network order.
-//! An IPv4 address stands as its IPv4-mapped IPv6 address (RFC 4291 section 2.5.5.2).
+//! Definitions shared by the eBPF programs and user space: map keys and values, drop reasons and flags.
+//!
+//! Logic that needs no kernel is here too, so that its tests run on the host: header arithmetic ([`checksum`], [`ecn`],
+//! [`entropy`]), conntrack states ([`connection`]), flow cache invalidation ([`slot`]), quotas ([`limit`]) and the
+//! keyed checksum of flow cache entries ([`seal`]).
+//!
+//! Layouts are `repr(C)` without padding. Numbers are in host byte order, and addresses in network order. An IPv4
+//! address is stored as an IPv4-mapped IPv6 address (RFC 4291 section 2.5.5.2).
 //!
 //! ```text
-//!  ifindex ─► PORTS ─► Port{domain, endpoint, vni, mac}        who sends
-//!  vni,mac ─► STATIONS ─► Station{local port | peer}           where a frame goes, and may come from
-//!  vni,ip  ─► NEIGHBOURS ─► Neighbour{mac}                     ARP/ND answers, and whose address it is
-//!  peer    ─► PEERS ─► Peer{outer addresses, next hop}         how to get there
-//!  outer source ─► VTEPS ─► peer                               who may send tunnels to us
-//!  vni     ─► SEGMENTS ─► Segment{domain, mtu, router}         what a VNI is
-//!  vni,prefix ─► PREFIXES ─► Neighbour{mac}                    whose else an address is
-//!  router,prefix ─► ROUTES ─► Route ─► HOPS ─► Hop             where a router sends it
-//!  domain  ─► DOMAINS ─► Domain ─► RULES ─► Rule               who may open a connection to whom
-//!  slot    ─► CHAIN (a program), FUNCTIONS ─► Function         what a domain's functions say
-//!  set     ─► FLOODS ─► FloodTarget                            who gets a segment's group frames
-//!  tuple   ─► CONNECTIONS, HALF_OPEN, CROWDED ─► Connection    what is open
-//!  packet  ─► FLOWS ─► Flow{where to, slots of GENERATIONS}    the decision, made once
-//!  remote  ─► PROBES ─► Probed{answers}                        how the path to a host is
-//!  vni,protocol,port ─► PUNT_RULES ─► PuntRule ─► PUNTS        what user space gets
+//!  ifindex ─► PORTS ─► Port{domain, endpoint, vni, mac}        the sending endpoint
+//!  vni,mac ─► STATIONS ─► Station{local port | peer}           FDB: switching and source validation
+//!  vni,ip  ─► NEIGHBOURS ─► Neighbour{mac}                     ARP/ND replies and address ownership
+//!  peer    ─► PEERS ─► Peer{outer addresses, next hop}         tunnel encapsulation
+//!  outer source ─► VTEPS ─► peer                               permitted tunnel sources
+//!  vni     ─► SEGMENTS ─► Segment{domain, mtu, router}         per-network settings
+//!  vni,prefix ─► PREFIXES ─► Neighbour{mac}                    additional source prefixes
+//!  router,prefix ─► ROUTES ─► Route ─► HOPS ─► Hop             routing
+//!  domain  ─► DOMAINS ─► Domain ─► RULES ─► Rule               security policy
+//!  slot    ─► CHAIN (a program), FUNCTIONS ─► Function         a domain's functions
+//!  set     ─► FLOODS ─► FloodTarget                            receivers of BUM frames
+//!  tuple   ─► CONNECTIONS, HALF_OPEN, CROWDED ─► Connection    conntrack
+//!  packet  ─► FLOWS ─► Flow{where to, slots of GENERATIONS}    flow cache
+//!  remote  ─► PROBES ─► Probed{answers}                        path probe results
+//!  vni,protocol,port ─► PUNT_RULES ─► PuntRule ─► PUNTS        packets punted to user space
 //!  domain,endpoint,reason ─► DROPS ─► Count (per CPU)
 //! ```
 

@@ -1,5 +1,5 @@
-//! How much of a thing an endpoint may cause: token buckets in `LIMITS`, and how many connections it may hold.
-//! Nobody is refused a connection: what is beyond a fair share stands apart from all others' ([`LIMIT_CONNECTIONS`]).
+//! Per-endpoint rate limits (the token buckets in `LIMITS`) and conntrack quotas. Connections above a quota are not
+//! refused, but kept in an overflow table ([`LIMIT_CONNECTIONS`]).
 
 use crate::MemberKey;
 #[cfg(doc)]
@@ -7,20 +7,20 @@ use crate::remote_station;
 
 /// `LimitKey::kind`: ICMP errors sent to an endpoint.
 pub const LIMIT_ICMP: u32 = 1;
-/// `LimitKey::kind`: group frames and others that go to all of a segment, and what neighbours tell one.
+/// `LimitKey::kind`: BUM frames, and forwarded ARP and ND messages.
 pub const LIMIT_BROADCAST: u32 = 2;
-/// `LimitKey::kind`: packets that the slow path decides.
+/// `LimitKey::kind`: packets that take the slow path.
 pub const LIMIT_SLOW: u32 = 3;
-/// `LimitKey::kind`: packets given to user space.
+/// `LimitKey::kind`: packets punted to user space.
 pub const LIMIT_PUNT: u32 = 4;
-/// `LimitKey::kind`: connections that begin; those beyond it are kept apart, in `CROWDED`, as is what was closed.
+/// `LimitKey::kind`: new connections. Those above the limit go to the overflow table `CROWDED`, as do closed ones.
 pub const LIMIT_CONNECTIONS: u32 = 5;
-/// `LimitKey::kind`: ICMP errors that a station sends to others.
+/// `LimitKey::kind`: ICMP errors that a workload sends.
 pub const LIMIT_RELATED: u32 = 6;
-/// `LimitKey::kind`: first fragments; what those beyond it said is kept apart, in `CROWDED_FRAGMENTS`.
+/// `LimitKey::kind`: first fragments. The state of those above the limit goes to `CROWDED_FRAGMENTS`.
 pub const LIMIT_FRAGMENTS: u32 = 7;
 
-/// `LimitKey::kind`: decisions that are remembered for the first time; packets beyond it are decided one by one.
+/// `LimitKey::kind`: new flow cache entries. Flows above the limit stay on the slow path.
 pub const LIMIT_FLOWS: u32 = 8;
 /// `LimitKey::kind`: packets to the resolver.
 pub const LIMIT_DNS: u32 = 9;
@@ -39,40 +39,40 @@ pub const LIMIT_HELD: u32 = 15;
 /// `LimitKey::kind`, by domain: steps of searches for a connection's backend, at the rate of `LIMIT_SLOW`.
 pub const LIMIT_SEARCH: u32 = 16;
 
-/// A token bucket's.
+/// The parameters of a token bucket.
 #[derive(Debug, Clone, Copy)]
 pub struct Rate {
-    /// How many in a second.
+    /// Tokens added per second.
     pub second: u64,
-    /// How many at once after a pause.
+    /// The bucket's capacity.
     pub burst: u64,
 }
 
-/// Of `LIMIT_ICMP`.
+/// The rate of `LIMIT_ICMP`.
 pub const RATE_ICMP: Rate = rate(100, 100);
-/// Of `LIMIT_BROADCAST`, unless the segment sets a rate.
+/// The rate of `LIMIT_BROADCAST`, unless the segment sets its own.
 pub const RATE_BROADCAST: Rate = rate(5000, 10_000);
-/// Of `LIMIT_SLOW`.
+/// The rate of `LIMIT_SLOW`.
 pub const RATE_SLOW: Rate = rate(100_000, 200_000);
-/// Of `LIMIT_DNS`.
+/// The rate of `LIMIT_DNS`.
 pub const RATE_DNS: Rate = rate(5000, 256);
-/// Of `LIMIT_PUNT` and `LIMIT_LEARN`.
+/// The rate of `LIMIT_PUNT` and `LIMIT_LEARN`.
 pub const RATE_PUNT: Rate = rate(100, 200);
-/// Of `LIMIT_CONNECTIONS`.
+/// The rate of `LIMIT_CONNECTIONS`.
 pub const RATE_CONNECTIONS: Rate = rate(2000, 8192);
-/// Of `LIMIT_RELATED`: what Linux sends by default (`net.ipv4.icmp_msgs_per_sec`).
+/// The rate of `LIMIT_RELATED`. It equals Linux's default (`net.ipv4.icmp_msgs_per_sec`).
 pub const RATE_RELATED: Rate = rate(1000, 1000);
-/// Of `LIMIT_FRAGMENTS`.
+/// The rate of `LIMIT_FRAGMENTS`.
 pub const RATE_FRAGMENTS: Rate = rate(200, 1000);
-/// Of `LIMIT_FLOWS`. All that one sender may remember at once is a quarter of `FLOWS`; after that, what he sends takes
-/// at least 24 seconds to push out all others' that have no packets meanwhile.
+/// The rate of `LIMIT_FLOWS`. One sender's burst fills a quarter of `FLOWS`. After that, it needs at least 24 seconds
+/// to evict the idle entries of all others.
 pub const RATE_FLOWS: Rate = rate(4000, 32_768);
 
 const fn rate(second: u64, burst: u64) -> Rate {
     Rate { second, burst }
 }
 
-/// `Connection::endpoint` of those that came faster than their opener's fair rate, or are closed.
+/// `Connection::endpoint` in the overflow table: the connection was opened above the rate limit, or is closed.
 pub const CROWD: u32 = u32::MAX;
 /// The default [`Capacity`].
 pub const CONNECTIONS_MAX: u32 = 262_144;
@@ -82,23 +82,25 @@ pub const CONNECTIONS_RESERVE: u32 = CONNECTIONS_MAX / 4;
 pub const CONNECTIONS_FLOOR: u32 = 1024;
 /// [`Capacity::per_endpoint`] at the default capacity.
 pub const ESTABLISHED_MAX: u32 = CONNECTIONS_MAX / 4;
-/// A UDP exchange with a single answer may use only this fraction of the quotas, so that finished queries displace nothing.
+/// A UDP exchange with a single reply may use only one in this many entries of a quota, so that finished queries
+/// displace no connection.
 pub const EXCHANGE_FRACTION: u64 = 8;
 
-/// The number of established connections that `CONNECTIONS` takes. All quotas derive from it.
+/// The number of established connections that `CONNECTIONS` holds. All quotas derive from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Capacity(pub u32);
 
 impl Capacity {
-    /// The connections that an endpoint may open. As many may be opened to it.
+    /// The quota of connections that an endpoint opens. A separate quota of the same size applies to those opened to
+    /// it.
     #[must_use]
     #[inline(always)]
     pub const fn per_endpoint(self) -> u64 {
         self.0 as u64 / 4
     }
 
-    /// Whether a domain that holds `held` connections may have another while `free` entries remain. It must leave as many
-    /// as it holds, and a quarter of the table.
+    /// Whether a domain that holds `held` connections may add one while `free` entries remain. It must leave free as
+    /// many as it holds, plus a quarter of the table. Its first [`CONNECTIONS_FLOOR`] are exempt.
     #[must_use]
     #[inline(always)]
     pub const fn admits(self, held: u64, free: u64) -> bool {
@@ -119,14 +121,15 @@ pub const fn shares(held: u64, free: u64) -> bool {
     Capacity(CONNECTIONS_MAX).admits(held, free)
 }
 
-/// Of `LimitKey::endpoint`: not an endpoint's number, but a station's of another host ([`remote_station`]). Of
-/// `Connection::endpoint` and keys of `ESTABLISHED`: what other hosts' workloads opened to the endpoint.
+/// Flag in `LimitKey::endpoint`: the value identifies a remote sender ([`remote_station`]), not a local endpoint. In
+/// `Connection::endpoint` and keys of `ESTABLISHED`: connections that remote workloads opened to the endpoint.
 pub const LIMIT_REMOTE: u32 = 1 << 31;
-/// Of keys of `ESTABLISHED`: not an endpoint's number, but a domain's; 0 stands for all.
+/// Flag in keys of `ESTABLISHED`: the value is a domain's local ID, not an endpoint's. ID 0 is the total of all
+/// domains.
 pub const ESTABLISHED_DOMAIN: u32 = 1 << 30;
 
-/// Key of `AUDITS` that counts connections that found `CONNECTIONS` full, or too many of their endpoint's or domain's in
-/// it, and stay where they were.
+/// Key of `AUDITS` that counts connections that could not move to `CONNECTIONS`, because it was full or their endpoint
+/// or domain was at its quota.
 pub const AUDIT_CONNECTIONS_FULL: MemberKey = MemberKey {
     set: u32::MAX,
     index: 0,

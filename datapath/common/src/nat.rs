@@ -1,14 +1,14 @@
 //! Map keys and values of NAT and load balancing.
 //!
-//! The destination is translated before routing and policy, and the source after them. Conntrack therefore sees the *real*
-//! tuple: the source as it arrived and the destination as it leaves.
+//! The destination is translated before routing and policy, and the source after them. Conntrack therefore sees the
+//! *real* tuple: the source as it arrived and the destination as it leaves.
 
 use crate::entropy::Entropy;
 use crate::{Address, ConnectionKey, StationKey};
 
 layouts! {
-    /// Value of `TRANSLATIONS` and `NAT_HALF_OPEN`. The key is the tuple as it arrives, with domain 0 for replies to a host's own
-    /// address. An entry is valid while its connection lives and the opposite entry points back to it.
+    /// Value of `TRANSLATIONS` and `NAT_HALF_OPEN`. The key is the tuple as it arrives, with domain 0 for replies to a
+    /// host's own address. An entry is valid while its connection lives and the opposite entry points back to it.
     Translation {
         /// The key of the opposite direction. Packets leave with its reverse.
         opposite: ConnectionKey,
@@ -24,7 +24,8 @@ layouts! {
         created: u32,
     }
 
-    /// Value of `CHOICES`: the backend of an external connection, or, for a key without destination, a UDP socket's SNAT port.
+    /// Value of `CHOICES`: the backend of an external connection or, for a key without a destination, a UDP socket's
+    /// SNAT port.
     Choice {
         /// The backend.
         backend: Address,
@@ -34,7 +35,8 @@ layouts! {
         seen: u32,
     }
 
-    /// Value of `STATION_CHOICES`, by a connection's inbound tuple: the station whose packets a gateway node saw last.
+    /// Value of `STATION_CHOICES`, keyed by a connection's inbound tuple: the FDB entry of the endpoint whose packets
+    /// the gateway node saw last.
     StationChoice {
         /// All zero after a search that found no backend.
         station: StationKey,
@@ -54,7 +56,7 @@ layouts! {
         ports: u32,
     }
 
-    /// Value of `TIME_WAIT`: the client's FIN, which the server may remember.
+    /// Value of `TIME_WAIT`: the client's FIN, which the server may still hold in TIME-WAIT.
     TcpMark {
         /// Milliseconds of the coarse monotonic clock.
         time: u32,
@@ -64,13 +66,14 @@ layouts! {
         timestamp: u32,
     }
 
-    /// Value of `HOST_SHARES`, by domain: its part of the ports of mode `host`.
+    /// Value of `HOST_SHARES`, keyed by domain: its share of the masquerading ports in gateway mode `host`.
     HostShare {
         /// The lowest port for masquerading.
         first_port: u32,
         /// The slice that only this domain uses.
         slice: u32,
-        /// The number of such slices. They lie at the top of the range, and the ports below them are common.
+        /// The number of such slices. They are at the top of the port range, and all domains share the ports below
+        /// them.
         slices: u32,
     }
 
@@ -78,9 +81,10 @@ layouts! {
     NatKey {
         /// Domain.
         domain: u32,
-        /// Protocol << 16 | port; the [`backend_id`]; 0; the block's first port; the position.
+        /// For those maps, in order: protocol << 16 | port; the [`backend_id`]; 0; the block's first port; the
+        /// position.
         number: u32,
-        /// The service address; zero; the inner address; the SNAT address; zero.
+        /// For those maps, in order: the frontend address; zero; the inner address; the SNAT address; zero.
         address: Address,
     }
 
@@ -92,7 +96,7 @@ layouts! {
         endpoint: u32,
         /// 1 for IPv4, 0 for IPv6.
         v4: u32,
-        /// From 0.
+        /// The block's index, from 0.
         index: u32,
     }
 
@@ -145,7 +149,7 @@ pub const TRANSLATION_SNAT: u32 = 8;
 pub const TRANSLATION_FLOATING: u32 = 16;
 /// The TCP connection has lost its backend or external address, and is reset at its next segment.
 pub const TRANSLATION_DEAD: u32 = 32;
-/// The UDP flow has got another translation. This entry still translates replies for [`TRANSLATION_GRACE`].
+/// The UDP flow has a newer translation. This entry still translates replies for [`TRANSLATION_GRACE`].
 pub const TRANSLATION_ORPHAN: u32 = 64;
 /// A TFTP transfer, which has the translation of its request with another server port.
 pub const TRANSLATION_TFTP: u32 = 128;
@@ -187,7 +191,7 @@ impl ConnectionKey {
     }
 }
 
-/// A hash of an address that all hosts agree on. It names the chosen backend in a transit frame.
+/// A hash of an address that is the same on all hosts. It identifies the chosen backend in a transit frame.
 #[inline(always)]
 #[must_use]
 pub const fn backend_id(address: [u32; 4]) -> u32 {
@@ -195,8 +199,8 @@ pub const fn backend_id(address: [u32; 4]) -> u32 {
 }
 
 impl TcpMark {
-    /// Whether a server that holds this FIN's connection in TIME-WAIT accepts the SYN (RFC 6191). The margins cover the FIN's
-    /// payload and the segments after it.
+    /// Whether a server that holds this FIN's connection in TIME-WAIT accepts the SYN (RFC 6191). The margins cover the
+    /// FIN's payload and the segments after it.
     #[inline(always)]
     #[must_use]
     pub const fn permits(&self, syn: &Self) -> bool {

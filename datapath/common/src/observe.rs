@@ -11,7 +11,7 @@ layouts! {
         outcome: u32,
     }
 
-    /// Their value.
+    /// Value of `DROP_SAMPLES` and `TRACED`.
     Sample {
         /// The time of the last packet, in nanoseconds of the monotonic clock.
         time: u64,
@@ -45,7 +45,7 @@ layouts! {
         rules: Matches,
         /// With `translated`, this packet's tuple before translation.
         arrived: ConnectionKey,
-        /// And after it.
+        /// With `translated`, this packet's tuple after translation.
         leaves: ConnectionKey,
         /// 1 if it is translated.
         translated: u32,
@@ -64,7 +64,7 @@ pub const OUTCOME_EXIT: u32 = 1002;
 pub const OUTCOME_HAIRPIN: u32 = 1003;
 /// Steered to an appliance.
 pub const OUTCOME_APPLIANCE: u32 = 1004;
-/// Taken by the router or the resolver.
+/// Handled by the router or the resolver.
 pub const OUTCOME_LOCAL: u32 = 1005;
 
 /// No rule matched.
@@ -72,11 +72,11 @@ pub const MATCH_DEFAULT: u32 = 1;
 /// The first rule of a set.
 pub const MATCH_FIRST: u32 = 2;
 
-/// Of `Settings::kernel`: a live trace is running.
+/// Flag in `Settings::kernel`: a live trace is running.
 pub const OBSERVE_TRACE: u32 = 32;
-/// Of `Settings::kernel`: a capture is running, so no packet may bypass the host side of its veth.
+/// Flag in `Settings::kernel`: a capture is running, so no packet may bypass the host side of its veth.
 pub const OBSERVE_CAPTURE: u32 = 64;
-/// Of `Settings::kernel`: the flow log is on.
+/// Flag in `Settings::kernel`: the flow log is on.
 pub const OBSERVE_FLOWS: u32 = 128;
 
 /// The part of a packet's ports that `TRACE_FILTERS` compares: the ICMP type, or the destination port.

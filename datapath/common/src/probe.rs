@@ -1,11 +1,11 @@
-//! Path probes: an echo in the tunnel format, on a VNI of its own. Who gets a request answers it with the same packet,
-//! the two ends swapped and the kind changed; a program does that, so that no daemon needs to run there. Both ends use
-//! the layouts and the arithmetic of this file.
+//! Path probes: an echo protocol in the tunnel format, on a reserved VNI. The receiver returns the request with its
+//! addresses swapped and its kind changed. An eBPF program does that, so replies do not depend on the daemon. Both ends
+//! use the layouts and arithmetic of this file.
 //!
 //! ```text
 //!  outer IP (DF), UDP from 49152–65535 to the tunnels' port, both ways
 //!  VXLAN (RFC 7348 section 5), I flag, VNI 0xfffffe
-//!  Ethernet, ethertype 0x88b5 (IEEE 802: local experiments), so that what dissects VXLAN finds a frame
+//!  Ethernet, ethertype 0x88b5 (IEEE 802: local experiments), so that VXLAN dissectors find a valid frame
 //!
 //!   0                   1                   2                   3
 //!   0 1 2 3 4 5 6 7 8 9 0 1 2 3 4 5 6 7 8 9 0 1 2 3 4 5 6 7 8 9 0 1
@@ -15,15 +15,16 @@
 //!  |                           sequence                            |
 //!  +-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+
 //!  |                                                               |
-//!  |               nonce: known to who asks and who answers        |
+//!  |               nonce: copied into the reply                    |
 //!  +-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+
 //!  |                                                               |
-//!  |     sent: nanoseconds of the asker's monotonic clock          |
+//!  |     sent: nanoseconds of the sender's monotonic clock         |
 //!  +-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+
-//!  |   zeros up to the size that is probed …
+//!  |   zero padding up to the probed size …
 //! ```
 
-/// The VNI of probes, one of the reserved top 4096. Not the last one: all ones mean something special to some devices.
+/// The VNI of probes, one of the reserved top 4096. It is not the highest, because some devices treat all ones
+/// specially.
 pub const PROBE_VNI: u32 = 0xff_fffe;
 /// Ethertype of the inner frame.
 pub const PROBE_ETHER_TYPE: u16 = 0x88b5;
@@ -31,21 +32,21 @@ pub const PROBE_ETHER_TYPE: u16 = 0x88b5;
 pub const PROBE_MAC: [u8; 6] = [0x02, 0xfa, 0xb0, 0, 0, 0];
 /// "FP".
 pub const PROBE_MAGIC: u16 = 0x4650;
-/// Of what follows the inner Ethernet header.
+/// The version of the probe header.
 pub const PROBE_VERSION: u8 = 1;
-/// To be answered.
+/// `ProbeHeader::kind`: an echo request.
 pub const PROBE_REQUEST: u8 = 1;
-/// An answer.
+/// `ProbeHeader::kind`: an echo reply.
 pub const PROBE_REPLY: u8 = 2;
 /// Asks a gateway node for its readiness. The nonce is a key of `UPLINKS`.
 pub const PROBE_READINESS: u8 = 16;
 /// The reply, with `Uplink::readiness` as its sequence number.
 pub const PROBE_READINESS_REPLY: u8 = 17;
 
-/// VXLAN, Ethernet and probe header: what a UDP datagram of a request starts with, and all of the shortest one.
+/// The size of the VXLAN, Ethernet and probe headers, which is the smallest UDP payload of a request.
 pub const PROBE_PAYLOAD: usize = 8 + 14 + size_of::<ProbeHeader>();
 
-/// The probe header as it stands on the wire, in network order.
+/// The probe header in wire format, in network order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(C)]
 pub struct ProbeHeader {
@@ -55,9 +56,9 @@ pub struct ProbeHeader {
     pub version: u8,
     /// [`PROBE_REQUEST`] or [`PROBE_REPLY`].
     pub kind: u8,
-    /// Which request of the asker's to this host.
+    /// The request's sequence number, counted per probed host.
     pub sequence: u32,
-    /// Proves that who answers has seen a request.
+    /// Proves that the replying host has seen a request.
     pub nonce: u64,
     /// When the request was sent.
     pub sent: u64,
@@ -65,20 +66,20 @@ pub struct ProbeHeader {
 
 const _: () = assert!(size_of::<ProbeHeader>() == 24);
 
-/// How many hosts can be probed, and how many can probe us: as many as there can be tunnels to.
+/// The limit on probed hosts, and on hosts that probe this one. It equals the limit on tunnel peers.
 pub const PROBES_MAX: u32 = 4096;
 
-/// How many answers [`Probed`] keeps. At two requests each 300 ms that is 2.4 s of them.
+/// The number of replies that [`Probed`] keeps: 2.4 s worth, at two requests every 300 ms.
 pub const ECHOES: usize = 16;
 
 /// Value of `PROBES` (key: tunnel address of a host that is probed).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(C)]
 pub struct Probed {
-    /// What answers must carry; not zero.
+    /// The nonce that replies must carry. Never zero.
     pub nonce: u64,
-    /// The latest answers, the one to sequence number n in the entry n % [`ECHOES`], as [`echo`] packs them. A word
-    /// each, so that who reads one while it is written reads the old or the new.
+    /// The latest replies, packed by [`echo`]. The reply to sequence number n is at index n % [`ECHOES`]. Each is a
+    /// single word, so a concurrent reader never sees a partial update.
     pub echoes: [u64; ECHOES],
 }
 
@@ -86,7 +87,7 @@ pub struct Probed {
 // SAFETY: repr(C) of 64-bit integers, which leave no padding.
 unsafe impl aya::Pod for Probed {}
 
-/// An answer: its sequence number, and the nanoseconds from sending to receiving (4.29 s at most).
+/// Packs a reply's sequence number and its RTT in nanoseconds, which saturates at 4.29 s.
 #[must_use]
 #[inline(always)]
 pub const fn echo(sequence: u32, rtt: u64) -> u64 {
@@ -94,7 +95,7 @@ pub const fn echo(sequence: u32, rtt: u64) -> u64 {
     (sequence as u64) << 32 | rtt
 }
 
-/// Sequence number and nanoseconds of an [`echo`].
+/// Unpacks an [`echo`] into its sequence number and its RTT in nanoseconds.
 #[must_use]
 #[inline(always)]
 pub const fn echoed(echo: u64) -> (u32, u32) {
@@ -108,17 +109,18 @@ pub const fn follows(sequence: u32, other: u32) -> bool {
     sequence.wrapping_sub(other) as i32 > 0
 }
 
-/// Nanoseconds between two answers to one host, in the long run: 20 a second. A host asks 7 times.
+/// The sustained limit on replies to one host, in nanoseconds per reply: 20 per second. A host sends about 7 requests
+/// per second.
 pub const ANSWER_EVERY: u64 = 50_000_000;
-/// How many answers a host may get at once, if it got none before.
+/// The burst limit on replies to one host.
 pub const ANSWER_BURST: u64 = 40;
 
-/// A token bucket in one word: when it is full again. Returns what it is after an answer at `now`, `None` if it has no
-/// token.
+/// Takes a token from a bucket whose only state is `full`, the time at which it is full again. Returns the new state,
+/// or `None` if the bucket is empty at `now`.
 #[must_use]
 #[inline(always)]
 pub const fn granted(full: u64, now: u64) -> Option<u64> {
-    // A word that no answer can have left must not close the bucket for ever.
+    // Reset an impossible value, which would otherwise block replies forever.
     let full = if full < now || full > now + ANSWER_BURST * ANSWER_EVERY {
         now
     } else {
@@ -131,7 +133,7 @@ pub const fn granted(full: u64, now: u64) -> Option<u64> {
     Some(after)
 }
 
-/// The start of a request's datagram; zeros follow up to the probed size.
+/// The start of a request's UDP payload. The caller pads it with zeros to the probed size.
 #[must_use]
 pub const fn request(sequence: u32, nonce: u64, sent: u64) -> [u8; PROBE_PAYLOAD] {
     let mut payload = [0; PROBE_PAYLOAD];
@@ -167,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_byte_by_byte() {
+    fn request_matches_the_wire_format() {
         let expected = [
             &[0x08, 0, 0, 0, 0xff, 0xff, 0xfe, 0][..],
             &[0x02, 0xfa, 0xb0, 0, 0, 0, 0x02, 0xfa, 0xb0, 0, 0, 0, 0x88, 0xb5],
@@ -186,19 +188,19 @@ mod tests {
     }
 
     #[test]
-    fn an_echo_keeps_number_and_time() {
+    fn echo_round_trips_and_saturates() {
         assert_eq!(echoed(echo(7, 123_456)), (7, 123_456));
         assert_eq!(echoed(echo(u32::MAX, u64::MAX)), (u32::MAX, u32::MAX));
     }
 
     #[test]
-    fn numbers_follow_each_other_round_the_end() {
+    fn sequence_comparison_handles_wraparound() {
         assert!(follows(1, 0) && follows(0, u32::MAX) && follows(5, u32::MAX - 5));
         assert!(!follows(1, 1) && !follows(0, 1) && !follows(u32::MAX, 3));
     }
 
     #[test]
-    fn a_bucket_gives_its_burst_and_then_its_rate() {
+    fn bucket_allows_a_burst_and_then_its_rate() {
         let burst = |mut full: u64, now: u64| {
             let mut answers = 0;
             while let Some(after) = granted(full, now) {
@@ -212,6 +214,6 @@ mod tests {
         assert_eq!(granted(full, start + ANSWER_EVERY - 1), None);
         assert_eq!(burst(full, start + 3 * ANSWER_EVERY).1, 3);
         assert_eq!(burst(full, start + 3600 * ANSWER_EVERY).1, ANSWER_BURST);
-        assert_eq!(burst(u64::MAX, start).1, ANSWER_BURST, "a word that makes no sense");
+        assert_eq!(burst(u64::MAX, start).1, ANSWER_BURST, "an impossible state is reset");
     }
 }

@@ -1,23 +1,23 @@
-//! The programs and their slots: the hooks in the permanent array `PROGRAMS`, the pipeline stages in `STAGES`, which each load
-//! creates for itself, and the functions of domains in `CHAIN`.
+//! The programs and their tail-call slots. Hooks are in the pinned array `PROGRAMS`, pipeline stages in `STAGES`, of
+//! which each load creates its own, and the functions of domains in `CHAIN`.
 
-/// Slots of the program array `PROGRAMS` that the stubs call.
+/// Hook: frames that a workload sends.
 pub const SLOT_FROM_ENDPOINT: u32 = 0;
-/// See [`SLOT_FROM_ENDPOINT`].
+/// Hook: frames sent to a workload's interface.
 pub const SLOT_TO_ENDPOINT: u32 = 1;
-/// See [`SLOT_FROM_ENDPOINT`].
+/// Hook: packets that an underlay interface receives.
 pub const SLOT_FROM_UNDERLAY: u32 = 2;
 /// Pipeline stage: parsing and anti-spoofing of a workload's frame.
 pub const SLOT_SLOW_ENDPOINT: u32 = 3;
 /// Pipeline stage: outer headers, from the underlay or a tunnel device.
 pub const SLOT_SLOW_UNDERLAY: u32 = 4;
-/// ICMP errors and the router's own answers.
+/// Generates ICMP errors and the router's own replies.
 pub const SLOT_ROUTER: u32 = 5;
-/// Copies of group frames.
+/// Replicates BUM frames.
 pub const SLOT_FLOOD: u32 = 6;
-/// What goes into the kernel's tunnel device.
+/// Hook: packets that enter the kernel's tunnel device.
 pub const SLOT_TO_DEVICE: u32 = 7;
-/// What an external interface receives.
+/// Hook: packets that an external interface receives.
 pub const SLOT_FROM_OUTSIDE: u32 = 8;
 /// Pipeline stage: packets from outside, and transit frames.
 pub const SLOT_TRANSLATE: u32 = 9;
@@ -29,11 +29,11 @@ pub const SLOT_CHAIN: u32 = 11;
 pub const SLOT_FORWARD: u32 = 12;
 /// Pipeline stage: conntrack commit and output.
 pub const SLOT_COMMIT: u32 = 13;
-/// What the kernel's tunnel devices took out of tunnels.
+/// Hook: packets that the kernel's tunnel devices have decapsulated.
 pub const SLOT_FROM_DEVICE: u32 = 14;
 /// Pipeline stage: parsing and anti-spoofing of a tunnelled frame.
 pub const SLOT_INGRESS: u32 = 15;
-/// Runs one leg of a chain.
+/// Runs one [leg](crate::step) of a chain.
 pub const SLOT_STEPS: u32 = 16;
 /// Pipeline stage: translation lookup and DNAT, before routing.
 pub const SLOT_DNAT: u32 = 17;
@@ -45,7 +45,8 @@ pub const SLOT_SNAT: u32 = 19;
 pub const SLOT_RESET: u32 = 20;
 /// Tracks the host's own connections that use the ports of mode `host`.
 pub const SLOT_HOST_NAT: u32 = 21;
-/// What an external interface sends. Releases up to 0.2 leave only this slot of `PROGRAMS` and slot 30 unused.
+/// Hook: packets that an external interface sends. Releases up to 0.2 leave only this slot of `PROGRAMS` and slot 30
+/// unused.
 pub const SLOT_TO_OUTSIDE: u32 = 24;
 /// Alias of [`SLOT_CHAIN`].
 pub const SLOT_CHAIN_FLOOD: u32 = SLOT_CHAIN;
@@ -60,7 +61,7 @@ pub const SLOTS: u32 = 16;
 /// The size of `STAGES`.
 pub const STAGE_SLOTS: u32 = 64;
 
-/// Whether a stub calls the slot, which is then one of `PROGRAMS`.
+/// Whether the slot is a hook, which an attached stub program calls through `PROGRAMS`.
 #[must_use]
 pub const fn is_hook(slot: u32) -> bool {
     matches!(
@@ -120,11 +121,11 @@ pub const SLOT_PROGRAMS: [(u32, &str); 23] = [
     (SLOT_TO_OUTSIDE, "to_outside"),
 ];
 
-/// Slots of `CHAIN`.
+/// The size of `CHAIN`.
 pub const CHAIN_SLOTS: u32 = 16_384;
-/// Most functions of a domain at one hook: the slots of one of its chains.
+/// The maximum number of a domain's functions at one hook, and so the slots that one chain takes.
 pub const CHAIN_LENGTH: u32 = 8;
-/// `Function::flags`: where it fails, the packet goes on as if it had said so; else it is dropped.
+/// `Function::flags`: fail open. If the function fails, the packet continues instead of being dropped.
 pub const FUNCTION_OPEN: u32 = 1;
-/// `Function::flags`: it is asked for each packet; else when a flow's way is decided.
+/// `Function::flags`: the function runs for every packet, not only when a flow takes the slow path.
 pub const FUNCTION_PACKET: u32 = 2;

@@ -1,8 +1,10 @@
-//! Packets that user space gets, and those that it has delivered: which, and what stands before them.
+//! The formats of packets that are punted to user space, and of those that user space injects.
 //!
-//! A record of `PUNTS` is a [`PuntHeader`] and the frame, or its first [`PUNT_BYTES`]. What user space writes to the
-//! interface `PUNT_INTERFACE` is 14 bytes of an Ethernet header with the ethertype of IPv4, whatever follows; a
-//! [`PuntHeader`] of which `domain`, `endpoint` and `vni` count; and the frame, for that endpoint's MAC address.
+//! A record of `PUNTS` is a [`PuntHeader`] followed by the frame, truncated to [`PUNT_BYTES`].
+//!
+//! To inject a frame, user space writes to the interface `PUNT_INTERFACE`: a 14-byte Ethernet header whose EtherType is
+//! always IPv4, a [`PuntHeader`] of which only `domain`, `endpoint` and `vni` are read, and the frame, addressed to
+//! that endpoint's MAC address.
 
 layouts! {
     /// Key of `PUNT_RULES`.
@@ -11,45 +13,45 @@ layouts! {
         vni: u32,
         /// Protocol number.
         protocol: u32,
-        /// Destination port; of ICMP, the type; 0 for protocols without.
+        /// The destination port, the ICMP type, or 0 for protocols without ports.
         port: u32,
     }
 
     /// Value of `PUNT_RULES`.
     PuntRule {
-        /// What user space calls it.
+        /// A tag chosen by user space, which is copied to `PuntHeader::kind`.
         kind: u32,
         /// `PUNT_TAKE`, `PUNT_COPY`.
         action: u32,
     }
 
-    /// What stands before a frame.
+    /// The header that precedes a punted or injected frame.
     PuntHeader {
-        /// The domain's number.
+        /// The domain's local ID.
         domain: u32,
-        /// Number of the endpoint that sent it, or that gets it.
+        /// The local ID of the endpoint that sent a punted frame, or that receives an injected one.
         endpoint: u32,
         /// Segment.
         vni: u32,
         /// `PuntRule::kind`.
         kind: u32,
-        /// Bytes of the frame.
+        /// The frame's original length in bytes.
         length: u32,
-        /// How many of them follow.
+        /// The number of its bytes that follow.
         captured: u32,
     }
 }
 
-/// `PuntRule::action`: user space gets it, nobody else does.
+/// `PuntRule::action`: the packet goes only to user space.
 pub const PUNT_TAKE: u32 = 1;
-/// `PuntRule::action`: it goes its way as well.
+/// `PuntRule::action`: user space gets a copy, and the packet is forwarded too.
 pub const PUNT_COPY: u32 = 2;
 
-/// Most bytes of a frame in a record.
+/// The maximum number of a frame's bytes in a record.
 pub const PUNT_BYTES: usize = 2048;
-/// Bytes of the ring buffer `PUNTS`.
+/// The size of the ring buffer `PUNTS`, in bytes.
 pub const PUNTS_BYTES: u32 = 1 << 20;
-/// The interface by which user space has packets delivered.
+/// The interface through which user space injects packets.
 pub const PUNT_INTERFACE: &str = "fabric-punt";
 
 /// `PuntHeader::kind`: a DHCP request or a router solicitation.
@@ -62,7 +64,7 @@ pub const KIND_STANDBY: u32 = KIND_DHCP + 2;
 pub const KIND_NEW_MAC: u32 = KIND_DHCP + 3;
 /// `PuntHeader::kind`: a copy of an ARP or ND message that announces a shared address.
 pub const KIND_ANNOUNCEMENT: u32 = KIND_DHCP + 4;
-/// `PuntHeader::kind`: a copy of a routed frame to a shared address that nobody announced.
+/// `PuntHeader::kind`: a copy of a routed frame to a shared address that no endpoint has announced.
 pub const KIND_UNRESOLVED: u32 = KIND_DHCP + 5;
 /// `PuntHeader::kind`: a reply to a health check.
 pub const KIND_HEALTH: u32 = KIND_DHCP + 6;
@@ -71,7 +73,8 @@ pub const KIND_HELD: u32 = KIND_DHCP + 7;
 /// The lowest source port of health checks.
 pub const HEALTH_FIRST_PORT: u16 = 32_768;
 
-/// The mark with which the daemon sends a frame out of a port to have it received there again. Never zero.
+/// The mark for a frame that the daemon replays: it is sent out of a port, and processed as if received there. Never
+/// zero.
 #[must_use]
 #[inline(always)]
 pub const fn replay_mark(mark: u32) -> u32 {

@@ -1,20 +1,20 @@
-//! How much the seal of a decision is about ([`Flow::seal`]), and what else is kept apart by the same secrets.
+//! The key of the flow cache's keyed checksum ([`Flow::seal`]), and a keyed hash of remote senders that shares it.
 
 use core::mem::offset_of;
 
 use crate::{Flow, FlowKey, LIMIT_REMOTE};
 
-/// Words of eight bytes of a `Flow`'s key with its interface, and of what it says.
+/// The 64-bit words of a flow's key and ingress interface, which the checksum covers.
 pub const FLOW_NAME: usize = (size_of::<FlowKey>() + size_of::<u32>()) / size_of::<u64>();
-/// See `FLOW_NAME`.
+/// The 64-bit words of a `Flow` before `told`, which the checksum covers.
 pub const FLOW_SAID: usize = offset_of!(Flow, told) / size_of::<u64>();
-/// The value of `SECRETS`: a factor for each of them.
+/// The value of `SECRETS`: one secret multiplier for each word that the checksum covers.
 pub type Factors = [u64; FLOW_NAME + FLOW_SAID + FLOW_ACTIONS];
-/// Words of `Flow::actions`.
+/// The 64-bit words of `Flow::actions`.
 pub const FLOW_ACTIONS: usize = size_of::<crate::Actions>() / size_of::<u64>();
 
-/// `LimitKey::endpoint` of a station of another host. Two have the same with a probability of about 2^-30, whatever their
-/// tenants choose, who do not know the factors.
+/// The `LimitKey::endpoint` of a sender on another host. Two senders collide with a probability of about 2^-30,
+/// whatever addresses tenants choose, because the factors are secret.
 #[must_use]
 #[inline(always)]
 pub fn remote_station(factors: &Factors, vni: u32, mac: [u8; 6]) -> u32 {
@@ -32,7 +32,7 @@ mod tests {
     use crate::slot;
 
     #[test]
-    fn stations_that_share_a_slot_share_nothing_else() {
+    fn generation_slot_collisions_do_not_share_a_rate_limit() {
         let factors: Factors =
             core::array::from_fn(|index| 0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(2 * index as u64 + 1));
         let macs = || {

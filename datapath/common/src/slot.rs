@@ -1,12 +1,12 @@
-//! Places in `GENERATIONS`. A change of a station or of a domain counts up its slot, and with that every flow that was
-//! decided from it is void. Two that share a slot only void each other's flows.
+//! Indices into `GENERATIONS`. Changing an FDB entry or a domain increments the counter in its slot, which invalidates
+//! every flow cache entry that depends on it. A hash collision only causes extra invalidations.
 
 use crate::{DOMAIN_SLOTS, STATION_SLOTS};
 
 const OFFSET_BASIS: u32 = 0x811c_9dc5;
 const PRIME: u32 = 0x0100_0193;
 
-/// The slot of the station with this MAC address in this segment (FNV-1a over the VNI in network order and the address).
+/// The slot of an FDB entry: FNV-1a over the VNI in network order and the MAC address.
 #[must_use]
 #[inline(always)]
 pub const fn station(vni: u32, mac: [u8; 6]) -> u32 {
@@ -21,7 +21,7 @@ pub const fn station(vni: u32, mac: [u8; 6]) -> u32 {
     hash % STATION_SLOTS
 }
 
-/// The slot of the domain with this number.
+/// The slot of the domain with this local ID.
 #[must_use]
 #[inline(always)]
 pub const fn domain(number: u32) -> u32 {
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stations_and_domains_have_slots_of_their_own() {
+    fn fdb_and_domain_slots_do_not_overlap() {
         for number in [0, 1, DOMAIN_SLOTS - 1, DOMAIN_SLOTS, u32::MAX] {
             assert!(
                 (STATION_SLOTS..STATION_SLOTS + DOMAIN_SLOTS).contains(&domain(number)),
@@ -45,14 +45,14 @@ mod tests {
     }
 
     #[test]
-    fn stations_spread() {
+    fn fdb_entries_spread_over_slots() {
         let mut hits = [0_u8; STATION_SLOTS as usize];
         for number in 0..1000_u32 {
             let [_, _, c, d] = number.to_be_bytes();
             hits[station(100, [2, 0, 0, 0, c, d]) as usize] += 1;
         }
         let shared = hits.iter().filter(|hits| **hits > 1).count();
-        assert!(shared < 40, "{shared} slots are shared by 1000 stations");
+        assert!(shared < 40, "1000 FDB entries collide in {shared} slots");
         assert_ne!(station(100, [2; 6]), station(101, [2; 6]));
     }
 }

@@ -1,7 +1,8 @@
 //! Map keys and values of chains.
 //!
-//! A packet has up to two *legs* on a host: the steps of the endpoint that sends it, and those of the one that receives it. A leg
-//! is one word: an index of `STEP_LISTS`, the `LEG_*` flags, and a bit for each step that the packet has yet to pass.
+//! A packet has up to two *legs* on a host: the chain steps of the sending endpoint, and those of the receiving one. A
+//! leg is encoded in one word: an index into `STEP_LISTS`, the `LEG_*` flags, and one bit for each step that is still
+//! pending.
 
 use crate::{ConnectionKey, StationKey};
 
@@ -16,11 +17,11 @@ layouts! {
         domain: u32,
         /// `STEP_*`.
         flags: u32,
-        /// Nanoseconds per packet.
+        /// The time budget in nanoseconds per packet.
         budget: u32,
-        /// The second until which the datapath has suspended it, or 0.
+        /// The time in seconds until which the step is suspended for exceeding its budget, or 0.
         suspended: u32,
-        /// An appliance's instances. The first port of the first one is a function's mirror target.
+        /// An appliance's instances. For a function, the first port of the first instance is its mirror target.
         instances: [Instance; INSTANCES_MAX],
     }
 
@@ -28,9 +29,9 @@ layouts! {
     Instance {
         /// A hash of its name, or 0 if unused.
         id: u32,
-        /// Health probes since the last one that returned. The datapath counts them.
+        /// Health probes sent since the last one that came back. The datapath counts them.
         missed: u32,
-        /// `in` and `out`.
+        /// The FDB keys of its `in` and `out` port.
         ports: [StationKey; 2],
     }
 
@@ -38,13 +39,13 @@ layouts! {
     StepCounts {
         /// Packets that reached the step.
         packets: u64,
-        /// Those that it dropped.
+        /// Packets that the step dropped.
         drops: u64,
-        /// Those that its fail mode decided.
+        /// Packets to which its fail mode was applied.
         failures: u64,
-        /// Those that were timed.
+        /// Packets whose processing time was measured.
         samples: u64,
-        /// Their total time.
+        /// The total time of the measured packets.
         nanoseconds: u64,
         /// Accumulated time above the budget.
         debt: u64,
@@ -52,7 +53,7 @@ layouts! {
 
     /// Key of `STEP_FLOWS`, `STEP_HALF_OPEN` and `STEERED`.
     StepKey {
-        /// As the selected endpoint sends it.
+        /// The tuple of packets that the selected endpoint sends.
         tuple: ConnectionKey,
         /// `Step::id`.
         step: u32,
@@ -62,9 +63,9 @@ layouts! {
     StepFlow {
         /// The function's state, or the `Instance::id` of an appliance.
         data: [u64; 4],
-        /// The `Step::revision` that is done with the connection.
+        /// The `Step::revision` that returned the verdict `DONE` for this connection.
         done: u32,
-        /// The conntrack entry that it expires with.
+        /// The conntrack entry with which this state expires.
         connection: ConnectionKey,
     }
 
@@ -74,7 +75,7 @@ layouts! {
         frames: [[u8; 12]; 2],
         /// The endpoint's interface.
         ifindex: u32,
-        /// Its number.
+        /// The endpoint's local ID.
         endpoint: u32,
         /// When a packet was last steered, in seconds.
         seen: u32,
@@ -83,28 +84,28 @@ layouts! {
 
 /// Entries of `STEPS` and of `STEP_LISTS`. Entry 0 is unused.
 pub const STEP_SLOTS: u32 = 4096;
-/// Steps of a leg.
+/// The maximum number of steps in a leg.
 pub const STEPS_MAX: usize = 8;
 /// Value of `STEP_LISTS`: slots of `STEPS`, in the order in which an initiator's packets pass them.
 pub type StepList = [u32; STEPS_MAX];
 /// Value of `STEP_BINDINGS`, by endpoint: the legs of its ingress and of its egress connections.
 pub type Binding = [u32; 2];
-/// Instances of an appliance.
+/// The maximum number of instances of an appliance.
 pub const INSTANCES_MAX: usize = 8;
 /// An instance with more outstanding probes is unhealthy.
 pub const MISSED_MAX: u32 = 3;
 /// How long a step over its budget is suspended, in seconds.
 pub const SUSPENSION: u32 = 10;
 
-/// The fail mode is `open`.
+/// `Step::flags`: the fail mode is `open`.
 pub const STEP_OPEN: u32 = 1;
-/// It has flow state.
+/// `Step::flags`: the step has flow state.
 pub const STEP_STATEFUL: u32 = 2;
-/// It may edit packets and reply.
+/// `Step::flags`: the step may edit packets and reply.
 pub const STEP_WRITES: u32 = 4;
-/// It may mirror.
+/// `Step::flags`: the step may mirror packets.
 pub const STEP_MIRRORS: u32 = 8;
-/// It is an appliance.
+/// `Step::flags`: the step is an appliance.
 pub const STEP_APPLIANCE: u32 = 16;
 
 /// The bits of a leg's pending steps.
@@ -113,11 +114,11 @@ pub const LEG_PENDING: u32 = 0xff;
 pub const LEG_REVERSE: u32 = 1 << 8;
 /// A step may resize the packet or tunnel it again, so a tunnel device must clear its tunnel metadata first.
 pub const LEG_NEEDS_DEVICE: u32 = 1 << 9;
-/// Where a leg's list index starts.
+/// The bit position of a leg's list index.
 pub const LEG_LIST_SHIFT: u32 = 16;
 
-/// The part of `skb->mark` that is a `MARK_*`. The rest is a slot of `STEPS`. Workloads cannot set marks: they do not cross a tap or
-/// a namespace boundary.
+/// The part of `skb->mark` that is a `MARK_*`. The rest is a slot of `STEPS`. Workloads cannot set marks, because marks
+/// do not cross a tap or a namespace boundary.
 pub const MARK_KIND: u32 = !(STEP_SLOTS - 1);
 /// The endpoint's packet has passed the steps up to this one.
 pub const MARK_RESUME: u32 = 0xfab1_1000;

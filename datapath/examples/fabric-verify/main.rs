@@ -1,6 +1,6 @@
-//! Loads every eBPF program into the running kernel, as each of the two banks has it, and prints one JSON line for each.
-//! Fails if one does not load, or exceeds the budgets that leave room for further stages. An argument names another object file
-//! to check in place of the embedded one.
+//! Loads every eBPF program into the running kernel and prints one JSON line for each. Fails if a program does not
+//! load, or exceeds the budgets that leave room for further stages. An optional argument names an object file to check
+//! instead of the embedded one.
 
 #![expect(clippy::print_stdout, reason = "its output is what it is for")]
 
@@ -13,14 +13,14 @@ use aya::EbpfLoader;
 use aya::programs::{ProgramError, SchedClassifier};
 use datapath::object::{self, OBJECT};
 
-/// Most instructions that the verifier may look at.
+/// Budget of instructions processed by the verifier.
 const MOST: u32 = 400_000;
-/// Most stack bytes, of the 512 that the kernel allows.
+/// Budget of stack bytes, out of the 512 that the kernel allows.
 const STACK_MAX: u32 = 448;
-/// Lines of the verifier's log that are worth printing: its end says what is wrong.
+/// Number of lines to print from the end of the verifier log, where the error is.
 const LOG_LINES: usize = 60;
 
-/// Why a program is not fit.
+/// Why a program fails the check.
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error("it is no classifier")]
@@ -46,7 +46,7 @@ fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
     }
 }
 
-/// Whether every program is fit; says so of each.
+/// Checks every program, prints each result, and returns whether all passed.
 fn all_fit(object: &[u8], stacks: &BTreeMap<String, u32>) -> bool {
     let mut ebpf = match EbpfLoader::new().load(object) {
         Ok(ebpf) => ebpf,
@@ -75,7 +75,7 @@ fn all_fit(object: &[u8], stacks: &BTreeMap<String, u32>) -> bool {
     fit
 }
 
-/// Instructions that the verifier looked at, bytes of the program as loaded, bytes of machine code.
+/// Returns the number of verified instructions, the translated size and the JIT-compiled size in bytes.
 fn verify(program: &mut SchedClassifier, stack: u32) -> Result<(u32, u32, u32), Error> {
     object::load(program).map_err(Error::Load)?;
     let info = program.info().map_err(Error::Info)?;

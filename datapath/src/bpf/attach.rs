@@ -1,4 +1,5 @@
-//! Attaches the stubs to interfaces and pins them, so that they outlive the daemon.
+//! Attaches stubs to interfaces and pins them, so that they outlive the daemon. A stub is a tiny program that
+//! tail-calls the real one through the `PROGRAMS` array.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,7 +15,7 @@ use super::{clsact, tcx};
 use crate::error::Error;
 use crate::sys::netlink::{Link, Netlink};
 
-/// Where a program stands in a packet's way. Directions are as the workload sees them.
+/// An attachment point in the packet path. "From" is the interface's ingress, and "to" its egress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Hook {
     /// Host side of a workload's interface, ingress.
@@ -23,9 +24,9 @@ pub(crate) enum Hook {
     ToEndpoint,
     /// Underlay interface, ingress.
     FromUnderlay,
-    /// Tunnel device of the kernel, ingress.
+    /// Kernel tunnel device, ingress.
     FromDevice,
-    /// Tunnel device of the kernel, egress.
+    /// Kernel tunnel device, egress.
     ToDevice,
     /// External interface of a gateway, ingress.
     FromOutside,
@@ -52,13 +53,13 @@ impl Hook {
         Self::FromDevice,
         Self::ToDevice,
     ];
-    /// Those of a workload's interface.
+    /// The hooks of a workload's interface.
     pub(crate) const ENDPOINT: [Self; 2] = [Self::FromEndpoint, Self::ToEndpoint];
 
-    /// Those of a tunnel device.
+    /// The hooks of a tunnel device.
     pub(crate) const DEVICE: [Self; 2] = [Self::FromDevice, Self::ToDevice];
 
-    /// The program of the slot.
+    /// The name of the program that handles this hook.
     pub(crate) fn program(self) -> &'static str {
         match self {
             Self::FromEndpoint => "from_endpoint",
@@ -71,7 +72,7 @@ impl Hook {
         }
     }
 
-    /// The stub that tail-calls the slot.
+    /// The name of the stub that tail-calls this hook's program.
     pub(crate) fn stub(self) -> &'static str {
         match self {
             Self::FromEndpoint => "stub_from_endpoint",
@@ -103,21 +104,21 @@ impl Mechanism {
     }
 }
 
-/// The loaded stubs and where they are pinned when they are attached.
+/// The loaded stubs and their attachments.
 #[derive(Debug)]
 pub(crate) struct Stubs {
     pub(crate) ebpf: Ebpf,
     pub(crate) node: NodeId,
     pub(crate) pins: Pins,
     pub(crate) mechanism: Mechanism,
-    /// Id of the program array whose programs count: `PROGRAMS`.
+    /// Map ID of the current `PROGRAMS` array, which every attached stub must use.
     pub(crate) programs: u32,
-    /// What was attached since the start.
+    /// The interface indexes and hooks that this process has attached.
     pub(crate) attached: BTreeSet<(u32, Hook)>,
 }
 
 impl Stubs {
-    /// Attaches a stub unless it is attached. What a former run attached stays, if it calls our programs.
+    /// Attaches a stub. Idempotent: a stub from an earlier run is kept if it uses the current `PROGRAMS` array.
     pub(crate) fn attach(&mut self, link: &Link, hook: Hook) -> Result<(), Error> {
         let pin = self.pins.hook(link.ifindex, hook, self.mechanism);
         let stub = stub(&mut self.ebpf, hook)?;
@@ -129,10 +130,11 @@ impl Stubs {
         Ok(())
     }
 
-    /// Gives a workload's interface a clsact qdisc, also with tcx, so that nobody can add an `ingress` qdisc. Workloads'
-    /// packets are redirected before they would reach its filters, and without tcx it would take both stubs in one place.
+    /// Adds a clsact qdisc to a workload's interface, even with tcx, so that no `ingress` qdisc can be added. Packets
+    /// are redirected before they would reach that qdisc's filters, and without tcx it would put both stubs on ingress.
     ///
-    /// Returns false if an interface that is not attached yet has such a qdisc. One that appeared later is removed.
+    /// Returns false if the interface has an `ingress` qdisc and is not attached yet. One that was added after
+    /// attachment is removed.
     pub(crate) async fn claim_ingress(&mut self, netlink: &Netlink, link: &Link) -> Result<bool, Error> {
         match netlink.ingress_qdisc(link).await?.as_deref() {
             Some("clsact") => return Ok(true),
@@ -156,7 +158,7 @@ impl Stubs {
         clsact::ensure_qdisc(&self.pins, link).map(|()| true)
     }
 
-    /// Attaches again what somebody took off an interface, or whose pin somebody removed.
+    /// Reattaches stubs that another process detached or unpinned.
     pub(crate) async fn repair(&mut self, netlink: &Netlink, links: &BTreeMap<u32, Link>) {
         for (ifindex, hook) in self.attached.clone() {
             let Some(link) = links.get(&ifindex) else {
@@ -190,13 +192,13 @@ impl Stubs {
         }
     }
 
-    /// Whether our stub is on an interface.
+    /// Whether our stub is attached to the interface.
     pub(crate) async fn runs(&self, netlink: &Netlink, link: &Link, hook: Hook) -> Result<bool, Error> {
         let pin = self.pins.hook(link.ifindex, hook, self.mechanism);
         runs(netlink, &pin, link, (hook, self.mechanism), self.node).await
     }
 
-    /// The interfaces that were attached to as underlay, by whatever run; some may be gone.
+    /// The interfaces that this or an earlier run attached as underlay interfaces. Some may have been deleted.
     pub(crate) fn underlay(&self) -> Result<BTreeSet<u32>, Error> {
         let pins = entries(&self.pins.hooks())?;
         let hooks = pins.iter().filter_map(|pin| parse_hook(pin));
@@ -206,8 +208,8 @@ impl Stubs {
             .collect())
     }
 
-    /// Removes the pins and marks of interfaces that are gone, and detaches one hook from the interfaces that do not
-    /// need it. Stubs of workloads' interfaces stay, and deny.
+    /// Removes the pins and qdisc markers of deleted interfaces, and detaches the hook `swept` from interfaces that are
+    /// not in `wanted`. Stubs on workload interfaces stay attached, and drop the traffic of unused ones.
     pub(crate) fn sweep(
         &mut self,
         links: &BTreeMap<u32, Link>,
@@ -235,7 +237,7 @@ impl Stubs {
     }
 }
 
-/// Whether the stub of a pin is on an interface.
+/// Whether the pinned stub is attached to the interface.
 pub(crate) async fn runs(
     netlink: &Netlink,
     pin: &Path,
@@ -258,14 +260,14 @@ fn stub(ebpf: &mut Ebpf, hook: Hook) -> Result<&mut SchedClassifier, Error> {
     program.try_into().map_err(Error::program("take", hook.stub()))
 }
 
-/// Asks the kernel: a list of interfaces may be older than the newest of them, or lack one where others went away while
-/// it was made.
+/// Queries the kernel directly, because a link dump can miss an interface that was created later, or that was skipped
+/// while others were being deleted.
 fn is_gone(ifindex: u32) -> bool {
-    // Where there is none, nix gives an empty name.
+    // nix returns an empty name for an unknown index.
     !nix::net::if_::if_indextoname(ifindex).is_ok_and(|name| !name.is_empty())
 }
 
-/// Takes a stub off an interface and removes its pin. An interface that is gone took its stub along.
+/// Detaches a stub and removes its pin. `interface` is `None` if it was deleted, which also removed the stub.
 pub(crate) fn detach(
     pin: &Path,
     interface: Option<&str>,
@@ -296,10 +298,10 @@ mod tests {
 
     fn run(line: &str) -> String {
         let mut words = line.split(' ');
-        let output = Command::new(words.next().expect("a program"))
+        let output = Command::new(words.next().expect("program name"))
             .args(words)
             .output()
-            .expect("it runs");
+            .expect("run the command");
         assert!(
             output.status.success(),
             "{line}: {}",
@@ -308,9 +310,9 @@ mod tests {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// The stubs on `up0`, loaded and attached as a daemon does it that then dies.
+    /// Loads the stubs, attaches them to `up0` and drops all handles, like a daemon that exits.
     fn attach_all(node: NodeId, pins: &Pins, ifindex: u32) {
-        let kernel = Kernel::probe().expect("a kernel that can");
+        let kernel = Kernel::probe().expect("supported kernel");
         let local = Local {
             ipv4: None,
             ipv6: None,
@@ -318,7 +320,8 @@ mod tests {
             geneve_port: 6081,
             strict_vxlan: false,
         };
-        let Loaded { maps, ebpf } = load(pins, &kernel, local, datapath_common::Capacity(1024)).expect("it loads");
+        let Loaded { maps, ebpf } =
+            load(pins, &kernel, local, datapath_common::Capacity(1024)).expect("load the programs");
         let mut stubs = Stubs {
             ebpf,
             node,
@@ -333,7 +336,7 @@ mod tests {
             ..Link::default()
         };
         for hook in Hook::ENDPOINT {
-            stubs.attach(&link, hook).expect("it attaches");
+            stubs.attach(&link, hook).expect("attach the stub");
         }
     }
 
@@ -366,7 +369,7 @@ mod tests {
             .expect("a runtime");
         runtime
             .block_on(crate::purge(Path::new(BPFFS), neighbour))
-            .expect("purge the other node's");
+            .expect("purge the other node");
         each_has(1);
         let lines = runtime.block_on(crate::purge(Path::new(BPFFS), node)).expect("purge");
         assert!(lines.iter().any(|line| line == "clsact on up0"), "{lines:?}");
@@ -380,21 +383,21 @@ mod tests {
             run("ip link del up0");
             crate::host::purge::purge_pins(&netlink, node, &pins, &links, &mut Vec::new())
                 .await
-                .expect("an interface that goes meanwhile is fine");
+                .expect("purge tolerates a deleted interface");
         });
         assert!(!pins.node().exists());
     }
 
     #[test]
-    fn an_interface_that_is_not_there_is_gone() {
+    fn is_gone_detects_unknown_ifindex() {
         let lo = nix::net::if_::if_nametoindex("lo").expect("a loopback interface");
         assert!(!is_gone(lo));
         assert!(is_gone(0x7fff_fff0));
     }
 
     #[test]
-    fn filters_of_clsact_outlive_their_daemon_are_replaced_and_purged() {
-        if privileged("filters_of_clsact_outlive_their_daemon_are_replaced_and_purged") {
+    fn clsact_filters_persist_and_are_replaced_and_purged() {
+        if privileged("clsact_filters_persist_and_are_replaced_and_purged") {
             let thread = std::thread::spawn(in_a_namespace_of_its_own);
             thread.join().expect("the thread");
         }

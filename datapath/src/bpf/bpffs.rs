@@ -3,17 +3,17 @@
 //! Pins keep maps, programs and attachments alive without a process.
 //!
 //! ```text
-//!  <bpffs>/fabric/<node id>/v<layout>/PORTS …      the tables, and what can be made anew
-//!                          /state/CONNECTIONS …    what outlives a build: what stubs call, functions, connections,
-//!                                                  counters, names
-//!                          /former/CONNECTIONS …   the same of a build that gave it other sizes, while it is carried over
+//!  <bpffs>/fabric/<node id>/v<layout>/PORTS …      tables, and other maps that can be rebuilt
+//!                          /state/CONNECTIONS …    maps that persist across upgrades: the stubs' program array,
+//!                                                  functions, connections, counters, local IDs
+//!                          /former/CONNECTIONS …   persistent maps with other sizes, until their entries are copied
 //!                          /stages/<map id>        the pipeline stages of the active load
-//!                          /hooks/<ifindex>-<program>-<mechanism>     an attachment: a tcx link, or the program where
-//!                                                  the kernel has only clsact
-//!                          /qdiscs/<ifindex>/      a clsact qdisc of ours is on this interface
+//!                          /hooks/<ifindex>-<program>-<mechanism>     an attachment: the tcx link, or with clsact
+//!                                                  the program
+//!                          /qdiscs/<ifindex>/      marks a clsact qdisc that we added to this interface
 //! ```
-//! Another layout of the tables gets another `v…`, so that a build never reads bytes it would misunderstand. While there
-//! is a `v…` of another build, its tables are in force.
+//! Each table layout has its own `v…` directory, so that a build never misreads another's entries. As long as the `v…`
+//! directory of another build exists, that build's tables are the active ones.
 
 use std::fs;
 use std::io;
@@ -28,12 +28,12 @@ use super::attach::{Hook, Mechanism};
 use crate::error::Error;
 use crate::table::registry::persistent;
 
-/// Version of the tables' layouts in `datapath_common`; raised when existing entries would change size or meaning.
+/// Version of the table layouts in `datapath_common`. Raise it when existing entries change size or meaning.
 pub(crate) const LAYOUT: u32 = 7;
-/// First letter of the folders of tables.
+/// Prefix of the versioned table directories.
 const TABLES: char = 'v';
 
-/// The pins of one node, of this build's layout.
+/// The pin paths of one node, for this build's layout.
 #[derive(Debug, Clone)]
 pub(crate) struct Pins {
     node: PathBuf,
@@ -46,7 +46,7 @@ impl Pins {
         }
     }
 
-    /// The folder of all.
+    /// The directory that contains all of the node's pins.
     pub(crate) fn node(&self) -> &Path {
         &self.node
     }
@@ -82,7 +82,7 @@ impl Pins {
             .join(format!("{ifindex}-{}-{}", hook.program(), mechanism.name()))
     }
 
-    /// There while the kernel is told to hurry.
+    /// A marker that exists while this node has expedited RCU enabled.
     pub(crate) fn hurry(&self) -> PathBuf {
         self.node.join("hurry")
     }
@@ -95,7 +95,7 @@ impl Pins {
         self.qdiscs().join(ifindex.to_string())
     }
 
-    /// Makes the folders.
+    /// Creates the directories.
     pub(crate) fn create(&self) -> Result<(), Error> {
         for path in [self.tables(), self.state(), self.stages(), self.hooks(), self.qdiscs()] {
             fs::create_dir_all(&path).map_err(Error::file("make the folder", path))?;
@@ -103,12 +103,12 @@ impl Pins {
         Ok(())
     }
 
-    /// Whether the tables of another build are in force, or connections of one are not carried over.
+    /// Whether another build's tables are still active, or its persistent maps have yet to be copied.
     pub(crate) fn has_others(&self) -> Result<bool, Error> {
         Ok(!self.others()?.is_empty())
     }
 
-    /// Forgets all of other builds.
+    /// Removes the pins of other builds.
     pub(crate) fn forget_others(&self) -> Result<(), Error> {
         for folder in self.others()? {
             fs::remove_dir_all(&folder).map_err(Error::file("remove the pins", &folder))?;
@@ -124,8 +124,8 @@ impl Pins {
         Ok(entries(&self.node)?.into_iter().filter(is_other).collect())
     }
 
-    /// Takes maps that outlive builds from among the tables of a build that had them there. It finds them there, too, if it
-    /// comes back before this one takes over.
+    /// Pins under `state/` the persistent maps that an older build keeps in its table directory. The old pins stay, so
+    /// that build still finds them if it restarts before the cutover.
     pub(crate) fn adopt_state(&self) -> Result<(), Error> {
         for name in persistent() {
             let path = self.map(name);
@@ -143,7 +143,7 @@ impl Pins {
         Ok(())
     }
 
-    /// Makes room for this build's tables where incompatible ones lie under their version.
+    /// Renames the table directory, for when it has this build's layout version but incompatible maps.
     pub(crate) fn set_tables_aside(&self) -> Result<(), Error> {
         let (tables, aside) = (self.tables(), self.node.join(format!("{TABLES}{LAYOUT}-other")));
         if aside.exists() {
@@ -152,8 +152,8 @@ impl Pins {
         fs::rename(&tables, aside).map_err(Error::file("set aside", tables))
     }
 
-    /// Makes room for a map that outlives layouts where one with other sizes is. Where one was set aside before, that is
-    /// the one in force.
+    /// Moves a persistent map with incompatible sizes to `former/`. If a map is already there, that one is the active
+    /// one, and this one is removed instead.
     pub(crate) fn set_state_aside(&self, name: &str) -> Result<(), Error> {
         let (path, aside) = (self.state().join(name), self.former().join(name));
         if aside.exists() {
@@ -163,18 +163,18 @@ impl Pins {
         fs::rename(&path, aside).map_err(Error::file("set aside", path))
     }
 
-    /// Maps that were set aside, by name.
+    /// The pins in `former/`, sorted by name.
     pub(crate) fn set_aside(&self) -> Result<Vec<PathBuf>, Error> {
         entries(&self.former())
     }
 }
 
-/// Whether a map outlives layouts.
+/// Whether a map is kept across layout versions.
 pub(crate) fn outlives(map: &str) -> bool {
     persistent().any(|name| name == map)
 }
 
-/// What is in a folder, sorted; nothing if there is no such folder.
+/// The sorted entries of a directory; empty if it does not exist.
 pub(crate) fn entries(folder: &Path) -> Result<Vec<PathBuf>, Error> {
     let read = match fs::read_dir(folder) {
         Ok(read) => read,
@@ -189,7 +189,7 @@ pub(crate) fn entries(folder: &Path) -> Result<Vec<PathBuf>, Error> {
     Ok(paths)
 }
 
-/// The interface, the hook and the mechanism of a file in `hooks`.
+/// Parses the name of a pin in `hooks/` into interface index, hook and mechanism.
 pub(crate) fn parse_hook(path: &Path) -> Option<(u32, Hook, Mechanism)> {
     let mut parts = path.file_name()?.to_str()?.split('-');
     let ifindex = parts.next()?.parse().ok()?;
@@ -200,8 +200,8 @@ pub(crate) fn parse_hook(path: &Path) -> Option<(u32, Hook, Mechanism)> {
     parts.next().is_none().then_some((ifindex, hook, mechanism))
 }
 
-/// Makes sure that a bpf file system is mounted at `path`; returns whether it had to be mounted. Nodes of the same
-/// machine that start together mount it once.
+/// Mounts bpffs at `path` if needed, and returns whether it did. A lock ensures that nodes which start at the same time
+/// on one machine mount it only once.
 pub(crate) fn ensure_mounted(path: &Path) -> Result<bool, Error> {
     if is_bpffs(path) {
         return Ok(false);
@@ -222,7 +222,7 @@ pub(crate) fn ensure_mounted(path: &Path) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// Whether a bpf file system is at `path` or above it.
+/// Whether `path` is on a bpf file system.
 pub(crate) fn is_bpffs(path: &Path) -> bool {
     statfs(path).is_ok_and(|fs| fs.filesystem_type() == BPF_FS_MAGIC)
 }
@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hook_names_its_interface_and_program() {
+    fn hook_pin_names_round_trip() {
         let pins = Pins::new(Path::new("/sys/fs/bpf"), NodeId::of_key(&[1; 32]));
         for mechanism in Mechanism::ALL {
             for hook in Hook::ALL {

@@ -1,6 +1,7 @@
 //! Attachment as clsact filters (before Linux 6.6).
 //!
-//! The kernel keeps those without a process; a pin of the program tells a later run that the filter is ours.
+//! The kernel keeps filters after the process exits. The program is also pinned, to tell a later run that the filter is
+//! ours.
 
 use std::fs;
 use std::path::Path;
@@ -15,18 +16,19 @@ use crate::error::Error;
 use crate::sys::links::fnv1a;
 use crate::sys::netlink::Link;
 
-/// Priority of our filters. Low, so that other owners' filters come behind.
+/// Priority of our filters. The lowest value runs first, ahead of other software's filters.
 pub(crate) const PRIORITY: u16 = 1;
 
-/// Handle of a node's filters: nodes in one network namespace do not replace each other's.
+/// The filter handle. It depends on the node ID, so that nodes in one network namespace do not replace each other's
+/// filters.
 pub(crate) fn handle(node: NodeId, hook: Hook) -> TcHandle {
     let hash = fnv1a(node.as_str().as_bytes()) as u32 & 0x7fff_ffff;
     // An interface can be both underlay and external.
     TcHandle::from((hash ^ u32::from(hook == Hook::FromOutside)).max(1))
 }
 
-/// Attaches a stub, or puts it in the place of the one that is there. All that says whose the filter and the qdisc
-/// are comes first: a run that ends half way leaves nothing that a purge would not find.
+/// Attaches a stub, replacing our existing filter if there is one. The pin and the qdisc marker are created first, so
+/// that a purge finds everything even after a crash halfway.
 pub(crate) fn attach(
     stub: &mut SchedClassifier,
     pins: &Pins,
@@ -55,7 +57,7 @@ pub(crate) fn attach(
     Ok(())
 }
 
-/// Removes our filter; an interface that is gone took it along.
+/// Removes our filter. Succeeds if the interface was deleted.
 pub(crate) fn detach(interface: &str, hook: Hook, node: NodeId) -> Result<(), Error> {
     match filter(interface, hook, node) {
         Ok(filter) => drop(filter), // This removes it.
@@ -70,10 +72,10 @@ fn filter(interface: &str, hook: Hook, node: NodeId) -> Result<SchedClassifierLi
         .map_err(|e| ProgramError::from(TcError::from(e)))
 }
 
-/// Pins the program at `pin`, in one step where another one is pinned there.
+/// Pins the program at `pin`, atomically replacing an existing pin.
 fn repin(stub: &mut SchedClassifier, pin: &Path) -> Result<(), Error> {
     if let Some(folder) = pin.parent() {
-        // Somebody may have removed it.
+        // Another process may have removed the directory.
         fs::create_dir_all(folder).map_err(Error::file("make the folder", folder))?;
     }
     let mut beside = pin.to_owned().into_os_string();

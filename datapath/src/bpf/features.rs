@@ -11,27 +11,28 @@ use crate::error::Error;
 
 /// Oldest kernel on which the programs are tested.
 const FLOOR: (u32, u32) = (6, 1);
-/// `BPF_F_ADJ_ROOM_DECAP_L3_IPV4` and `_IPV6` came with this version.
+/// First kernel with `BPF_F_ADJ_ROOM_DECAP_L3_IPV4` and `_IPV6`.
 const DECAP_L3: (u32, u32) = (6, 3);
 
-/// Bits of `CapEff` (linux/capability.h). CAP_SYS_ADMIN stands for what it includes.
+/// The required capabilities, with their bits in `CapEff` (linux/capability.h). `CAP_SYS_ADMIN` covers the capabilities
+/// that it implies.
 const CAPABILITIES: [(u32, &str); 3] = [(12, "CAP_NET_ADMIN"), (21, "CAP_SYS_ADMIN"), (39, "CAP_BPF")];
 
-/// What the kernel can do.
+/// The features of the running kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Kernel {
-    /// Its release, as `6.1.0-30-cloud-amd64`.
+    /// The kernel release, such as `6.1.0-30-cloud-amd64`.
     pub(crate) release: String,
     /// Programs attach by tcx links (Linux 6.6).
     pub(crate) tcx: bool,
-    /// Shrinking a packet can tell which protocol is inside (Linux 6.3).
+    /// `bpf_skb_adjust_room` can set the inner IP version when it decapsulates (Linux 6.3).
     pub(crate) decap_l3: bool,
-    /// Shrinking a packet can clear its tunnel offload state.
+    /// `bpf_skb_adjust_room` can clear the tunnel offload state when it decapsulates.
     pub(crate) decap_l4: bool,
 }
 
 impl Kernel {
-    /// Asks the running kernel; an error if it or the process's capabilities do not suffice.
+    /// Probes the running kernel. Fails if it is too old or the process lacks a capability.
     pub(crate) fn probe() -> Result<Self, Error> {
         check_capabilities(&fs::read_to_string("/proc/self/status").unwrap_or_default())?;
         let release = uname()
@@ -55,12 +56,12 @@ impl Kernel {
         if self.tcx { Mechanism::Tcx } else { Mechanism::Clsact }
     }
 
-    /// `KERNEL_*` of the settings.
+    /// The `KERNEL_*` feature flags for `Settings::kernel`.
     pub(crate) fn flags(&self) -> u32 {
         (u32::from(self.decap_l3) * KERNEL_DECAP_L3) | (u32::from(self.decap_l4) * KERNEL_DECAP_L4)
     }
 
-    /// What is lacking and what is done instead.
+    /// Describes each missing feature and its fallback.
     pub(crate) fn fallbacks(&self) -> Vec<String> {
         let lacking = [
             (
@@ -110,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn releases_are_read() {
+    fn version_parses_kernel_releases() {
         let table = [
             ("6.1.0-30-cloud-amd64", Some((6, 1))),
             ("6.12", Some((6, 12))),
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_capability_is_named() {
+    fn error_names_the_missing_capability() {
         let missing = |status: &str| match check_capabilities(status) {
             Err(Error::Capability(name)) => Some(name),
             _ => None,
@@ -135,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lacking_kernel_names_its_fallbacks() {
+    fn missing_features_are_reported_as_fallbacks() {
         let kernel = Kernel {
             release: "6.1".into(),
             tcx: false,

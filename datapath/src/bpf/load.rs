@@ -23,14 +23,14 @@ use crate::lower::Local;
 use crate::sys::grace;
 use crate::table::tables::address;
 
-/// What was loaded: the maps, and the object, whose stubs are ready to be attached.
+/// The maps and the loaded object, whose stubs are ready to be attached.
 pub(crate) struct Loaded {
     pub(crate) maps: Maps,
     pub(crate) ebpf: Ebpf,
 }
 
-/// Loads the object onto the pinned maps, creating those that are missing, writes the settings, and fills this load's array of
-/// stages. No packet reaches the programs before [`enter`].
+/// Loads the object onto the pinned maps, creating those that are missing, writes the settings, and fills this load's
+/// array of stages. No packet reaches the programs before [`enter`].
 pub(crate) fn load(pins: &Pins, kernel: &Kernel, local: Local, capacity: Capacity) -> Result<Loaded, Error> {
     pins.create()?;
     let enlarged = lru::enlarged(aya::util::nr_cpus().unwrap_or(1));
@@ -78,7 +78,7 @@ pub(crate) fn enter(ebpf: &Ebpf, pins: &Pins) -> Result<(), Error> {
     Ok(())
 }
 
-/// The kernel empties a program array that has neither a pin nor a descriptor.
+/// Pins this load's `STAGES` array, because the kernel empties a program array that has neither a pin nor a descriptor.
 fn pin_stages(ebpf: &Ebpf, pins: &Pins) -> Result<PathBuf, Error> {
     let path = pins.stages().join(maps::id(ebpf, "STAGES")?.to_string());
     if !path.exists() {
@@ -89,8 +89,8 @@ fn pin_stages(ebpf: &Ebpf, pins: &Pins) -> Result<PathBuf, Error> {
     Ok(path)
 }
 
-/// Restores this load's programs that another process took out of their slots, and returns whether there were any. The hooks
-/// count only if the load `is_active`.
+/// Restores programs that another process removed from their slots, and returns whether there were any. The hooks'
+/// slots are checked only if this load `is_active`.
 pub(crate) fn mend(ebpf: &Ebpf, pins: &Pins, is_active: bool) -> Result<bool, Error> {
     let mut mended = false;
     if is_active {
@@ -125,8 +125,8 @@ fn fill_slot(ebpf: &Ebpf, slot: u32, name: &'static str) -> Result<(), Error> {
     array.set(slot, fd, 0).map_err(Error::map("write", program_array(slot)))
 }
 
-/// The mark stays as long as the pins do, so that packets in flight over a restart are known; and the tunnel devices,
-/// until they are looked at.
+/// Writes `SETTINGS`. The packet mark lasts as long as the pins, so that packets in flight during a restart are still
+/// recognized. The tunnel device settings are kept until the devices are next checked.
 fn write_settings(maps: &mut Maps, kernel: &Kernel, local: Local) -> Result<(), Error> {
     let before = maps.settings()?;
     let mark = maps.mark(random_mark)?;
@@ -144,7 +144,7 @@ fn write_settings(maps: &mut Maps, kernel: &Kernel, local: Local) -> Result<(), 
     })
 }
 
-/// Random and not zero, which is the mark of every packet that nobody marked.
+/// Returns a random mark other than zero, which is the value of unmarked packets.
 fn random_mark() -> Result<u32, Error> {
     let path = "/dev/urandom";
     let mut bytes = [0; 4];

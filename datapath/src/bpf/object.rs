@@ -15,7 +15,7 @@ macro_rules! functions {
     };
 }
 
-/// Functions by name, those in C with `.o`: the least one, one that counts, and what tests need.
+/// The sample and test functions, by file name. The names of those written in C end in `.o`.
 pub static FUNCTIONS: &[(&str, &[u8])] = functions![
     "pass",
     "pass.o",
@@ -47,7 +47,7 @@ pub fn builtin(name: &str) -> Option<&'static [u8]> {
         .map(|(_, object)| *object)
 }
 
-/// How often the kernel is asked to take a program.
+/// Maximum number of attempts to load a program.
 const ATTEMPTS: usize = 5;
 
 /// Loads a program.
@@ -59,8 +59,10 @@ pub fn load(program: &mut SchedClassifier) -> Result<(), ProgramError> {
     verified(|| program.load(), gave_up)
 }
 
-/// Has the kernel verify something. The verifier gives up where a signal is for this thread, and expects to be asked again
-/// (`EAGAIN`). Other threads take the signals meanwhile: where many children end, there was one for each attempt.
+/// Runs a system call that invokes the verifier, and retries while `gave_up` accepts the error.
+///
+/// The verifier aborts with `EAGAIN` if a signal is pending for the thread. Signals are therefore blocked meanwhile and
+/// go to other threads; otherwise a burst of `SIGCHLD` could interrupt every attempt.
 pub(crate) fn verified<T, E>(mut ask: impl FnMut() -> Result<T, E>, gave_up: impl Fn(&E) -> bool) -> Result<T, E> {
     let before = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK);
     let mut result = ask();
@@ -70,7 +72,7 @@ pub(crate) fn verified<T, E>(mut ask: impl FnMut() -> Result<T, E>, gave_up: imp
         }
         result = ask();
     }
-    // Both fail for an invalid address only.
+    // Changing the signal mask can fail only for an invalid pointer.
     let _ = before.and_then(|before| before.thread_set_mask());
     result
 }
@@ -82,12 +84,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_is_asked_again_and_not_disturbed() {
+    fn verification_is_retried_with_signals_blocked() {
         let before = SigSet::thread_get_mask();
         for (refusals, taken) in [(0, true), (4, true), (5, false)] {
             let mut asked = 0;
             let ask = || {
-                assert!(SigSet::thread_get_mask().expect("it has one").contains(Signal::SIGCHLD));
+                assert!(
+                    SigSet::thread_get_mask()
+                        .expect("signal mask")
+                        .contains(Signal::SIGCHLD)
+                );
                 asked += 1;
                 if asked > refusals { Ok(()) } else { Err("again") }
             };

@@ -1,7 +1,7 @@
 //! The punt channel between the programs and user space.
 //!
-//! What the bytes mean is `datapath_common::punt`'s business. Both end with the value that has them: a process that is
-//! gone answers nobody.
+//! `datapath_common::punt` defines the formats. The punt rules and the tap last only as long as the [`Punts`] value,
+//! because no one would answer punted packets afterwards.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -24,13 +24,13 @@ const RULES: &str = "PUNT_RULES";
 const RING: &str = "PUNTS";
 const PROGRAM: &str = "from_punt";
 const TUN: &str = "/dev/net/tun";
-/// Bytes of an Ethernet header; that of the envelope has the ethertype of IPv4 in its last two.
+/// Length of an Ethernet header. Injected frames are wrapped in `ENVELOPE`, a dummy header with the IPv4 ethertype.
 const ETHERNET: usize = 14;
 const ENVELOPE: [u8; ETHERNET] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 8, 0];
 const HEADER: usize = size_of::<PuntHeader>();
 
 nix::ioctl_write_ptr_bad!(
-    /// Makes the file a tap's.
+    /// Binds the file descriptor to a tap device.
     tunsetiff,
     nix::request_code_write!(b'T', 202, size_of::<i32>()),
     ifreq
@@ -42,35 +42,35 @@ nix::ioctl_write_ptr_bad!(
     ifreq
 );
 
-/// A packet of a workload.
+/// A workload's packet that was punted to user space.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Punted {
-    /// The domain's number.
+    /// The domain's local ID.
     pub domain: u32,
-    /// Number of the endpoint that sent it.
+    /// The local ID of the endpoint that sent it.
     pub endpoint: u32,
-    /// Segment.
+    /// The VNI of its network.
     pub vni: u32,
-    /// What the rule calls it.
+    /// The `KIND_*` value that tells why it was punted.
     pub kind: u32,
-    /// Bytes of the frame, of which `frame` may be the first.
+    /// The original frame length; `frame` may be truncated.
     pub length: u32,
-    /// From its Ethernet header on.
+    /// The frame, starting at its Ethernet header.
     pub frame: Vec<u8>,
 }
 
-/// Who gets a packet.
+/// The destination of an injected frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Receiver {
-    /// The domain's number.
+    /// The domain's local ID.
     pub domain: u32,
-    /// The endpoint's number.
+    /// The endpoint's local ID.
     pub endpoint: u32,
-    /// Segment.
+    /// The VNI of its network.
     pub vni: u32,
 }
 
-/// The way to user space and back.
+/// Receives punted packets from a ring buffer, and injects frames through a tap.
 pub struct Punts {
     ring: RingBuf<MapData>,
     rules: HashMap<MapData, PuntKey, PuntRule>,
@@ -89,7 +89,7 @@ impl fmt::Debug for Punts {
 }
 
 impl Punts {
-    /// Opens the ring of loaded programs and makes the tap, which is gone when this is dropped.
+    /// Opens the ring buffer of the loaded programs and creates the tap, which is deleted on drop.
     pub fn open(ebpf: &mut Ebpf, interface: &str) -> Result<Self, Error> {
         let ring = ring(ebpf)?;
         let rules = HashMap::try_from(again(ebpf, RULES)?).map_err(Error::map("open", RULES))?;
@@ -99,7 +99,7 @@ impl Punts {
         if program.fd().is_err() {
             object::load(program).map_err(Error::program("load", PROGRAM))?;
         }
-        // Before Linux 6.6 it is needed, after it is of no use.
+        // The qdisc is needed only before Linux 6.6.
         let _ = qdisc_add_clsact(interface);
         let link = program
             .attach(interface, TcAttachType::Ingress)
@@ -114,7 +114,7 @@ impl Punts {
         })
     }
 
-    /// Asks for the packets that a rule speaks of. Flows that were decided before go on as they do.
+    /// Adds a punt rule. Flows that are already cached are not affected.
     pub fn ask(&mut self, key: PuntKey, rule: PuntRule) -> Result<(), Error> {
         self.rules.insert(key, rule, 0).map_err(Error::map("write", RULES))?;
         self.asked.insert(key);
@@ -126,7 +126,7 @@ impl Punts {
         next(&mut self.ring)
     }
 
-    /// Has a frame delivered to an endpoint, for whose MAC address it is, if the endpoint's rules allow it.
+    /// Injects a frame for an endpoint. It is delivered if it has the endpoint's MAC address and policy allows it.
     pub fn deliver(&mut self, to: Receiver, frame: &[u8]) -> Result<(), Error> {
         let failed = Error::file("write to", TUN);
         if frame.len() < ETHERNET {
@@ -141,7 +141,7 @@ impl Punts {
 impl Drop for Punts {
     fn drop(&mut self) {
         for key in &self.asked {
-            // Nobody takes them from here on; where it fails, the map is gone.
+            // Stop punting, since the reader is going away. This fails only if the map is gone.
             let _ = self.rules.remove(key);
         }
     }
@@ -168,7 +168,7 @@ pub(super) fn next(ring: &mut RingBuf<MapData>) -> Option<Punted> {
     })
 }
 
-/// A map of the object, which stays with it.
+/// Opens a second handle to a ring buffer or hash map, leaving the map in the object.
 pub(crate) fn again(ebpf: &Ebpf, name: &'static str) -> Result<Map, Error> {
     let (Some(Map::RingBuf(data)) | Some(Map::HashMap(data))) = ebpf.map(name) else {
         return Err(Error::Part(name));
@@ -179,7 +179,7 @@ pub(crate) fn again(ebpf: &Ebpf, name: &'static str) -> Result<Map, Error> {
         .map_err(Error::map("open", name))
 }
 
-/// A tap that is up.
+/// Creates a tap and sets it up.
 fn tap(name: &str) -> io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).open(TUN)?;
     let mut request = request(name)?;

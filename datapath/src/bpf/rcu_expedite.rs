@@ -1,9 +1,8 @@
 //! Expedites RCU grace periods while many stubs are attached.
 //!
-//! Each attachment makes the kernel wait until every CPU has let go of what was there, some milliseconds in which no
-//! interface can be changed; told to hurry (`/sys/kernel/rcu_expedited`), it takes a fraction of that, at the price of
-//! a nudge to every CPU. So it is told while many are attached, and no longer: a marker beside the pins lets a later
-//! run undo what a killed one left.
+//! Each attachment waits for an RCU grace period, several milliseconds during which no interface can be changed.
+//! `/sys/kernel/rcu_expedited` shortens the wait to a fraction, at the cost of interrupting every CPU, so it is enabled
+//! only for bulk attachments. A marker next to the pins lets the next run disable it after a crash.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,10 +12,10 @@ use tracing::debug;
 use super::bpffs::Pins;
 
 const SWITCH: &str = "/sys/kernel/rcu_expedited";
-/// From how many ports on it is worth it.
+/// The number of ports from which expediting pays off.
 pub(crate) const MANY: usize = 16;
 
-/// The kernel hurries until this is dropped.
+/// Keeps expedited RCU enabled until dropped.
 #[derive(Debug)]
 pub(crate) struct Hurry {
     switch: PathBuf,
@@ -24,12 +23,12 @@ pub(crate) struct Hurry {
 }
 
 impl Hurry {
-    /// Nothing where somebody else has told it to, or it cannot be told.
+    /// Enables expedited RCU. Returns `None` if it is already enabled or cannot be enabled.
     pub(crate) fn begin(pins: &Pins) -> Option<Self> {
         Self::by(Path::new(SWITCH), pins.hurry())
     }
 
-    /// Undoes what a run left that was killed.
+    /// Disables expedited RCU if a killed run left it enabled.
     pub(crate) fn end_former(pins: &Pins) {
         let marker = pins.hurry();
         if marker.exists() {
@@ -67,15 +66,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_hurries_only_as_long_and_only_if_nobody_told_it_to() {
+    fn guard_enables_rcu_expediting_only_if_off_and_restores_it() {
         let folder = std::env::temp_dir().join(format!("fabric-hurry-{}", std::process::id()));
         fs::create_dir_all(&folder).expect("a folder");
         let (switch, marker) = (folder.join("switch"), folder.join("marker"));
-        let says = || fs::read_to_string(&switch).expect("it is there");
+        let says = || fs::read_to_string(&switch).expect("read the switch");
         fs::write(&switch, "0\n").expect("a file");
-        let hurry = Hurry::by(&switch, marker.clone()).expect("it is off");
+        let hurry = Hurry::by(&switch, marker.clone()).expect("expediting was off");
         assert!(says() == "1" && marker.exists());
-        assert!(Hurry::by(&switch, marker.clone()).is_none(), "it is on");
+        assert!(Hurry::by(&switch, marker.clone()).is_none(), "expediting is already on");
         drop(hurry);
         assert!(says() == "0" && !marker.exists());
         assert!(Hurry::by(&folder.join("absent"), marker).is_none());

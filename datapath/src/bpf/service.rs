@@ -33,7 +33,7 @@ pub struct PortId {
     pub ifindex: u32,
 }
 
-/// The packets that services dropped.
+/// Counters of the packets that services dropped.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ServiceDrops(Arc<Mutex<BTreeMap<DropKey, Count>>>);
 

@@ -10,8 +10,8 @@ use aya::programs::{LinkOrder, ProgramInfo, SchedClassifier};
 use super::attach::Hook;
 use crate::error::Error;
 
-/// Attaches a stub before all others and pins the link, or keeps the pinned one. A stub there that calls another
-/// program array than `programs` is replaced in one step.
+/// Attaches a stub as the first tcx program and pins the link. An existing link is kept, but its stub is replaced
+/// atomically if it does not use the program array `programs`.
 pub(crate) fn attach(
     stub: &mut SchedClassifier,
     pin: &Path,
@@ -23,7 +23,7 @@ pub(crate) fn attach(
         match pinned(pin, interface, hook) {
             Some((_, running)) if calls(&running, programs) => return Ok(()),
             Some((link, _)) => return replace(stub, link, hook),
-            // Its interface is gone and another one got the index, or somebody took it off.
+            // The pin is stale: the link was detached, or its interface was deleted and the index reused.
             None => fs::remove_file(pin).map_err(Error::file("remove the pin", pin))?,
         }
     }
@@ -34,7 +34,7 @@ pub(crate) fn attach(
         .map_err(Error::program("attach", hook.stub()))?;
     let link = FdLink::try_from(attached).map_err(|_| Error::Part("tcx link"))?;
     if let Some(folder) = pin.parent() {
-        // Somebody may have removed it.
+        // Another process may have removed the directory.
         fs::create_dir_all(folder).map_err(Error::file("make the folder", folder))?;
     }
     let pinned = link.pin(pin).map_err(Error::pin(pin))?;
@@ -42,12 +42,12 @@ pub(crate) fn attach(
     Ok(())
 }
 
-/// Whether the pinned link's program is on the interface.
+/// Whether the pinned link's program is attached to the interface.
 pub(crate) fn runs(pin: &Path, interface: &str, hook: Hook) -> bool {
     pinned(pin, interface, hook).is_some()
 }
 
-/// The pinned link and its program, if that is on the interface.
+/// The pinned link and its program, if that is attached to the interface.
 fn pinned(pin: &Path, interface: &str, hook: Hook) -> Option<(FdLink, ProgramInfo)> {
     let link = FdLink::from(PinnedLink::from_pin(pin).ok()?);
     let id = link.info().ok()?.program_id();
@@ -65,6 +65,6 @@ fn replace(stub: &mut SchedClassifier, link: FdLink, hook: Hook) -> Result<(), E
     let link = SchedClassifierLink::try_from(link).map_err(|_| Error::Part("tcx link"))?;
     let replaced = stub.attach_to_link(link).and_then(|id| stub.take_link(id));
     let link = FdLink::try_from(replaced.map_err(Error::program("replace", hook.stub()))?);
-    drop(link); // As above.
+    drop(link); // The pin still holds the link.
     Ok(())
 }

@@ -1,6 +1,7 @@
-//! Which slots of `GENERATIONS` a change is about, so that no decision that was made from what changed stays in force.
+//! Finds the `GENERATIONS` slots to increment after a change, so that every affected flow cache entry is invalidated.
 //!
-//! An address of a station lies in prefixes of others: who loses it to another entry, or gets it back, is concerned, too.
+//! An address may lie inside another FDB entry's prefix. Adding or removing the address then also affects the owner of
+//! that prefix.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use super::covering::Covering;
 use crate::table::registry::{Key, Operation, Tables};
 use crate::table::tables::vni_of;
 
-/// The slots that these operations concern.
+/// The generation slots that these operations affect.
 pub(super) fn of(change: &Change<'_>, operations: &[Operation]) -> BTreeSet<u32> {
     let mut slots = BTreeSet::new();
     for tables in [change.installed, change.wanted] {
@@ -26,7 +27,8 @@ pub(super) fn of(change: &Change<'_>, operations: &[Operation]) -> BTreeSet<u32>
     slots
 }
 
-/// Whether nothing of a segment changes but who gets its group frames: no decision about those is kept.
+/// Whether a segment is unchanged apart from its flood list. BUM frames are never cached, so such a change invalidates
+/// nothing.
 fn as_it_was(change: &Change<'_>, vni: u32) -> bool {
     let without_floods = |tables: &Tables| {
         let segment = tables.segments.get(&vni)?;
@@ -47,7 +49,7 @@ fn key(operation: &Operation) -> Option<Key> {
     })
 }
 
-/// Adds the slots of those whom an entry is about, before or after the change.
+/// Adds the slots that depend on the entry `key`. `tables` is the state before or after the change.
 fn concerned(key: &Key, tables: &Tables, covering: &Covering<'_>, slots: &mut BTreeSet<u32>) {
     match key {
         Key::Port(ifindex) => slots.extend(tables.ports.get(ifindex).map(|port| port.slot)),
@@ -65,13 +67,14 @@ fn concerned(key: &Key, tables: &Tables, covering: &Covering<'_>, slots: &mut BT
         Key::Domain(number) => {
             slots.insert(slot::domain(*number));
         }
-        // A set is of a domain that turns with it.
+        // Sets do not record their domain, so invalidate every domain in the change.
         Key::Rule(_) | Key::Route(_) | Key::Hop(_) => {
             slots.extend(tables.domains.keys().map(|number| slot::domain(*number)));
         }
-        // A flow only has the number of a tunnel, and stations change with it. Its far end is checked for each packet.
+        // A cached flow holds only the tunnel's ID, and a change of ID also changes FDB entries. The remote VTEP is
+        // checked for every packet.
         Key::Peer(_) | Key::Vtep(_) => {}
-        // See `as_it_was`.
+        // BUM frames are never cached.
         Key::Flood(_) => {}
         // `edge::diff` increments their generations.
         Key::Gateway(_)

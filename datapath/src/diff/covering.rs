@@ -7,7 +7,7 @@ use datapath_common::{Address, NeighbourKey, PrefixKey};
 use crate::table::registry::{Prefix, Tables};
 use crate::table::tables::{PREFIX_HEAD, family, ip, vni_of};
 
-/// The prefixes of tables, with the lengths and families that there are in each segment.
+/// Looks up covering prefixes, using an index of the prefix lengths and families that occur in each segment.
 pub(crate) struct Covering<'a> {
     tables: &'a Tables,
     lengths: BTreeMap<u32, BTreeSet<(u32, [u8; 4])>>,
@@ -41,7 +41,8 @@ impl<'a> Covering<'a> {
     pub(crate) fn prefix(&self, inner: Prefix<PrefixKey>) -> impl Iterator<Item = [u8; 6]> {
         let lengths = self.lengths.get(&vni_of(&inner)).into_iter().flatten();
         lengths
-            // Sharers of a prefix depend on who holds its addresses; their families are hashes.
+            // Permissions to send from a shared prefix also depend on who owns its addresses. Their `family` field is a
+            // hash.
             .filter(move |(length, family)| *length <= inner.length && (*family == inner.data.family || family[0] != 0))
             .filter_map(move |(length, family)| {
                 let address = beginning(inner.data.address, length.saturating_sub(PREFIX_HEAD));
@@ -58,7 +59,7 @@ impl<'a> Covering<'a> {
     }
 }
 
-/// The leading bits of an address, the others zero.
+/// Keeps the first `bits` bits of an address and clears the rest.
 fn beginning(address: Address, bits: u32) -> Address {
     let others = u128::MAX.checked_shr(bits).unwrap_or(0);
     (u128::from_be_bytes(address) & !others).to_be_bytes()
@@ -85,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_covers_what_starts_with_it() {
+    fn finds_all_covering_prefixes() {
         let owner = |last| Neighbour {
             mac: [2, 0, 0, 0, 0, last],
             flags: 0,

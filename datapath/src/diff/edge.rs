@@ -1,5 +1,5 @@
-//! Map operations for gateways and load balancers. Their order does not affect isolation: the programs check the domain of every
-//! entry, and drop what has no translation.
+//! Map operations for gateways and load balancers. Their order does not affect isolation: the programs check the domain
+//! of every entry, and drop packets that have no translation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use datapath_common::slot;
 use super::{come, gone, never};
 use crate::table::registry::{Entry, Key, Operation, Tables};
 
-/// Adds before it removes, and then invalidates the cached flows of `domains`.
+/// Orders additions before removals, and then invalidates the cached flows of `domains`.
 pub(crate) fn diff(installed: &Tables, wanted: &Tables, domains: impl IntoIterator<Item = u32>) -> Vec<Operation> {
     let mut operations = Vec::new();
     macro_rules! tables {
@@ -34,7 +34,7 @@ pub(crate) fn diff(installed: &Tables, wanted: &Tables, domains: impl IntoIterat
 }
 
 impl Tables {
-    /// A domain's entries of these tables.
+    /// The gateway and load balancer entries that belong to a domain.
     pub(crate) fn edge_of(&self, domain: u32) -> Self {
         let block = |domain| BlockKey {
             domain,

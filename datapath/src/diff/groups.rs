@@ -1,9 +1,10 @@
-//! How the groups of entries that stay change, while rules change at once and entries one by one.
+//! Updates the policy group bitmaps of existing FDB entries safely, although rules switch atomically and entries change
+//! one at a time.
 //!
-//! Rules and groups always belong together: before the turn, no installed rule looks at a bit that an entry gets; behind
-//! it, none of those in force looks at one that it had. One station alone may change under rules that stay. What fits
-//! neither is done with the domain closed: nothing is allowed and connections that are looked at meanwhile are lost, so
-//! `lower` chooses bits for which that is not needed.
+//! Rules and bitmaps must stay consistent: the old rules must not test a bit that an entry gains, and the new rules
+//! must not test a bit that it loses. As an exception, a single entry may change if the rules do not. Any other change
+//! is made with the domain closed, which denies all traffic and breaks the connections that are evaluated meanwhile.
+//! `lower` chooses the bits so as to avoid that.
 
 use std::collections::BTreeMap;
 
@@ -13,24 +14,24 @@ use super::Change;
 use crate::lower::{and, looked_at, or, without};
 use crate::table::registry::{Entry, Operation, Tables};
 
-/// How the groups of a domain's entries change.
+/// The strategy for updating the group bitmaps of a domain's FDB entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Way {
-    /// Each in one step.
+    /// Each bitmap is replaced in one write.
     InPlace,
-    /// Each has both for a while.
+    /// Each entry has the union of its old and new bits while the rules switch.
     Both,
-    /// While the domain is closed.
+    /// The domain denies all traffic while the bitmaps are replaced.
     Closed,
 }
 
-/// How the groups of each domain change.
+/// Chooses the strategy for each domain.
 pub(super) fn ways(change: &Change<'_>) -> BTreeMap<u32, Way> {
     let numbers = change.installed.domains.keys().chain(change.wanted.domains.keys());
     numbers.map(|number| (*number, way(change, *number))).collect()
 }
 
-/// Whether a station has all that it comes to have, before others come: of one that stays, only the groups change.
+/// Whether step 3 already wrote an FDB entry's final value, so that step 5 can skip it.
 pub(super) fn has_come(change: &Change<'_>, key: &StationKey, new: &Station) -> bool {
     let old = change.installed.stations.get(key);
     let same = old.is_some_and(|old| {
@@ -41,7 +42,7 @@ pub(super) fn has_come(change: &Change<'_>, key: &StationKey, new: &Station) -> 
     segment.is_some_and(|segment| change.ways.get(&segment.domain) != Some(&Way::Both))
 }
 
-/// Step 3.
+/// Step 3 of the update order: closes the domains that need it, then writes the changed bitmaps.
 pub(super) fn come(change: &Change<'_>, operations: &mut Vec<Operation>) {
     for (number, way) in &change.ways {
         if let (Way::Closed, Some(domain)) = (way, change.installed.domains.get(number)) {
@@ -90,10 +91,10 @@ fn way(change: &Change<'_>, number: u32) -> Way {
     }
 }
 
-/// What a domain allows.
+/// A domain's policy, before or after the change.
 struct Policy {
     domain: Option<Domain>,
-    /// The groups that its rules look at.
+    /// The group bits that its rules test.
     looked_at: Groups,
 }
 
@@ -111,12 +112,12 @@ impl Policy {
     }
 }
 
-/// A station that stays, of which the groups change.
+/// An existing FDB entry whose groups change.
 struct Changing {
     domain: u32,
     key: StationKey,
     before: Station,
-    /// As they come to be.
+    /// The new groups.
     groups: Groups,
 }
 

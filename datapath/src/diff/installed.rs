@@ -7,16 +7,16 @@ use datapath_common::{Address, HERE, NeighbourKey, ROUTER};
 use crate::lower::NOWHERE;
 use crate::table::registry::{Entry, Operation, Tables};
 
-/// A station: its segment and its MAC address.
+/// Identifies an FDB entry by VNI and MAC address.
 pub(crate) type StationOf = (u32, [u8; 6]);
 
-/// All tables.
+/// The installed tables, with indexes for incremental updates.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Installed {
     tables: Tables,
-    /// How many stations each tunnel leads to.
+    /// The number of FDB entries that use each tunnel.
     stations: BTreeMap<u32, usize>,
-    /// Whose which address is: the keys of `NEIGHBOURS` by station.
+    /// The keys of `NEIGHBOURS`, indexed by the FDB entry that owns the address.
     addresses: BTreeSet<(StationOf, Address)>,
 }
 
@@ -33,7 +33,7 @@ impl Installed {
         }
     }
 
-    /// The addresses of a station.
+    /// The IP addresses of an FDB entry.
     pub(crate) fn addresses_of(&self, station: StationOf) -> impl Iterator<Item = NeighbourKey> {
         let all = self.addresses.range((station, [0; 16])..=(station, [0xff; 16]));
         all.map(|((vni, _), address)| NeighbourKey {
@@ -46,7 +46,7 @@ impl Installed {
         &self.tables
     }
 
-    /// Tunnels to stations that are not in `part`.
+    /// The tunnels that gateways or FDB entries outside `part` use.
     pub(crate) fn tunnels_of_others(&self, part: &Tables) -> BTreeSet<u32> {
         let mine = tunnels_in_use(part);
         let gateways = self
@@ -64,7 +64,7 @@ impl Installed {
             .collect()
     }
 
-    /// Keeps in mind that an operation was done.
+    /// Records an operation that was applied to the maps.
     pub(crate) fn note(&mut self, operation: &Operation) {
         match self.tables.update(*operation) {
             Some(Entry::Station(_, station)) => self.count(Some(station.peer), None),
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_known_by_their_station() {
+    fn address_index_follows_operations() {
         let key = |last| NeighbourKey {
             vni: 1,
             address: [last; 16],
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn tunnels_are_counted_along() {
+    fn tunnel_reference_counts_follow_operations() {
         let mut installed = Installed::default();
         let put = |(key, station)| Operation::Put(Entry::Station(key, station));
         let operations = [

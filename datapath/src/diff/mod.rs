@@ -1,18 +1,19 @@
-//! From installed tables to wanted ones, in an order in which nobody can do more at any moment than before or after.
+//! Computes the map operations from the installed tables to the desired ones. They are ordered so that no intermediate
+//! state permits traffic that both the old and the new state deny.
 //!
 //! ```text
-//!  1. permissions that go:   PORTS, VTEPS, SEGMENTS, STATIONS, NEIGHBOURS, PREFIXES, ROUTES into a segment that goes over
-//!                            to another domain; who gets the group frames of a segment whose domain turns
-//!  2. sets:                  RULES, HOPS, ROUTES, FLOODS, under numbers that nothing refers to
-//!  3. groups that change:    STATIONS that stay                                                  (see `groups`)
-//!  4. the turn:              DOMAINS, PEERS, SEGMENTS refer to the other sets
-//!  5. ways that come:        STATIONS, NEIGHBOURS, PREFIXES
-//!  6. permissions that come: VTEPS, PORTS
-//!  7. what nothing refers to: DOMAINS, ROUTES, HOPS, RULES, FLOODS, PEERS
-//!  8. generations:           of every station and domain that one of these is about
+//!  1. revoke:             remove PORTS, VTEPS, SEGMENTS, STATIONS, NEIGHBOURS, PREFIXES, and ROUTES into a segment
+//!                         that leaves its domain; suspend flooding in segments whose policy and flood list change
+//!  2. add sets:           RULES, HOPS, ROUTES, FLOODS, under IDs that nothing references yet
+//!  3. update groups:      existing STATIONS (see `groups`)
+//!  4. cut over:           point DOMAINS, PEERS, SEGMENTS at the new sets
+//!  5. add destinations:   STATIONS, NEIGHBOURS, PREFIXES
+//!  6. admit senders:      VTEPS, PORTS
+//!  7. remove the unused:  DOMAINS, ROUTES, HOPS, RULES, FLOODS, PEERS
+//!  8. invalidate flows:   increment the generation of every affected FDB entry and domain
 //! ```
-//! A value that changes under its key is replaced in one step, except where it would hand a permission to another
-//! owner: that one is removed in 1 and comes in 5 or 6.
+//! A changed value is replaced in one write, unless that would transfer a permission to another owner. Such an entry is
+//! removed in step 1 and added again in step 5 or 6.
 
 mod bumps;
 pub(crate) mod covering;
@@ -32,7 +33,7 @@ use datapath_common::{
 use crate::table::registry::{Entry, Key, Operation, Prefix, Tables};
 use crate::table::tables::vni_of;
 
-/// The operations that make `installed` into `wanted`, in the order in which to apply them.
+/// The ordered operations that turn `installed` into `wanted`.
 pub(crate) fn diff(installed: &Tables, wanted: &Tables) -> Vec<Operation> {
     let change = Change::new(installed, wanted);
     let mut operations = Vec::new();
@@ -46,13 +47,13 @@ pub(crate) fn diff(installed: &Tables, wanted: &Tables) -> Vec<Operation> {
     operations
 }
 
-/// Two tables, and what of them is about the same segments.
+/// The old and new tables of one update.
 struct Change<'a> {
     installed: &'a Tables,
     wanted: &'a Tables,
-    /// Segments that stay in their domain.
+    /// The VNIs of the segments that stay in the same domain.
     stay: BTreeSet<u32>,
-    /// How groups change, by domain.
+    /// The strategy for updating group bitmaps, by domain.
     ways: BTreeMap<u32, groups::Way>,
 }
 
@@ -72,7 +73,7 @@ impl<'a> Change<'a> {
         change
     }
 
-    /// Whether an entry of a segment goes over to another owner: another station or another domain.
+    /// Whether an address or prefix changes owner, to another FDB entry or another domain.
     fn is_handed_on(&self, vni: u32, old: &Neighbour, new: &Neighbour) -> bool {
         !self.stay.contains(&vni) || (old.mac, old.flags) != (new.mac, new.flags)
     }
@@ -96,8 +97,8 @@ impl<'a> Change<'a> {
         operations.extend(self.silenced().map(|(k, v)| Operation::Put(Entry::Segment(k, v))));
     }
 
-    /// Segments in which nobody gets group frames until the turn: targets have groups, and neither the old ones meet the
-    /// rules to come nor the other way round.
+    /// The segments whose flooding is suspended until the cutover, with their flood lists cleared. Flood targets carry
+    /// group bitmaps, so old targets must not be evaluated with new rules, nor the reverse.
     fn silenced(&self) -> impl Iterator<Item = (u32, Segment)> {
         let stays = self
             .installed
@@ -166,14 +167,14 @@ impl<'a> Change<'a> {
         operations.extend(gone(&old.peers, &new.peers, never).map(|k| remove(Key::Peer(k))));
     }
 
-    /// Installed routes that are not wanted.
+    /// The installed routes that must be removed and that match `which`.
     fn stale_routes(&self, which: impl Fn(&Route) -> bool) -> impl Iterator<Item = Prefix<RouteKey>> {
         let routes = self.installed.routes.iter();
         let stale = routes.filter(move |(key, route)| !self.wanted.routes.contains_key(key) && which(route));
         stale.map(|(key, _)| *key)
     }
 
-    /// Whether a route leads into a segment that does not stay in its domain.
+    /// Whether a route leads into a segment that is removed or moves to another domain.
     fn leads_astray(&self, route: &Route) -> bool {
         !self.installed.leads_to(route).is_subset(&self.stay)
     }
@@ -183,7 +184,7 @@ fn never<K, V>(_: &K, _: &V, _: &V) -> bool {
     false
 }
 
-/// Keys that are not wanted, or whose value changes in a way that `apart` does not let happen in one step.
+/// The keys to remove: those that are not wanted, and those for which `apart` forbids replacing the value in place.
 fn gone<'a, K: Ord + Copy, V>(
     installed: &'a BTreeMap<K, V>,
     wanted: &'a BTreeMap<K, V>,
@@ -195,7 +196,7 @@ fn gone<'a, K: Ord + Copy, V>(
         .map(|(key, _)| *key)
 }
 
-/// Entries that are not installed as they are wanted, or that were removed because of `apart`.
+/// The entries to write: those that are new or changed, and those that were removed because of `apart`.
 fn come<'a, K: Ord + Copy, V: Copy + PartialEq>(
     installed: &'a BTreeMap<K, V>,
     wanted: &'a BTreeMap<K, V>,

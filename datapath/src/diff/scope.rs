@@ -1,4 +1,4 @@
-//! The entries that belong to one domain, and those that nothing refers to.
+//! Selects the entries that belong to one domain, and finds unreferenced entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,9 +9,9 @@ use crate::table::registry::{Prefix, Tables};
 use crate::table::tables::{first_prefix, members, vni_of};
 
 impl Tables {
-    /// What has the domain's number or one of `vnis`, routes of others into one of `vnis`, what nothing refers to (left
-    /// by a change that ended half way), and the hosts, which all domains share. Ports of another domain in one of
-    /// `vnis` are among it: that domain lost the VNI and they must not send into it.
+    /// The installed entries that an update of `domain` may touch: those with its local ID or one of `vnis`, other
+    /// domains' routes into `vnis`, orphans left by an interrupted update, and the tunnels, which all domains share.
+    /// Another domain's ports in `vnis` are included, because that domain has lost the VNI and must not send into it.
     pub(crate) fn part(&self, domain: u32, vnis: &BTreeSet<u32>) -> Self {
         let mut mine = self.orphans();
         let (own, taken): (BTreeSet<_>, BTreeSet<_>) = {
@@ -68,8 +68,8 @@ impl Tables {
         mine
     }
 
-    /// All but what nothing refers to and what has the number of a domain without a name: somebody removed the pin of
-    /// the names. Nobody would ever remove it, and the number will be given to another domain.
+    /// A copy without orphans, and without the entries of domains whose local ID has no name. Names are lost if the
+    /// `NUMBERS` pin is removed. Nothing else would remove those entries, and the ID will be reused for another domain.
     pub(crate) fn sound(&self, numbers: &Numbers) -> Self {
         let is_named = |number: u32| numbers.name(number).is_some();
         let mut sound = self.clone();
@@ -81,7 +81,7 @@ impl Tables {
                 .get(&port.vni)
                 .is_some_and(|segment| segment.domain == port.domain)
         });
-        // What referred to something is gone: what it referred to is left.
+        // Removing orphans can orphan the entries that they referenced, so repeat.
         loop {
             let orphans = sound.orphans();
             if orphans == Self::default() {
@@ -112,7 +112,7 @@ impl Tables {
             .extend(self.prefixes.range(first_prefix(vni)..first_prefix(vni + 1)));
     }
 
-    /// Entries of segments that are none, sets and routes that nothing refers to.
+    /// The entries of segments that do not exist, and the sets and routes that nothing references.
     fn orphans(&self) -> Self {
         let mut orphans = Self::default();
         let station = |vni| StationKey {
@@ -151,7 +151,7 @@ impl Tables {
     }
 }
 
-/// The values that the first field of a map's keys has, without a look at every key.
+/// The distinct values of the first field of a map's keys, found without visiting every key.
 fn firsts<K: Ord, V>(
     map: &BTreeMap<K, V>,
     first: impl Fn(&K) -> u32,
@@ -203,7 +203,7 @@ mod tests {
         }
     }
 
-    /// A domain with a segment, a port, one of each entry, and a router with a route into another segment by a hop.
+    /// Adds a domain with a segment, a port, one entry per table, and a route whose next hop is in the segment `into`.
     fn add(tables: &mut Tables, domain: u32, vni: u32, into: u32) {
         let (router, set) = (1000 + domain, 2000 + domain);
         let segment = Segment {
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_a_domain_its_vnis_what_leads_there_orphans_and_all_hosts() {
+    fn part_selects_domain_vnis_inbound_routes_orphans_and_tunnels() {
         let everything = two();
         let hosts = |tables: Tables| Tables {
             vteps: everything.vteps.clone(),
@@ -311,7 +311,7 @@ mod tests {
         assert_eq!(everything.part(1, &BTreeSet::new()), hosts(red.clone()));
         assert_eq!(everything.part(1, &[10, 99].into()), hosts(red.clone()));
 
-        // Blue takes red's segment: red's port in it and red's route into it go, too.
+        // Domain 2 takes over domain 1's segment, so domain 1's port in it and its route into it are selected too.
         let taken = everything.part(2, &[10].into());
         assert!(taken.ports.contains_key(&10) && taken.stations.keys().any(|key| key.vni == 10));
         assert!(taken.routes.contains_key(&route_key(1001, 1)), "{:?}", taken.routes);
@@ -326,7 +326,7 @@ mod tests {
         all.segments.remove(&20);
         all.domains.remove(&2);
         all.ports.remove(&20);
-        // Next hops go once their routes are gone.
+        // Next hops become orphans only after their routes are removed.
         all.hops.remove(&MemberKey { set: 3002, index: 0 });
         let part = Tables {
             hops: part.hops.into_iter().filter(|(key, _)| key.set != 3002).collect(),
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sound_has_a_name_and_is_referred_to() {
+    fn orphans_and_unnamed_domains_are_filtered_out() {
         let name = |domain: &str| Name {
             domain: domain.parse().expect("a label"),
             endpoint: None,

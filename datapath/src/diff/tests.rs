@@ -1,4 +1,4 @@
-//! The order of operations, and what they lead to.
+//! Tests of the order of map operations and of the generations that they increment.
 
 pub(crate) mod generators;
 pub(crate) mod intermediate_states;
@@ -158,7 +158,7 @@ fn bumps(operations: &[Operation]) -> BTreeSet<u32> {
 }
 
 #[test]
-fn senders_come_last() {
+fn senders_are_admitted_last() {
     use Operation::{Bump, Put};
     let operations = diff(&Tables::default(), &full());
     assert!(
@@ -186,7 +186,7 @@ fn senders_come_last() {
 }
 
 #[test]
-fn senders_go_first_and_what_nothing_refers_to_last() {
+fn senders_are_removed_first_and_unreferenced_entries_last() {
     use Operation::Remove;
     let operations = diff(&full(), &Tables::default());
     let (bumps, removals): (Vec<_>, Vec<_>) = operations.into_iter().partition(|o| matches!(o, Operation::Bump(_)));
@@ -210,12 +210,12 @@ fn senders_go_first_and_what_nothing_refers_to_last() {
 }
 
 #[test]
-fn nothing_to_do_is_nothing() {
+fn equal_tables_need_no_operations() {
     assert_eq!(diff(&full(), &full()), []);
 }
 
 #[test]
-fn a_port_that_changes_hands_is_closed_in_between() {
+fn reassigned_port_is_removed_then_added() {
     let mut wanted = full();
     wanted.ports.insert(3, port(6));
     assert_eq!(
@@ -229,14 +229,14 @@ fn a_port_that_changes_hands_is_closed_in_between() {
 }
 
 #[test]
-fn a_next_hop_changes_in_one_step_and_voids_nothing() {
+fn tunnel_next_hop_change_is_one_write_without_invalidation() {
     let mut wanted = full();
     wanted.peers.insert(7, peer(4));
     assert_eq!(diff(&full(), &wanted), [Operation::Put(Entry::Peer(7, peer(4)))]);
 }
 
 #[test]
-fn a_policy_turns_between_two_sets() {
+fn policy_change_switches_to_a_new_rule_set() {
     let mut wanted = full();
     let other = MemberKey { set: 40, index: 0 };
     let rule = Rule { port_low: 80, ..RULE };
@@ -258,7 +258,7 @@ fn a_policy_turns_between_two_sets() {
 }
 
 #[test]
-fn nobody_gets_group_frames_while_rules_and_targets_turn() {
+fn flooding_is_suspended_while_rules_and_targets_both_change() {
     let target = |groups| FloodTarget {
         kind: datapath_common::FLOOD_PORT,
         target: 3,
@@ -285,7 +285,7 @@ fn nobody_gets_group_frames_while_rules_and_targets_turn() {
     assert_eq!(
         diff(&installed, &wanted),
         [put_targets, put_segment(&wanted), remove_targets],
-        "no decision is kept about group frames: nothing is bumped"
+        "BUM frames are not cached, so no generation is incremented"
     );
 
     let mut turned = wanted;
@@ -308,7 +308,7 @@ fn nobody_gets_group_frames_while_rules_and_targets_turn() {
 }
 
 #[test]
-fn a_segment_that_goes_over_to_another_domain_takes_nothing_along() {
+fn segment_is_emptied_before_moving_to_another_domain() {
     let mut wanted = full();
     wanted.segments.insert(10, segment(2));
     let operations = diff(&full(), &wanted);
@@ -331,7 +331,7 @@ fn a_segment_that_goes_over_to_another_domain_takes_nothing_along() {
 }
 
 #[test]
-fn whoever_loses_or_gains_an_address_is_told() {
+fn address_change_invalidates_old_and_new_owner() {
     const OTHER: [u8; 6] = [2, 0, 0, 0, 0, 2];
     let mut installed = full();
     let wide = Neighbour { mac: OTHER, ..OWNER };
@@ -356,7 +356,7 @@ fn whoever_loses_or_gains_an_address_is_told() {
 }
 
 #[test]
-fn a_domain_is_closed_only_where_nothing_else_helps() {
+fn domain_is_closed_only_as_a_last_resort() {
     let closes = |installed: &Tables, wanted: &Tables| {
         let is_closed = |o: &Operation| matches!(o, Operation::Put(Entry::Domain(1, Domain { egress: 0, .. })));
         diff(installed, wanted).iter().any(is_closed)
@@ -382,9 +382,9 @@ fn a_domain_is_closed_only_where_nothing_else_helps() {
     };
     let table = [
         ("one station", with(0, 5, [1, 0]), with(0, 5, [1, 1]), false),
-        ("two under the same rules", with(0, 5, [1, 0]), with(0, 5, [0, 1]), true),
+        ("two stations, same rules", with(0, 5, [1, 0]), with(0, 5, [0, 1]), true),
         (
-            "two that no rule looks at",
+            "two stations, unused bits",
             with(0, 5, [2, 0]),
             with(0, 5, [0, 2]),
             false,

@@ -1,4 +1,4 @@
-//! Why a function cannot be loaded or removed. Texts say what to do.
+//! Errors from loading and removing functions. Messages suggest a remedy.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use crate::error::Error;
 /// Why a function cannot be loaded or removed.
 #[derive(Debug, thiserror::Error)]
 pub enum FunctionError {
-    /// No such domain here.
+    /// The domain is not installed on this host.
     #[error("nothing of the domain {0} is on this host: attach one of its endpoints here first")]
     NoDomain(DomainName),
     /// No such function.
@@ -24,16 +24,16 @@ pub enum FunctionError {
         /// The function.
         name: Label,
     },
-    /// It stands elsewhere.
+    /// A function of this name is loaded at the other hook.
     #[error("{0} is loaded at the other hook: remove it first, or take another name")]
     OtherHook(Label),
     /// The chain is full.
     #[error("the domain has eight functions at this hook already: remove one first")]
     TooMany,
-    /// The table is full.
+    /// No slots are free for another chain.
     #[error("this host has no room for another chain of functions: remove functions of other domains first")]
     NoRoom,
-    /// The tables of another build are in force.
+    /// A hitless upgrade is in progress.
     #[error("a datapath upgrade is in progress: try again in a few seconds")]
     Succession,
     /// The file cannot be read.
@@ -41,66 +41,66 @@ pub enum FunctionError {
     File {
         /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
-    /// It is no function.
+    /// The file is not a valid function object.
     #[error("{path} is no function: {why}")]
     Object {
         /// The file.
         path: PathBuf,
-        /// Why not, and what to do.
+        /// The reason and a remedy.
         why: String,
     },
-    /// It does what a function must not.
+    /// The function violates a restriction.
     #[error("{path} is refused: {what}")]
     Refused {
         /// The file.
         path: PathBuf,
-        /// What it does.
+        /// The violation.
         what: Refusal,
     },
-    /// The datapath cannot obey.
+    /// A datapath operation failed.
     #[error(transparent)]
     Datapath(#[from] Error),
 }
 
-/// What a function must not do.
+/// A restriction that a function violates.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// It calls the kernel.
+    /// It calls a BPF helper that is not permitted.
     #[error("it calls the kernel's helper {0}, which is not one that functions may call (the SDK's README lists them)")]
     Helper(i32),
     /// It calls a kernel function.
     #[error("it calls a function inside the kernel: functions call helpers only")]
     KernelFunction,
-    /// It refers to something of the kernel or to a map that is not its own.
+    /// It references a kernel symbol, or a map that is not its own.
     #[error("it references an external symbol: functions may use only their own maps")]
     Foreign,
-    /// It has instructions that functions do not have.
+    /// It contains an unsupported instruction.
     #[error("it has an instruction (code {0:#04x}) that is not supported: compile it with a current compiler")]
     Instruction(u8),
-    /// A map of a kind that functions do not have.
+    /// It has a map with an unsupported type or flags.
     #[error("its map {0} is of a kind that functions do not have: take a hash, an array, an LRU hash or a trie")]
     MapKind(String),
-    /// A map with a name that others could know.
+    /// It has a pinned map, which others could open.
     #[error("its map {0} is pinned: functions cannot share maps")]
     Pinned(String),
-    /// It is large.
+    /// It exceeds a size limit.
     #[error("{what} exceeds {most}: make it smaller")]
     Size {
-        /// What.
+        /// The quantity that is too large.
         what: &'static str,
-        /// The bound.
+        /// The limit.
         most: usize,
     },
     /// It does not declare its licence.
     #[error("it declares no licence: add a section `license`")]
     Licence,
-    /// The kernel found that it writes packets or looks where it must not.
+    /// The verifier found that it writes to packets or reads forbidden data.
     #[error("the kernel's verifier finds that it writes packets or reads data that functions may not access: {0}")]
     Writes(String),
-    /// The kernel refuses it.
+    /// The verifier rejected it.
     #[error("the kernel's verifier refuses it: {0}")]
     Verifier(String),
 }

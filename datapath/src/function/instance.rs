@@ -61,7 +61,7 @@ fn set_lists(map: MapData, config: &Config) -> Result<(), Box<dyn Error>> {
 }
 
 impl Counters {
-    /// Their sums over all CPUs.
+    /// Reads the counters, summed over all CPUs.
     pub(super) fn read(&self) -> BTreeMap<String, u64> {
         let Some((names, map)) = &self.0 else {
             return BTreeMap::new();

@@ -1,4 +1,5 @@
-//! What a function's instructions may be. The kernel proves that they are sound; this says what they may ask it for.
+//! Restricts the instructions, helpers and maps that a function may use. Memory safety is left to the kernel's
+//! verifier.
 
 use std::collections::BTreeSet;
 
@@ -6,8 +7,8 @@ use aya_obj::generated::bpf_insn;
 
 use super::error::Refusal;
 
-/// Helpers that neither change a packet nor send it elsewhere nor reach beyond it and the function's own maps, by number
-/// (`include/uapi/linux/bpf.h`).
+/// The permitted helpers (IDs from `include/uapi/linux/bpf.h`). None of them modifies or redirects a packet, or gives
+/// access to anything but the packet and the function's own maps.
 const HELPERS: [i32; 16] = [
     1,   // map_lookup_elem
     2,   // map_update_elem
@@ -37,25 +38,25 @@ pub(super) enum Abi {
     Two,
 }
 
-/// Classes and codes of instructions (RFC 9669).
+/// Instruction classes and opcodes (RFC 9669).
 const CLASS: u8 = 0x07;
 const CLASS_LD: u8 = 0x00;
 const CLASS_JMP: u8 = 0x05;
 const OPERATION: u8 = 0xf0;
 const CALL: u8 = 0x80;
-/// A 64-bit immediate, in two slots.
+/// Loads a 64-bit immediate; occupies two instruction slots.
 const LD_IMM64: u8 = 0x18;
-/// Sources of an immediate: itself; a map; the first value of a map.
+/// `src_reg` values of `LD_IMM64`: a constant, a map, a map value's address, or a callback.
 const IMMEDIATE: u8 = 0;
 const MAP: u8 = 1;
 const MAP_VALUE: u8 = 2;
 const CALLBACK: u8 = 4;
-/// Sources of a call: a helper; a function in the same file; one in the kernel.
+/// `src_reg` values of a call: a helper, a function in the same file, or a kernel function.
 const HELPER: u8 = 0;
 const LOCAL: u8 = 1;
 const KERNEL: u8 = 2;
 
-/// Checks a linked program, whose maps have these descriptors.
+/// Checks a linked program. `maps` holds the file descriptors of its own maps.
 pub(super) fn check(instructions: &[bpf_insn], maps: &BTreeSet<i32>, abi: Abi) -> Result<(), Refusal> {
     let mut left = instructions.iter();
     while let Some(instruction) = left.next() {
@@ -70,7 +71,7 @@ pub(super) fn check(instructions: &[bpf_insn], maps: &BTreeSet<i32>, abi: Abi) -
                     MAP | MAP_VALUE if maps.contains(&instruction.imm) => {}
                     _ => return Err(Refusal::Foreign),
                 }
-                // Its second slot is no instruction.
+                // Skip the second half of the wide instruction.
                 left.next();
             }
             CLASS_JMP if instruction.code & OPERATION == CALL => call(instruction, abi)?,
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_listed_passes() {
+    fn only_allowlisted_instructions_pass() {
         let maps = [7].into();
         let second = instruction(0, 0, 0);
         let exit = instruction(0x95, 0, 0);
@@ -142,10 +143,10 @@ mod tests {
             ("redirect", 0x85, 0, 23, Err(Refusal::Helper(23))),
             ("a call by register", 0x8d, 3, 1, Err(Refusal::Instruction(0x8d))),
             ("a kernel function", 0x85, 2, 26, Err(Refusal::KernelFunction)),
-            ("another's map", 0x18, 1, 8, Err(Refusal::Foreign)),
+            ("a foreign map", 0x18, 1, 8, Err(Refusal::Foreign)),
             ("a kernel variable", 0x18, 3, 7, Err(Refusal::Foreign)),
             ("a callback", 0x18, 4, 7, Err(Refusal::Foreign)),
-            ("a packet load of old", 0x30, 0, 0, Err(Refusal::Instruction(0x30))),
+            ("a legacy packet load", 0x30, 0, 0, Err(Refusal::Instruction(0x30))),
         ] {
             let next = if code == LD_IMM64 { second } else { exit };
             assert_eq!(

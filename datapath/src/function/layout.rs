@@ -13,7 +13,8 @@ struct Type {
     members: Vec<(String, u64)>,
 }
 
-/// Fails if the code has a name of the manifest in another position. Returns warnings for the settings that it lacks.
+/// Fails if a setting or counter has different positions in the manifest and the code. Returns a warning for each
+/// setting that is not found in the code.
 pub fn check_layout(object: &[u8], manifest: &FunctionManifest) -> Result<Vec<String>, String> {
     let types = types(object).unwrap_or_default();
     let (mut size, mut settings) = (0, Vec::new());
@@ -49,7 +50,8 @@ pub fn check_layout(object: &[u8], manifest: &FunctionManifest) -> Result<Vec<St
     Ok(warnings)
 }
 
-/// The positions of the names in the type that has most of them, and of those in the one that agrees best.
+/// Looks up the positions of `names` in the type that contains most of them. Ties go to the type with the most matching
+/// positions.
 fn positions<'a>(types: impl Iterator<Item = &'a Type>, names: &[(&str, u64)]) -> Vec<Option<u64>> {
     let simple = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
     let candidates = types.map(|it| {

@@ -1,8 +1,8 @@
 //! Third-party functions and their order in a domain's chains.
 //!
-//! A function is loaded from a local object file, stands behind those that were loaded before it, and is swapped by one
-//! map update, that of its domain. What stands where is in the kernel (`FUNCTIONS`), so a daemon that starts finds it
-//! again, also one of another build.
+//! A function is loaded from a local object file and runs after those loaded before it. Replacing one takes effect
+//! atomically, with one update of the domain's map entry. The `FUNCTIONS` map records the content of each slot, so a
+//! restarted or upgraded daemon can recover the chains.
 
 mod check;
 mod error;
@@ -34,36 +34,36 @@ use crate::sys::grace;
 use crate::table::ids::Name;
 use crate::table::registry::{Entry, Operation, Tables};
 
-/// When a function is asked.
+/// When a function runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FunctionHook {
-    /// When a flow's way is decided.
+    /// Once per flow, on the slow path.
     Flow,
     /// For each packet.
     Packet,
 }
 
-/// What becomes of a packet to which a function gives no answer, or one that is none.
+/// What happens to a packet if a function cannot run or returns an invalid verdict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailMode {
-    /// It goes on as if there were no such function.
+    /// The packet continues as if the function were absent.
     Open,
-    /// It is dropped (`function_failed`).
+    /// The packet is dropped (`function_failed`).
     Closed,
 }
 
-/// A function that is loaded.
+/// A loaded function.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoadedFunction {
-    /// Whose packets it sees.
+    /// The domain whose packets it sees.
     pub domain: DomainName,
-    /// What it is called.
+    /// Its name.
     pub name: Label,
-    /// When it is asked.
+    /// When it runs.
     pub hook: FunctionHook,
-    /// How many functions of the hook are asked before it.
+    /// Its position in the hook's chain, from 0.
     pub position: u32,
-    /// What a failure means.
+    /// What happens to a packet if it fails.
     pub fail: FailMode,
     /// How often it failed.
     pub failures: u64,
@@ -84,7 +84,7 @@ impl Functions {
         self.chains.domains()
     }
 
-    /// The functions of all domains, by domain and hook, in the order in which they are asked.
+    /// Lists the functions of all domains, sorted by domain, hook and position.
     pub(crate) fn functions(&self, state: &MapState) -> Result<Vec<LoadedFunction>, FunctionError> {
         let entries = state.maps.functions.read()?;
         let mut found = Vec::new();
@@ -111,8 +111,8 @@ impl Functions {
         Ok(found)
     }
 
-    /// Loads the function in an object file for a domain that has something on this host, behind the domain's others of
-    /// that hook; or swaps the one of this name for it. Whatever fails, what was asked before is asked on.
+    /// Loads an object file and appends it to the domain's chain for `hook`, or replaces the function of the same name.
+    /// The domain must be installed on this host. A failure leaves the chain unchanged.
     pub(crate) fn load_function(
         &mut self,
         state: &mut MapState,
@@ -160,7 +160,7 @@ impl Functions {
         })
     }
 
-    /// Removes a function; packets that are on their way through the chain pass it as it was.
+    /// Removes a function. Packets in flight finish the old chain.
     pub(crate) fn remove_function(
         &mut self,
         state: &mut MapState,
@@ -181,7 +181,7 @@ impl Functions {
         Ok(self.note_functions(state)?)
     }
 
-    /// Those of a chain's functions whose slots are `wanted`, in order.
+    /// The programs and entries of a chain, in order, for the slots that `wanted` accepts.
     fn members(
         &self,
         state: &MapState,
@@ -198,8 +198,8 @@ impl Functions {
         Ok(members)
     }
 
-    /// Puts these into a run of slots that no packet passes yet, then lets packets pass that one, and clears the former
-    /// when none is on its way through it.
+    /// Replaces a chain atomically: writes `members` to unused slots, switches the domain to them, and clears the old
+    /// slots after an RCU grace period.
     fn move_chain(
         &mut self,
         state: &mut MapState,
@@ -224,7 +224,7 @@ impl Functions {
         Ok(Self::clear(state, old.slots())?)
     }
 
-    /// Behind the others.
+    /// Appends a function to a chain and returns its position.
     fn append(
         &mut self,
         state: &MapState,
@@ -246,7 +246,7 @@ impl Functions {
         Ok(position)
     }
 
-    /// Puts a program into a slot that no packet passes: what it is, then itself.
+    /// Fills an unused slot: first the metadata, then the program.
     fn place(state: &MapState, slot: u32, program: &verifier::Program, entry: Function) -> Result<(), Error> {
         let put = |stopped: crate::sys::bpf_syscall::Stopped| stopped.error;
         state.maps.functions.put(&[(slot, entry)]).map_err(put)?;
@@ -260,7 +260,7 @@ impl Functions {
         state.maps.functions.remove(&slots).map_err(stopped)
     }
 
-    /// Writes the domain's chains where it is installed, and voids what was decided without them.
+    /// Writes the domain's chains to its map entry, if it is installed, and invalidates its cached flows.
     fn decide_again(&mut self, state: &mut MapState, number: u32) -> Result<(), Error> {
         let Some(domain) = state.installed.tables().domains.get(&number) else {
             return Ok(());
@@ -281,8 +281,8 @@ impl Functions {
         number.ok_or_else(|| FunctionError::NoDomain(domain.clone()))
     }
 
-    /// Finds the functions again that are in the kernel, and clears what a daemon that died left half done, unless
-    /// another build's tables may refer to it. No decision is left that was made before its death.
+    /// Recovers the chains from the kernel's maps, and clears the slots that a crashed daemon left half-written. While
+    /// `upgrading`, those slots are kept, because the other build's tables may reference them.
     pub(crate) fn find_functions(&mut self, state: &MapState, upgrading: bool) -> Result<(), Error> {
         let entries = state.maps.functions.read()?;
         let is_filled = |slot: u32| matches!(state.maps.chain.get(&slot), Ok(Some(_)));
@@ -297,7 +297,7 @@ impl Functions {
         self.note_functions(state)
     }
 
-    /// Gives a domain's tables its chains.
+    /// Sets the chain fields of a domain's entry in `tables`.
     pub(crate) fn with_functions(&self, number: u32, tables: &mut Tables) {
         if let Some(domain) = tables.domains.get_mut(&number) {
             *domain = self.chains.written(number, *domain);
@@ -336,7 +336,7 @@ fn name_of(function: &Function) -> Option<Label> {
     std::str::from_utf8(function.name.get(..end)?).ok()?.parse().ok()
 }
 
-/// Of a domain's entry, the word for a hook.
+/// The encoded chain that a domain's entry holds for a hook.
 fn word(domain: &Domain, hook: FunctionHook) -> u32 {
     match hook {
         FunctionHook::Flow => domain.chain_flow,

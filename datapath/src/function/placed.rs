@@ -1,4 +1,4 @@
-//! What was put into the slots of functions, to know it from what others put there.
+//! Records the expected content of the function slots, to detect and repair changes by other processes.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::bpf::maps::Maps;
 use crate::bpf::maps::state::MapState;
 use crate::error::Error;
 
-/// What stands in each slot, by itself and by the id of its program.
+/// The metadata and the program ID of each slot.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Placed {
     functions: BTreeMap<u32, Function>,
@@ -20,7 +20,7 @@ pub(crate) struct Placed {
 impl Placed {
     fn read(maps: &Maps) -> Result<Self, Error> {
         let mut functions = maps.functions.read()?;
-        // Programs count in it.
+        // The programs increment this counter, so ignore it.
         functions.values_mut().for_each(|function| function.failures = 0);
         Ok(Self {
             functions,
@@ -30,14 +30,14 @@ impl Placed {
 }
 
 impl Functions {
-    /// Keeps in mind what was placed.
+    /// Records the current content of the slots as the expected one.
     pub(crate) fn note_functions(&mut self, state: &MapState) -> Result<(), Error> {
         self.placed = Placed::read(&state.maps)?;
         Ok(())
     }
 
-    /// Writes again what somebody else changed; names of those maps. A program that is gone from the kernel does not come
-    /// back: packets fail at its slot, and the function has to be loaded again.
+    /// Repairs slots that another process modified, and returns the names of the affected maps. A program that the
+    /// kernel has freed cannot be restored: its slot counts as failed until the function is loaded again.
     pub(crate) fn mend_functions(&mut self, state: &MapState) -> Result<Vec<&'static str>, Error> {
         let found = Placed::read(&state.maps)?;
         let mut mended = Vec::new();
@@ -73,7 +73,7 @@ impl Functions {
     }
 }
 
-/// What has to be written, and what has to go, so that what was found is what was placed.
+/// The entries to write and the keys to remove to turn `found` into `placed`.
 fn difference<V: Copy + PartialEq>(found: &BTreeMap<u32, V>, placed: &BTreeMap<u32, V>) -> (Vec<(u32, V)>, Vec<u32>) {
     let wrong = placed.iter().filter(|(slot, value)| found.get(slot) != Some(value));
     let strange = found.keys().filter(|slot| !placed.contains_key(slot));

@@ -1,4 +1,4 @@
-//! Which slots of `CHAIN` a domain's functions stand in. A chain has a run of slots of its own, filled from its start.
+//! Allocates the slots of the `CHAIN` map. Each chain owns a fixed-size run of slots, which it fills from the start.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use datapath_common::{CHAIN_LENGTH, CHAIN_SLOTS, Domain, Function};
 
 use super::{FunctionHook, hook_of, word};
 
-/// A run of slots: where it starts, and how many are in use.
+/// A run of slots: its first slot and the number in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Chain {
     first: u32,
@@ -14,7 +14,7 @@ pub(super) struct Chain {
 }
 
 impl Chain {
-    /// No function.
+    /// The empty chain.
     pub(super) const NONE: Self = Self { first: 0, count: 0 };
 
     pub(super) fn first(self) -> u32 {
@@ -33,7 +33,7 @@ impl Chain {
         self.count >= CHAIN_LENGTH
     }
 
-    /// The same run with so many in use.
+    /// The same run with `count` slots in use.
     pub(super) fn with(self, count: u32) -> Self {
         Self { count, ..self }
     }
@@ -42,7 +42,7 @@ impl Chain {
         self.first..self.first + self.count
     }
 
-    /// As a domain's entry has it.
+    /// The encoding used in the domain's map entry.
     fn word(self) -> u32 {
         match self.count {
             0 => 0,
@@ -56,10 +56,11 @@ impl Chain {
 pub(crate) struct Chains(BTreeMap<(u32, FunctionHook), Chain>);
 
 impl Chains {
-    /// What the entries of `FUNCTIONS` say, and slots that are no one's. Of two runs of one chain, which a daemon leaves
-    /// that dies while it moves one, the one counts that packets pass. Where that is not known, because the domain's entry
-    /// is in another build's table, it is the one with more functions whose slots have their programs: half a run was never
-    /// passed, or is not any more.
+    /// Rebuilds the chains from the entries of `FUNCTIONS`, and also returns the slots that belong to no chain.
+    ///
+    /// A crash while a chain is being moved leaves two runs, and the one that the domain's entry references wins. If
+    /// that entry is in another build's tables, the run with more loaded programs wins, because a partial run is never
+    /// the active one.
     pub(super) fn of(
         entries: &BTreeMap<u32, Function>,
         domains: &BTreeMap<u32, Domain>,
@@ -93,7 +94,6 @@ impl Chains {
         (chains, stale)
     }
 
-    /// A chain of a domain.
     pub(super) fn get(&self, domain: u32, hook: FunctionHook) -> Chain {
         self.0.get(&(domain, hook)).copied().unwrap_or(Chain::NONE)
     }
@@ -106,7 +106,7 @@ impl Chains {
         }
     }
 
-    /// The slot of a position.
+    /// The slot of the function at `position` in a chain.
     pub(super) fn slot(&self, domain: u32, hook: FunctionHook, position: u32) -> u32 {
         self.get(domain, hook).first + position
     }
@@ -116,8 +116,8 @@ impl Chains {
         self.0.values().flat_map(|chain| chain.slots().zip(0..))
     }
 
-    /// A run that nothing uses: of the first slots, which are called directly, for what each packet passes, of the last
-    /// ones for what a flow passes once.
+    /// Finds an unused run. Per-packet chains get the lowest slots, which the datapath calls directly, and per-flow
+    /// chains get the highest.
     pub(super) fn free(&self, hook: FunctionHook) -> Option<Chain> {
         let used: BTreeSet<u32> = self.0.values().map(|chain| chain.first).collect();
         let mut free = (0..CHAIN_SLOTS)
@@ -130,12 +130,12 @@ impl Chains {
         first.map(|first| Chain { first, count: 0 })
     }
 
-    /// Numbers of domains that have functions: they stand for nothing else meanwhile.
+    /// The local IDs of the domains that have functions. These IDs must not be reused.
     pub(crate) fn domains(&self) -> impl Iterator<Item = u32> + '_ {
         self.0.keys().map(|(domain, _)| *domain)
     }
 
-    /// A domain's entry with its chains.
+    /// Returns the domain's map entry with its chain fields set.
     pub(super) fn written(&self, number: u32, domain: Domain) -> Domain {
         Domain {
             chain_flow: self.get(number, FunctionHook::Flow).word(),
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn chains_are_found_again() {
+    fn chains_are_recovered_from_the_maps() {
         let entries = [0, 1, 8, 16, 17, 18].map(|slot| {
             (
                 slot,
@@ -195,8 +195,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_left_half_done_is_cleared() {
-        // Domain 1 was being moved from 0 to 8 and packets still pass 0; 17 has no start; 24 was not in force yet.
+    fn half_written_function_slots_are_cleared() {
+        // Domain 1 was moving from run 0 to run 8, and run 0 is still active. Slot 17's run has no first slot, and run
+        // 24 was never activated.
         let entries = [0, 1, 8, 17, 24].map(|slot| (slot, function(if slot < 16 { 1 } else { 2 }, 0)));
         let (chains, stale) = Chains::of(&entries.into(), &[(1, domain(2, 0)), (2, domain(0, 0))].into(), |_| {
             true
@@ -204,16 +205,16 @@ mod tests {
         assert_eq!(stale, [8, 17, 24]);
         assert_eq!(chains.get(1, FunctionHook::Flow), Chain { first: 0, count: 2 });
         assert_eq!(chains.get(2, FunctionHook::Flow), Chain::NONE);
-        // The last one was put into its slot, and the domain's entry not written yet.
+        // The last function was written to its slot, but the domain's entry was not updated.
         let entries = [0, 1].map(|slot| (slot, function(1, 0)));
         let (chains, stale) = Chains::of(&entries.into(), &[(1, domain(1, 0))].into(), |_| true);
         assert_eq!((chains.get(1, FunctionHook::Flow).count, stale), (1, vec![1]));
     }
 
     #[test]
-    fn another_builds_chain_is_the_run_that_is_whole() {
+    fn complete_run_wins_during_an_upgrade() {
         let entries = |slots: &[u32]| slots.iter().map(|slot| (*slot, function(1, 0))).collect();
-        // It died while it copied run 8 into run 0; while it cleared run 0, of which the programs go first.
+        // The daemon crashed while copying run 8 to run 0, or while clearing run 0, which removes the programs first.
         for (slots, empty, expected) in [
             (&[0, 8, 9, 10][..], &[][..], Chain { first: 8, count: 3 }),
             (&[0, 1, 2, 8, 9, 10], &[2], Chain { first: 8, count: 3 }),
@@ -231,11 +232,11 @@ mod tests {
     }
 
     #[test]
-    fn runs_are_all_given_out_and_then_none() {
+    fn every_run_can_be_allocated_until_exhaustion() {
         let mut chains = Chains::default();
         for number in 0..CHAIN_SLOTS / CHAIN_LENGTH {
             let hook = [FunctionHook::Flow, FunctionHook::Packet][number as usize % 2];
-            let free = chains.free(hook).expect("one is left");
+            let free = chains.free(hook).expect("a free run");
             chains.set(number, hook, free.with(1));
         }
         assert_eq!(chains.free(FunctionHook::Flow), None);

@@ -4,7 +4,7 @@ use aya_obj::Function;
 use object::{Object as _, ObjectSection as _};
 use overlay::text::excerpt;
 
-/// As ``function.c:12 (`return p[n];`)``. None if the object has no debug information.
+/// Formats the location as ``function.c:12 (`return p[n];`)``. Returns `None` if the object has no debug information.
 pub(super) fn line(object: &[u8], function: &Function, instruction: u32) -> Option<String> {
     let lines = function
         .line_info

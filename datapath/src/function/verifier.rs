@@ -1,5 +1,5 @@
-//! Loading a program by bpf(2): aya loads a program as what its file says it is, and a function is to be verified as two
-//! kinds. What is loaded lives as long as a descriptor or a slot has it.
+//! Loads functions directly through bpf(2). aya takes the program type from the ELF file, but a function must be
+//! verified as two types. A loaded program lives as long as a descriptor or a map slot references it.
 
 use std::ffi::CStr;
 use std::io;
@@ -20,19 +20,19 @@ const PROGRAM_LOAD: libc::c_long = 5;
 const TEST_RUN: libc::c_long = 10;
 const BTF_LOAD: libc::c_long = 18;
 const PROGRAM_BY_ID: libc::c_long = 13;
-/// Room for what the verifier has to say; its end is what matters.
+/// Size of the verifier log buffer.
 const LOG: usize = 1 << 20;
-/// Lines of it that are shown.
+/// Number of lines to show from the end of the log, where the error is.
 const LINES: usize = 4;
 /// The type in [`static_function_btf`].
 const STATIC_FUNCTION: u32 = 3;
 
-/// Kinds of program (`enum bpf_prog_type`).
+/// Program types (`enum bpf_prog_type`).
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Kind {
-    /// A classifier, which is what calls functions: it may write packets.
+    /// A tc classifier, like the program that calls functions. It may write to packets.
     Classifier = 3,
-    /// A program of a lightweight tunnel's input, which sees packets the same way and may not write them.
+    /// `BPF_PROG_TYPE_LWT_IN`, which has the same view of packets but may not write to them.
     ReadOnly = 10,
 }
 
@@ -49,13 +49,13 @@ impl Program {
         Self { descriptor, digest }
     }
 
-    /// What is written into a slot.
+    /// The file descriptor, as written into a program array.
     pub(super) fn number(&self) -> u32 {
         self.descriptor.as_raw_fd().cast_unsigned()
     }
 }
 
-/// `union bpf_attr` of `BPF_PROG_LOAD`, as far as it is needed.
+/// The leading fields of `union bpf_attr` for `BPF_PROG_LOAD`.
 #[repr(C)]
 struct Load {
     kind: u32,
@@ -77,7 +77,7 @@ struct Load {
     zero: u32,
 }
 
-/// Has the kernel verify a program; what the verifier said if it refuses. `source` describes an instruction's source line.
+/// Loads a program, or returns the verifier's message. `source` maps an instruction index to its source line.
 pub(super) fn load(
     kind: Kind,
     instructions: &[bpf_insn],
@@ -122,15 +122,15 @@ fn load_with(kind: Kind, instructions: &[bpf_insn], licence: &CStr, log: &mut [u
         function_count: functions.len() as u32,
         zero: 0,
     };
-    // SAFETY: all that it points to outlives the call: so many instructions, a string, and room for the log.
+    // SAFETY: the instructions, licence, function info and log buffer have the given sizes and outlive the call.
     let ask = || unsafe { bpf(PROGRAM_LOAD, &mut load) };
     let descriptor = object::verified(ask, |error| error.raw_os_error() == Some(libc::EAGAIN))?;
-    // SAFETY: the kernel made it for this call.
+    // SAFETY: the descriptor is new and has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(descriptor) })
 }
 
-/// BTF with the one type `static int f(void)`. Callbacks need BTF, and the object's own could declare global functions, which the
-/// verifier checks apart from their callers.
+/// BTF with the one type `static int f(void)`. Callbacks need BTF, and the object's own could declare global functions,
+/// which the verifier checks apart from their callers.
 fn static_function_btf() -> io::Result<OwnedFd> {
     // `struct btf_header` after its magic number and version, then the kinds INT, FUNC_PROTO and FUNC.
     let words: [&[u32]; 4] = [
@@ -154,9 +154,9 @@ fn static_function_btf() -> io::Result<OwnedFd> {
         size: bytes.len() as u32,
         log_size: 0,
     };
-    // SAFETY: it points to so many bytes.
+    // SAFETY: `data` points to `size` bytes.
     let descriptor = unsafe { bpf(BTF_LOAD, &mut btf) }?;
-    // SAFETY: the kernel made it for this call.
+    // SAFETY: the descriptor is new and has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(descriptor) })
 }
 
@@ -178,11 +178,11 @@ pub(super) fn run(program: &Program, frame: &[u8]) -> io::Result<u32> {
         data: frame.as_ptr() as u64,
         ..Run::default()
     };
-    // SAFETY: it points to so many bytes, and has room for all fields that the kernel writes.
+    // SAFETY: `data` points to `size` bytes, and `run` has room for all fields that the kernel writes.
     unsafe { bpf(TEST_RUN, &mut run) }.map(|_| run.result)
 }
 
-/// The end of the log.
+/// Builds an error message from the end of the verifier log.
 fn words(error: &io::Error, log: &[u8], source: impl Fn(u32) -> Option<String>) -> String {
     let end = log.iter().position(|byte| *byte == 0).unwrap_or(log.len());
     let text = String::from_utf8_lossy(log.get(..end).unwrap_or_default()).into_owned();
@@ -202,7 +202,7 @@ fn words(error: &io::Error, log: &[u8], source: impl Fn(u32) -> Option<String>) 
     format!("{error}{place}; it said: {}", last.join(" / "))
 }
 
-/// The program in a slot.
+/// Opens the program in a slot of `CHAIN`.
 pub(super) fn program_of(chain: &Elements<u32, u32>, slot: u32) -> Result<Program, Error> {
     match chain.get(&slot)? {
         Some(id) => program_with(id),
@@ -213,7 +213,7 @@ pub(super) fn program_of(chain: &Elements<u32, u32>, slot: u32) -> Result<Progra
     }
 }
 
-/// The program with an id.
+/// Opens a program by its kernel ID.
 pub(super) fn program_with(id: u32) -> Result<Program, Error> {
     #[repr(C)]
     struct ById {
@@ -223,13 +223,13 @@ pub(super) fn program_with(id: u32) -> Result<Program, Error> {
     }
     let failed = |error: io::Error| Error::map("read", "CHAIN")(MapError::IoError(error));
     let mut by_id = ById { id, next: 0, flags: 0 };
-    // SAFETY: only numbers.
+    // SAFETY: the attributes contain no pointers.
     let descriptor = unsafe { bpf(PROGRAM_BY_ID, &mut by_id) }.map_err(failed)?;
-    // SAFETY: the kernel made it for this call.
+    // SAFETY: the descriptor is new and has no other owner.
     Ok(Program::new(unsafe { OwnedFd::from_raw_fd(descriptor) }, [0; 16]))
 }
 
-/// Writes the first value of a map, which is as large as `value`.
+/// Writes the value at key 0 of a map. The map's value size must equal the length of `value`.
 pub(super) fn fill(map: RawFd, value: &[u8]) -> io::Result<()> {
     #[repr(C)]
     struct Element {
@@ -247,14 +247,14 @@ pub(super) fn fill(map: RawFd, value: &[u8]) -> io::Result<()> {
         value: value.as_ptr() as u64,
         flags: 0,
     };
-    // SAFETY: the kernel reads a key of four bytes and a value of the map's size, which the caller says it has.
+    // SAFETY: the kernel reads a four-byte key and a value of the map's size, which the caller has checked.
     unsafe { bpf(UPDATE, &mut element) }.map(|_| ())
 }
 
 /// # Safety
-/// `attributes` are those of the command, and what they point to is as large as they say.
+/// `attributes` must match `command`, and its pointers must be valid for the sizes that it gives.
 unsafe fn bpf<A>(command: libc::c_long, attributes: &mut A) -> io::Result<RawFd> {
-    // SAFETY: said by the caller.
+    // SAFETY: guaranteed by the caller.
     let done = unsafe { libc::syscall(libc::SYS_bpf, command, std::ptr::from_mut(attributes), size_of::<A>()) };
     match RawFd::try_from(done) {
         Ok(number) if number >= 0 => Ok(number),

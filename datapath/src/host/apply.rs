@@ -1,7 +1,7 @@
 //! Applies a whole domain: interfaces first, then the table difference.
 //!
-//! What it costs follows from what changes, not from what there is: what is installed is known, ports that are as they
-//! were are left alone, and so are tunnels that are routed.
+//! The installed state is cached in memory, and unchanged ports and already routed tunnels are skipped, so the work in
+//! the kernel depends on the size of the change and not of the domain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,20 +29,21 @@ use crate::table::registry::{Entry, Key, Operation, Tables};
 use crate::table::tables::address;
 use crate::underlay::nexthop::{self, Ends};
 
-/// What `apply` did.
+/// The result of applying a domain.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Applied {
-    /// Map operations made.
+    /// The number of map operations.
     pub operations: usize,
-    /// Every port of the forwarding.
+    /// The state of each of the domain's local ports.
     pub ports: BTreeMap<EndpointName, PortState>,
 }
 
 impl Datapath {
-    /// Makes one domain on this host what `wanted` says. Idempotent; applying twice does nothing the second time. A port
-    /// whose interface is not there, or cannot be used, waits and is not touched; all else is programmed.
-    /// [`Error::Full`] comes after all that has room was programmed; where it is a set of rules or routes that has none,
-    /// the domain forwards by what was installed before, less what had to go.
+    /// Brings one domain on this host to the state `wanted`. Idempotent. A port whose interface is missing or unusable
+    /// is left untouched in the waiting state, and everything else is programmed.
+    ///
+    /// [`Error::Full`] is returned after everything that fits has been programmed. If a set of rules or routes does not
+    /// fit, the domain keeps its previous tables, apart from the removals.
     pub async fn apply(&mut self, wanted: &Forwarding) -> Result<Applied, Error> {
         self.reconnect()?;
         self.recover()?;
@@ -63,7 +64,7 @@ impl Datapath {
         };
         let mut tables = lower(wanted, ground);
         self.functions.with_functions(numbers.domain, &mut tables);
-        // A full map of the edge must not hold back a change of policy.
+        // A full gateway or load balancer map must not block a policy change, so this error is returned last.
         let edge = self
             .apply_edge(&wanted.domain, LocalEdge::new(wanted, &numbers, &tunnels))
             .await;
@@ -95,7 +96,7 @@ impl Datapath {
         })
     }
 
-    /// Reads what is installed where that is not known, and ends all decisions that were made from it.
+    /// If the installed state is unknown, reads it back from the maps and invalidates the flow cache.
     pub(crate) fn recover(&mut self) -> Result<(), Error> {
         if self.state.unknown {
             info!("reading back what is installed");
@@ -108,7 +109,7 @@ impl Datapath {
         Ok(())
     }
 
-    /// Numbers for all names of a domain; written before anything uses them.
+    /// Assigns local IDs to a domain and its ports, and stores them before any table uses them.
     pub(crate) fn assign(&mut self, wanted: &Forwarding) -> Result<DomainNumbers, Error> {
         self.assign_names(&wanted.domain, wanted.ports.keys())
     }
@@ -118,7 +119,7 @@ impl Datapath {
         domain: &DomainName,
         endpoints: impl ExactSizeIterator<Item = &'a EndpointName>,
     ) -> Result<DomainNumbers, Error> {
-        // While another build's tables are in force, it is not known which numbers they use.
+        // IDs cannot be released during an upgrade, because the other build's tables may still use them.
         if self.state.numbers.len() + endpoints.len() >= NUMBERS_MAX as usize && !self.succession.is_pending() {
             self.release_numbers()?;
         }
@@ -131,7 +132,7 @@ impl Datapath {
         Ok(numbers)
     }
 
-    /// Gives up the numbers of what is gone.
+    /// Releases the local IDs of deleted domains and endpoints.
     fn release_numbers(&mut self) -> Result<(), Error> {
         let kept = self.functions.domains();
         let spare = release_numbers(
@@ -147,8 +148,8 @@ impl Datapath {
         Ok(())
     }
 
-    /// Makes the interfaces of all ports ready, as far as they can be. What other domains have is taken; what ports
-    /// of this one had is not: the tables will say who has it from here on.
+    /// Sets up the interfaces of all ports, as far as possible. Interfaces of other domains count as taken. Those of
+    /// this domain do not, because the new tables may reassign them.
     pub(crate) async fn ready_ports(
         &mut self,
         wanted: &Forwarding,
@@ -178,7 +179,7 @@ impl Datapath {
         Ok(ready)
     }
 
-    /// The interfaces of all domains but one, with a word for whose.
+    /// The interfaces that belong to domains other than `domain`, each with its owner's name for error messages.
     pub(crate) fn taken(&self, domain: u32) -> BTreeMap<u32, String> {
         let others = self
             .state
@@ -202,8 +203,8 @@ impl Datapath {
         .unwrap_or_else(|| "another endpoint".into())
     }
 
-    /// The tunnels to the hosts of a domain, numbered and routed. Those that are installed are routed as long as
-    /// somebody follows the kernel's routes.
+    /// Assigns IDs and routes to the tunnels to a domain's hosts. Installed tunnels keep their routes, provided that
+    /// route events are being tracked.
     pub(crate) async fn tunnels(&mut self, wanted: &Forwarding, installed: &Tables) -> Result<Tunnels, Error> {
         let ends: BTreeMap<NodeId, Ends> = wanted
             .hosts
@@ -234,8 +235,8 @@ impl Datapath {
         Ok(Tunnels { hosts, peers })
     }
 
-    /// What becomes of interfaces that are no port of the domain any more: a veth of ours is removed, another's
-    /// interface stays, down and with its stubs, which deny.
+    /// Cleans up interfaces that have stopped being ports of the domain. Our own veths are deleted. Other interfaces
+    /// are set down and keep their stubs, which drop all traffic.
     pub(crate) async fn shut(&mut self, wanted: &Forwarding, operations: &[Operation]) -> Result<(), Error> {
         let is_port = |endpoint: &EndpointName| {
             let port = wanted.ports.get(endpoint);
@@ -250,7 +251,7 @@ impl Datapath {
                     released = true;
                 }
                 None if closed.contains(&link.ifindex) => {
-                    // Another interface may have got the index of one that is gone.
+                    // The index may have been reused by an unrelated interface.
                     if self.stubs.runs(&self.netlink, link, Hook::FromEndpoint).await? {
                         self.netlink.down(link).await?;
                     }
@@ -264,14 +265,14 @@ impl Datapath {
     }
 }
 
-/// The operations that make a domain's tables what is wanted; tunnels that other domains need stay.
+/// The operations that turn a domain's tables `mine` into `wanted`. Tunnels that other domains use are kept.
 pub(crate) fn change(installed: &Installed, mine: &Tables, wanted: &mut Tables) -> Vec<Operation> {
     keep_tunnels_of(&installed.tunnels_of_others(mine), mine, wanted);
     diff(mine, wanted)
 }
 
-/// Gives up the numbers of what is gone but for those that are `kept`: first their counters and connections, then their
-/// names. The numbers that were given up.
+/// Releases and returns the local IDs that are neither installed nor in `kept`. Their counters and connections are
+/// removed before their names.
 pub(crate) fn release_numbers(
     maps: &mut Maps,
     numbers: &mut Numbers,
@@ -293,7 +294,7 @@ pub(crate) fn release_numbers(
     Ok(spare)
 }
 
-/// The interfaces that are no port after these operations.
+/// The indexes of the interfaces that these operations remove from `PORTS` and do not add again.
 fn closed(operations: &[Operation]) -> BTreeSet<u32> {
     let mut closed = BTreeSet::new();
     for operation in operations {

@@ -44,7 +44,7 @@ use crate::sys::netlink::{Link, Netlink};
 use crate::table::ids::Name;
 use crate::underlay::interfaces::{Underlay, UnderlayMtu};
 
-/// The programs and maps of this host, loaded and attached. Dropping it leaves all in force.
+/// The loaded and attached programs and maps of this host. Forwarding continues after it is dropped.
 #[derive(Debug)]
 pub struct Datapath {
     pub(crate) node: NodeId,
@@ -59,10 +59,10 @@ pub struct Datapath {
     pub(crate) steps: Steps,
     pub(crate) ports: Ports,
     pub(crate) edges: Edges,
-    /// The stations of this host, of every domain that is as it was applied last.
+    /// The local FDB entries of each domain whose last update succeeded, for incremental updates.
     pub(crate) here: BTreeMap<DomainName, Here>,
     pub(crate) netlink: Netlink,
-    /// Every interface, as it was seen last.
+    /// The latest snapshot of the host's interfaces.
     pub(crate) links: BTreeMap<u32, Link>,
     pub(crate) underlay: Underlay,
     pub(crate) monitors: Monitors,
@@ -72,9 +72,11 @@ pub struct Datapath {
 }
 
 impl Datapath {
-    /// Loads the programs (or takes over what is pinned), reads back what is installed, ends all decisions that were made
-    /// from it before, and attaches to the underlay interfaces. Call it, and all else, from a tokio runtime in the host's
-    /// network namespace. What a build with other layouts left stays in force: apply every domain, then
+    /// Loads the programs onto the pinned maps, reads back the installed state, invalidates the flow cache, and
+    /// attaches to the underlay interfaces. Call this and all other methods from a tokio runtime in the host's network
+    /// namespace.
+    ///
+    /// If a build with another map layout is active, it keeps forwarding: apply every domain, then call
     /// [`Datapath::take_over`].
     pub async fn open(config: Config) -> Result<Self, Error> {
         let kernel = Kernel::probe()?;
@@ -132,13 +134,13 @@ impl Datapath {
         datapath.succeed()?;
         datapath.device_setup().keep_devices(true).await?;
         datapath.follow(LINKS | ROUTES | NEIGHBOURS).await?;
-        // Who opens it applies all domains.
+        // The caller applies all domains after opening anyway.
         datapath.refresh.changed = false;
         Ok(datapath)
     }
 
-    /// Removes all of a domain. Costs little if there is nothing: anybody can say something in ten thousand domains that there
-    /// are not.
+    /// Removes a domain from this host. It must be cheap if nothing is installed, because any node can publish records
+    /// for thousands of nonexistent domains.
     pub async fn remove(&mut self, domain: &DomainName) -> Result<(), Error> {
         if !self.may_have(domain) {
             return Ok(());
@@ -162,9 +164,9 @@ impl Datapath {
         self.apply(&nothing).await.map(|_| ())
     }
 
-    /// Whether an endpoint's interface or namespace can be used at this moment, without touching it: nothing if it can,
-    /// or why not and what to do. What cannot would wait in `apply`. What comes back does not need the datapath: it can be
-    /// awaited beside it.
+    /// Checks, without changing anything, whether an endpoint's interface or namespace is usable. Returns `None` if it
+    /// is, or else the reason and a remedy; `apply` would leave such a port waiting. The future does not borrow the
+    /// datapath.
     pub fn check(
         &self,
         domain: &DomainName,
@@ -201,7 +203,7 @@ impl Datapath {
         }
     }
 
-    /// Whether something of a domain may be installed, or has an interface.
+    /// Whether a domain may have map entries or a veth on this host.
     pub(super) fn may_have(&self, domain: &DomainName) -> bool {
         let name = Name {
             domain: domain.clone(),
@@ -211,7 +213,7 @@ impl Datapath {
         self.state.numbers.number(&name).is_some() || owners.any(|(of, _)| of == *domain)
     }
 
-    /// Domains of which something is installed, or has an interface; by name.
+    /// The domains that have map entries or a veth on this host, sorted by name.
     #[must_use]
     pub fn domains(&self) -> Vec<DomainName> {
         let tables = self.state.installed.tables();
@@ -227,12 +229,13 @@ impl Datapath {
             .collect()
     }
 
-    /// The way of packets to user space and back, until it is dropped.
+    /// Opens the punt channel, which stays active until it is dropped.
     pub fn punts(&mut self) -> Result<Punts, Error> {
         Punts::open(&mut self.stubs.ebpf, PUNT_INTERFACE)
     }
 
-    /// Opens the channel for DHCP, DNS, migration and learning. It reads the same ring as [`Self::punts`], so use only one.
+    /// Opens the channel for DHCP, DNS, migration and learning. It reads the same ring as [`Self::punts`], so use only
+    /// one.
     pub fn services(&self) -> Result<(ServiceReceiver, ServiceSender), Error> {
         Ok((ServiceReceiver::open(&self.stubs.ebpf)?, self.service_sender()?))
     }
@@ -253,7 +256,8 @@ impl Datapath {
         })
     }
 
-    /// The drop counters, summed over CPUs; and what the kernel dropped on our interfaces, about a second old.
+    /// The drop counters, summed over CPUs. They include the kernel's drops on our interfaces, which are about a second
+    /// old.
     pub fn drops(&self) -> Result<Vec<DropCount>, Error> {
         let counts = self.state.maps.drops()?;
         Ok(counts
@@ -264,8 +268,8 @@ impl Datapath {
             .collect())
     }
 
-    /// What the audit rules counted of the domains that were applied since `open`, summed over CPUs. The counters of a
-    /// domain's direction start from zero when its rules change.
+    /// The audit rule counters of the domains applied since `open`, summed over CPUs. A domain's ingress or egress
+    /// counters restart from zero when the rules of that direction change.
     pub fn audits(&self) -> Result<Vec<AuditCount>, Error> {
         let counts = self.state.maps.audits()?;
         Ok(self
@@ -274,13 +278,13 @@ impl Datapath {
             .named(&counts, &self.state.numbers, self.state.installed.tables()))
     }
 
-    /// What the interfaces carry by which tunnels leave, or would if there were other hosts. [`Error::Address`] if no
-    /// interface has a tunnel address of ours.
+    /// The MTU of the interfaces that tunnel packets leave through, or would if there were peers. Fails with
+    /// [`Error::Address`] if no interface has a local tunnel address.
     pub fn underlay_mtu(&self) -> Result<UnderlayMtu, Error> {
         self.underlay.carried.map_err(Error::Address)
     }
 
-    /// What runs.
+    /// Reports the state of the datapath.
     #[must_use]
     pub fn status(&self) -> Status {
         let hooks = status::hooks(&self.stubs.pins, &self.links)
@@ -312,7 +316,8 @@ impl Datapath {
         }
     }
 
-    /// Removes what nothing refers to or nobody knows; and a daemon may have died between a change and its bump.
+    /// Removes orphaned entries and those of unknown domains. Also invalidates the flow cache, because the last daemon
+    /// may have crashed between a change and its generation increment.
     fn tidy(&mut self) -> Result<(), Error> {
         let sound = self.state.installed.tables().sound(&self.state.numbers);
         let operations = diff(self.state.installed.tables(), &sound);
@@ -331,9 +336,9 @@ impl Datapath {
 mod tests {
     use super::*;
 
-    /// A daemon awaits these on whatever thread its runtime has.
+    /// The futures must be `Send`, because the daemon may poll them on any runtime thread.
     #[test]
-    fn a_datapath_can_be_used_from_a_task() {
+    fn datapath_futures_are_send() {
         fn sendable<T: Send>(_: fn(&'static mut Datapath, &'static Forwarding) -> T) {}
         sendable(|datapath, wanted| datapath.apply(wanted));
         sendable(|datapath, _| datapath.changed());

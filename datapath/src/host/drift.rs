@@ -1,8 +1,8 @@
 //! Detects and repairs maps that another process modified.
 //!
-//! Where tables of domains differ they are read back, all decisions that were made from them end, and every domain is
-//! applied again; all else is written again at once, but for a function whose program is gone. What programs write
-//! themselves is theirs.
+//! If the domains' tables differ, they are read back, the flow cache is invalidated, and every domain is applied again.
+//! Other maps are rewritten immediately, except for a function whose program the kernel has freed. Maps that the eBPF
+//! programs write are not checked.
 
 use tracing::warn;
 
@@ -10,18 +10,18 @@ use super::datapath::Datapath;
 use crate::bpf::load;
 use crate::error::Error;
 
-/// Between two looks at all tables, in looks at what else runs.
+/// Number of periodic checks between two verifications of all tables.
 const EVERY: u32 = 60;
 
-/// When to look next.
+/// Counts the periodic checks since the last verification.
 #[derive(Debug, Default)]
 pub(crate) struct Verify {
     pub(super) looks: u32,
 }
 
 impl Datapath {
-    /// Names of the maps in which something else was than was written; none is as it should be. Where tables of domains are
-    /// among them, `changed` resolves, and applying every domain mends them; the others are mended.
+    /// Returns the names of the maps whose content differs from what was written. If domain tables are among them,
+    /// [`Self::changed`] resolves and the caller repairs them by applying every domain. Other maps are repaired here.
     pub fn verify(&mut self) -> Result<Vec<&'static str>, Error> {
         if self.state.unknown {
             return Ok(Vec::new());
@@ -40,7 +40,7 @@ impl Datapath {
         Ok(found)
     }
 
-    /// One of many looks; every so often it costs a reading of all tables.
+    /// Called on every periodic check. Verifies only once in `EVERY` calls, because that reads all tables.
     pub(crate) fn verify_sometimes(&mut self) {
         self.refresh.verify.looks += 1;
         if self.refresh.verify.looks < EVERY {

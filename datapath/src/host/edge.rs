@@ -26,7 +26,7 @@ use crate::table::registry::{Entry, Operation, Tables};
 #[derive(Debug, Default)]
 pub(crate) struct Edges {
     domains: BTreeMap<DomainName, Arc<LocalEdge>>,
-    /// The same, for the sweep of translations.
+    /// The same data, shared with NAT garbage collection.
     shared: SharedEdges,
     /// The interfaces of the host's routes. Until they are known, no hook is detached.
     routed: Option<BTreeSet<u32>>,

@@ -18,8 +18,8 @@ impl Datapath {
         self.functions.functions(&self.state)
     }
 
-    /// Appends the function in an object file to a domain's chain, or replaces the one of this name. A failure leaves the
-    /// chain unchanged.
+    /// Appends the function in an object file to a domain's chain, or replaces the one of this name. A failure leaves
+    /// the chain unchanged.
     pub fn load_function(
         &mut self,
         domain: &DomainName,
@@ -70,7 +70,7 @@ impl Datapath {
         self.functions.find_functions(&self.state, self.succession.is_pending())
     }
 
-    /// Whether functions can be changed: what another build's tables say of them is not known, and stays in force.
+    /// Fails during an upgrade, because the other build's active tables reference the chains and cannot be read.
     fn may_change(&mut self) -> Result<(), FunctionError> {
         if self.succession.is_pending() {
             return Err(FunctionError::Succession);

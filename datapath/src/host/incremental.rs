@@ -18,20 +18,20 @@ use crate::port::setup::PortState;
 use crate::table::registry::{Operation, Tables};
 use crate::table::tables::{address, first_prefix, members};
 
-/// The stations of this host of one domain.
+/// One domain's FDB entries that are local to this host.
 pub(crate) type Here = BTreeMap<(Vni, Mac), Station>;
 
 impl Datapath {
-    /// As [`Datapath::apply`], where since that of this domain only some stations changed, ports with them, and what
-    /// `change` says can change with those. [`Error::Whole`] if it reaches further, or the domain was not applied; after any
-    /// error apply the whole domain.
+    /// Like [`Datapath::apply`], but incremental: updates only the FDB entries, ports and rules that `change` covers.
+    /// Returns [`Error::Whole`] if the change affects more, or if the domain has not been applied yet. After any error,
+    /// apply the whole domain.
     pub async fn apply_change(&mut self, change: &Change) -> Result<Applied, Error> {
         let domain = &change.forwarding.domain;
         let whole = || Error::Whole(domain.clone());
         if self.state.unknown {
             return Err(whole());
         }
-        // Without a network here, the change has everything that a full compile would give.
+        // If the domain has no network on this host, the change already holds its complete desired state.
         if change.forwarding.networks.is_empty() {
             return match self.may_have(domain) {
                 true => self.apply(&change.forwarding).await,
@@ -42,11 +42,11 @@ impl Datapath {
             };
         }
         self.reconnect()?;
-        // Whatever comes of this: what is not finished is not known.
+        // The entry is restored only on success, so a failure forces a full update.
         let here = self.here.remove(domain).ok_or_else(whole)?;
         let wanted = with_stations(change, here);
         let numbers = self.assign(&wanted)?;
-        // A change of nothing asks for a check of the ports.
+        // An empty change requests a check of the ports.
         let is_empty = change.stations.is_empty() && change.endpoints.is_empty() && change.previous_rules.is_none();
         let needs_check = is_empty || self.ports.outdated.contains(domain);
         let untouched = self.untouched_ports(&wanted).filter(|_| !needs_check);
@@ -112,7 +112,7 @@ impl Datapath {
         })
     }
 
-    /// Keeps what the next change needs of a domain that is as it is wanted.
+    /// Saves a domain's local FDB entries after a successful update, for the next incremental one.
     pub(crate) fn remember(&mut self, wanted: &Forwarding) {
         let stations = wanted.stations.iter();
         let here = stations.filter(|(_, station)| station.place == Place::Here);
@@ -124,7 +124,7 @@ impl Datapath {
         }
     }
 
-    /// The ports, if every one is ready as it is wanted.
+    /// The interfaces and states of the ports, if all of them are ready and unchanged.
     fn untouched_ports(&self, wanted: &Forwarding) -> Option<(Interfaces, BTreeMap<EndpointName, PortState>)> {
         let none = BTreeMap::new();
         let kept = self.ports.kept.get(&wanted.domain).unwrap_or(&none);
@@ -139,7 +139,7 @@ impl Datapath {
     }
 }
 
-/// What is wanted, with the stations that change and all of this host, which depend on interfaces.
+/// The desired state with the changed FDB entries, plus all local ones, because those depend on interfaces.
 pub(crate) fn with_stations(change: &Change, here: Here) -> Forwarding {
     let mut stations = here;
     for (key, station) in &change.stations {
@@ -154,7 +154,7 @@ pub(crate) fn with_stations(change: &Change, here: Here) -> Forwarding {
     }
 }
 
-/// Stations that are compared: those that change, those of this host, and routers.
+/// The FDB entries to compare: the changed ones, the local ones and the routers.
 pub(crate) fn concerned(change: &Change, wanted: &Forwarding) -> BTreeSet<StationOf> {
     let keys = change.stations.keys().chain(wanted.stations.keys());
     let stations = keys.map(|(vni, mac)| (vni.get(), mac.octets()));
@@ -165,14 +165,15 @@ pub(crate) fn concerned(change: &Change, wanted: &Forwarding) -> BTreeSet<Statio
     stations.chain(routers).collect()
 }
 
-/// What to do, where `tables` are those of these `stations` only and `mine` is the part of them.
+/// The operations of an incremental update, or `None` if a full one is needed. `tables` and `mine` are the desired and
+/// installed tables, restricted to `stations`.
 pub(crate) fn operations(
     installed: &Installed,
     mine: &Tables,
     mut tables: Tables,
     stations: &BTreeSet<StationOf>,
 ) -> Option<Vec<Operation>> {
-    // An address that one of these comes to have is another's: who gets it follows from both.
+    // If an address already belongs to an FDB entry outside the change, only a full update can settle its owner.
     let is_known = |vni, mac| stations.contains(&(vni, mac));
     let neighbours = tables.neighbours.keys();
     let mut owners = neighbours.filter_map(|key| Some((key.vni, installed.tables().neighbours.get(key)?.mac)));
@@ -191,8 +192,8 @@ pub(crate) fn operations(
 }
 
 impl Installed {
-    /// What of all that is installed a change of some stations of a domain may touch, and what lies around it: all of the
-    /// domain but other stations and their addresses. None if the domain has not these segments, and no others.
+    /// The installed entries that an incremental update needs: the whole domain, except FDB entries outside `stations`
+    /// and their addresses. Returns `None` if the installed and desired segments differ.
     pub(crate) fn part_of(&self, domain: u32, wanted: &Forwarding, stations: &BTreeSet<StationOf>) -> Option<Tables> {
         let all = self.tables();
         let vnis: BTreeSet<u32> = wanted.networks.values().map(|segment| segment.vni.get()).collect();

@@ -1,7 +1,7 @@
 //! Writes a domain into unpinned maps, for the packet tests.
 //!
-//! Tests of the programs fill the maps of a loaded object by it, so that they meet what the programs meet on a host:
-//! the same lowering, the same difference, the same operations and generations.
+//! It shares the lowering, diff and write code with the daemon, so the programs under test see the same entries and
+//! generations as on a real host.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,7 +25,7 @@ use crate::monitor::drops::{self, DropCount};
 use crate::table::ids::{Name, Numbers};
 use crate::table::set_ids::Fresh;
 
-/// The maps of a loaded object, and what is in them.
+/// Writes domains into the maps of a loaded object, and tracks their content.
 pub struct Rehearsal {
     maps: Maps,
     installed: Installed,
@@ -42,7 +42,7 @@ impl fmt::Debug for Rehearsal {
 }
 
 impl Rehearsal {
-    /// On the maps of this object, whatever is in them. Of the configuration only the tunnel ends count.
+    /// Opens the object's maps and reads back their content. Only the tunnel settings of `config` are used.
     pub fn on(ebpf: &Ebpf, config: &Config) -> Result<Self, Error> {
         let maps = Maps::unpinned(ebpf)?;
         let installed = Installed::new(maps.read()?);
@@ -62,8 +62,8 @@ impl Rehearsal {
         })
     }
 
-    /// Makes one domain what `wanted` says; how many operations that took. A port waits that has no interface.
-    /// `route` gives the tunnel between an address of ours and one of another host.
+    /// Applies one domain and returns the number of map operations. Ports without an interface are left out. `route`
+    /// returns the tunnel for a local and a remote address.
     pub fn apply(
         &mut self,
         wanted: &Forwarding,
@@ -117,12 +117,12 @@ impl Rehearsal {
         }
     }
 
-    /// Gives up the numbers of domains and endpoints of which nothing is installed.
+    /// Releases the local IDs of domains and endpoints that have no installed entries.
     pub fn release_numbers(&mut self) -> Result<(), Error> {
         release_numbers(&mut self.maps, &mut self.numbers, &self.installed, []).map(|_| ())
     }
 
-    /// The number of a domain, or of an endpoint of it.
+    /// The local ID of a domain, or of one of its endpoints.
     #[must_use]
     pub fn number(&self, domain: &DomainName, endpoint: Option<&EndpointName>) -> Option<u32> {
         self.numbers.number(&Name {
@@ -140,7 +140,7 @@ impl Rehearsal {
             .collect())
     }
 
-    /// What the audit rules counted since the rules of their direction changed, summed over CPUs.
+    /// The audit rule counters, summed over CPUs. They restart when the rules of their direction change.
     pub fn audits(&self) -> Result<Vec<AuditCount>, Error> {
         let counts = self.maps.audits()?;
         Ok(self.audited.named(&counts, &self.numbers, self.installed.tables()))

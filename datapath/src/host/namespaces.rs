@@ -10,13 +10,15 @@ use crate::sys::links::Owner;
 use crate::sys::netns::Namespace;
 
 impl Datapath {
-    /// Announces an attach. A path such as `/proc/PID/ns/net` is attached only after this, and only for the same process.
+    /// Records the process behind a path such as `/proc/PID/ns/net`. Such a path is attached only after this call, and
+    /// only while it refers to the same process.
     pub fn expect_namespace(&mut self, domain: &DomainName, endpoint: &EndpointName, path: &Path) {
         let veth = self.veth_name(domain, endpoint);
         self.ports.processes.remember(&veth, path);
     }
 
-    /// Whether the endpoint's namespace has ended. Its veth ends with it, so a path that merely cannot be opened is no proof.
+    /// Whether the endpoint's namespace was destroyed. Its veth must be gone too, because a path that cannot be opened
+    /// is no proof.
     #[must_use]
     pub fn namespace_has_ended(&self, domain: &DomainName, endpoint: &EndpointName, path: &Path) -> bool {
         let veth = self.veth_name(domain, endpoint);

@@ -9,7 +9,7 @@ use crate::monitor::observe::{FlowEvents, Observer};
 use crate::table::ids::Name;
 
 impl Datapath {
-    /// A reader that other threads can use.
+    /// Opens a reader of connections, drop samples and traces that other threads can use.
     pub fn observer(&self) -> Result<Observer, Error> {
         Observer::open(&self.stubs.ebpf)
     }

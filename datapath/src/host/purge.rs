@@ -17,12 +17,13 @@ use crate::sys::netlink::{Link, Netlink};
 use crate::underlay::device;
 use crate::underlay::nexthop::release_neighbours;
 
-/// Removes every pin, link and device that `node` made; what was removed, a line each.
+/// Removes every pin, link and device that `node` created. Returns one line for each removed item.
 pub async fn purge(bpffs: &Path, node: NodeId) -> Result<Vec<String>, Error> {
     let netlink = Netlink::connect()?;
     let pins = Pins::new(bpffs, node);
     let mut lines = Vec::new();
-    // First, as long as the pins say that there may be some: a purge that ends half way is repeated.
+    // Release neighbours before the pins, which are the only sign of them, so that an interrupted purge can be
+    // repeated.
     if pins.node().exists() {
         let released = release_neighbours(&netlink, &BTreeMap::new()).await?;
         lines.extend((released > 0).then(|| format!("{released} managed neighbours")));
@@ -32,13 +33,13 @@ pub async fn purge(bpffs: &Path, node: NodeId) -> Result<Vec<String>, Error> {
     let links = netlink.links().await?;
     if pins.node().exists() {
         purge_pins(&netlink, node, &pins, &links, &mut lines).await?;
-        // Of other nodes there may be more in it.
+        // This fails if the directory still has pins of other nodes.
         let _ = pins.node().parent().map(fs::remove_dir);
     }
     Ok(lines)
 }
 
-/// Takes stubs and qdiscs off `links`, of which some may be gone by now, and removes the pins.
+/// Removes the stubs and qdiscs from `links`, some of which may have been deleted since, and then the pins.
 pub(crate) async fn purge_pins(
     netlink: &Netlink,
     node: NodeId,
@@ -67,7 +68,8 @@ async fn purge_veths(netlink: &Netlink, node: NodeId, lines: &mut Vec<String>) -
     Ok(())
 }
 
-/// An interface of somebody else's is set down before its stubs go: its workload never meets the host's stack.
+/// Detaches all stubs. A workload's interface is set down first, so that its packets never reach the host's network
+/// stack.
 async fn purge_hooks(
     netlink: &Netlink,
     node: NodeId,
@@ -80,7 +82,7 @@ async fn purge_hooks(
             continue;
         };
         let link = links.get(&ifindex);
-        // Another interface may have got the index of one that is gone.
+        // The index may have been reused by an unrelated interface.
         if let (Some(link), Hook::FromEndpoint | Hook::ToEndpoint) = (link, hook)
             && link.up
             && attach::runs(netlink, &pin, link, (hook, mechanism), node).await?
@@ -96,7 +98,7 @@ async fn purge_hooks(
     Ok(())
 }
 
-/// Removes the clsact qdiscs that we added, unless somebody else's filter is on one.
+/// Removes the clsact qdiscs that we added, unless they still have another program's filters.
 async fn purge_qdiscs(
     netlink: &Netlink,
     pins: &Pins,
@@ -123,7 +125,7 @@ async fn purge_qdiscs(
             header.handle = TcHandle::from(0xffff_0000);
             let removed = qdisc.execute().await;
             match removed.map_err(Error::netlink(format!("remove clsact from {}", link.name))) {
-                // Somebody removed it, or the interface is gone or another one that got the index.
+                // The qdisc was already removed, or the interface was deleted and its index possibly reused.
                 Err(e) if e.is_gone() || matches!(e.errno(), Some(nix::libc::ENOENT | nix::libc::EINVAL)) => {}
                 other => {
                     other?;

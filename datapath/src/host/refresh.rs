@@ -20,25 +20,26 @@ use crate::underlay::device::DeviceSetup;
 use crate::underlay::interfaces;
 use crate::underlay::nexthop::{self, Ends};
 
-/// Between two rounds of following the kernel: many changes come in bursts.
+/// Minimum time between two rounds of handling kernel events, which often come in bursts.
 const SETTLE: Duration = Duration::from_millis(50);
-/// How often namespaces of ports and stubs on interfaces are looked at, for nothing tells when they change; and some of
-/// the connections.
+/// Interval of the periodic check. It polls port namespaces and attached stubs, which have no change events, and runs a
+/// slice of conntrack GC.
 const LOOK: Duration = Duration::from_secs(1);
-/// Besides what events tell: it is time to look.
+/// A flag in `Refresh::pending`, next to the event flags: the periodic check is due.
 const LOOKS: u8 = 8;
-/// Looks between two lookups of all routes. No route event tells of a learned path MTU, or of a replaced nexthop object.
+/// Number of periodic checks between two lookups of all routes. No route event reports a learned path MTU or a replaced
+/// nexthop object.
 const REROUTE: u32 = 10;
 
 /// Kernel events and timers that wait to be handled.
 #[derive(Debug)]
 pub(crate) struct Refresh {
     events: Events,
-    /// Ticks for checking the namespaces of ports, the stubs and the connections.
+    /// The timer of the periodic check.
     looks: Interval,
     /// Unhandled events; kept when `changed` is cancelled.
     pending: u8,
-    /// When to handle them, since they come in bursts.
+    /// The earliest time to handle them, which coalesces bursts.
     settled: Instant,
     pub(crate) verify: Verify,
     /// All domains must be applied again.
@@ -61,9 +62,11 @@ impl Refresh {
 }
 
 impl Datapath {
-    /// Resolves when an interface or a namespace that a port hangs on came, went or changed, or
-    /// [`Datapath::underlay_mtu`] did: `apply` all domains then. Meanwhile it follows routes, next hops and underlay interfaces by itself and sweeps connections that are
-    /// over, so it should always be awaited somewhere. Cancel-safe.
+    /// Resolves when a port's interface or namespace appears, disappears or changes, or when [`Datapath::underlay_mtu`]
+    /// changes. The caller must then `apply` all domains.
+    ///
+    /// While pending, it tracks routes, next hops and underlay interfaces and runs conntrack GC, so some task should
+    /// always await it. Cancel-safe.
     pub async fn changed(&mut self) {
         loop {
             self.noticed().await;
@@ -73,7 +76,7 @@ impl Datapath {
         }
     }
 
-    /// Resolves when there is something to follow up. Cancel-safe, and quick to come where it was cancelled.
+    /// Resolves when [`Self::follow_up`] has work to do. Cancel-safe: pending events and timers survive cancellation.
     pub async fn noticed(&mut self) {
         while !self.refresh.changed {
             self.refresh.pending |= self.refresh.events.take();
@@ -84,8 +87,8 @@ impl Datapath {
         }
     }
 
-    /// Follows what was noticed; whether to `apply` all domains, as [`Datapath::changed`] says. What is cancelled here is
-    /// done again from its beginning: who often has something else to do lets it end.
+    /// Handles the pending events, and returns whether the caller must `apply` all domains (see [`Datapath::changed`]).
+    /// Cancelling it restarts the work from the beginning, so a busy caller should let it finish.
     pub async fn follow_up(&mut self) -> bool {
         let pending = self.refresh.pending;
         if pending != 0 {
@@ -108,7 +111,7 @@ impl Datapath {
         std::mem::take(&mut self.refresh.changed)
     }
 
-    /// Attaches to every underlay interface, and detaches from what is none any more.
+    /// Attaches to every underlay interface, and detaches from former ones.
     pub(crate) async fn attach_underlay(&mut self, peers: &BTreeMap<u32, Peer>) -> Result<(), Error> {
         let addresses = self.netlink.addresses().await?;
         self.underlay.uplinks.retain(|number, _| peers.contains_key(number));
@@ -122,7 +125,7 @@ impl Datapath {
         self.refresh.changed |= carried != self.underlay.carried;
         self.underlay.carried = carried;
         if self.succession.is_pending() {
-            // By which tunnels arrive that only the other build knows.
+            // Keep the interfaces of tunnels that only the other build knows about.
             let attached = self.stubs.underlay()?.into_iter();
             self.underlay
                 .interfaces
@@ -140,7 +143,8 @@ impl Datapath {
             .sweep(&self.links, Hook::FromUnderlay, &self.underlay.interfaces)
     }
 
-    /// Follows what happened: underlay interfaces, routes, next hops. The tables of the domains stay.
+    /// Updates underlay interfaces, routes and next hops for the event flags in `happened`. The domains' tables are not
+    /// changed.
     pub(crate) async fn follow(&mut self, mut happened: u8) -> Result<(), Error> {
         self.reconnect()?;
         self.recover()?;
@@ -187,7 +191,7 @@ impl Datapath {
         Ok(())
     }
 
-    /// Has [`Self::changed`] look at everything as soon as it can.
+    /// Makes [`Self::changed`] recheck everything as soon as possible.
     pub(crate) fn look_soon(&mut self) {
         self.underlay.devices.look_soon();
         self.refresh.pending |= LINKS | ROUTES | NEIGHBOURS | LOOKS;
@@ -223,21 +227,21 @@ impl Datapath {
         }
     }
 
-    /// Ends of an installed tunnel; ours as it is configured.
+    /// The local and remote address of an installed tunnel. The local one is taken from the configuration.
     fn ends(&self, peer: &Peer) -> Ends {
         let remote = ip(peer.remote);
         let local = self.local.addresses().find(|local| local.is_ipv4() == remote.is_ipv4());
         (local.unwrap_or_else(|| ip(peer.local)), remote)
     }
 
-    /// Netlink connections do not live for ever: a message that cannot be decoded ends one.
+    /// Reopens closed netlink connections. A message that cannot be decoded closes its connection.
     pub(crate) fn reconnect(&mut self) -> Result<(), Error> {
         if self.netlink.is_closed() {
             self.netlink = Netlink::connect()?;
         }
         if self.refresh.events.is_over() {
             self.refresh.events = Events::subscribe()?;
-            // What happened since is not followed yet.
+            // Events may have been missed, so installed routes may be stale.
             self.underlay.follows = false;
         }
         Ok(())
@@ -247,7 +251,7 @@ impl Datapath {
         if self.stubs.attached.is_empty() && !self.ports.watch.has_namespaces() {
             return self.refresh.events.wait().await;
         }
-        // The ticks go on when this is cancelled, as by a daemon that does something else in between.
+        // The interval timer keeps its deadline if this future is cancelled.
         tokio::select! {
             () = self.refresh.events.wait() => {}
             _ = self.refresh.looks.tick() => {

@@ -18,56 +18,56 @@ use crate::monitor::selftest::SelfTest;
 use crate::sys::netlink::Link;
 use crate::underlay::device::Device;
 
-/// What runs.
+/// The state of the datapath.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Status {
     /// Kernel release.
     pub kernel: String,
     /// Every program on every interface.
     pub hooks: Vec<Hook>,
-    /// What the kernel lacks and what is done instead; empty on a current kernel.
+    /// Missing kernel features and their fallbacks; empty on a current kernel.
     pub fallbacks: Vec<String>,
     /// Underlay interfaces with their MTU.
     pub underlay: Vec<(String, u32)>,
     /// The kernel's own tunnel devices: one for each encapsulation in use.
     pub devices: Vec<Device>,
-    /// Whether what goes through them arrives.
+    /// Whether test packets sent through the tunnel devices arrive.
     pub self_test: SelfTest,
-    /// How full the tables of traffic are.
+    /// The occupancy of the conntrack tables and the flow cache.
     pub counts: Counts,
     /// The configured number of established connections.
     pub capacity: u32,
     /// The conntrack quota with the highest use.
     pub fullest_quota: Option<QuotaUse>,
-    /// How long this build has waited to take over from one with other tables, whose tables are in force; nothing if this
-    /// one's are.
+    /// How long a hitless upgrade has been waiting for its cutover; `None` if this build's tables are active.
     pub waits: Option<Duration>,
 }
 
-/// How full the tables of traffic are; up to [`COUNTED_FOR`] old.
+/// The occupancy of the conntrack tables and the flow cache; up to [`COUNTED_FOR`] old.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Connections in which both ends were heard.
+    /// Connections with traffic in both directions.
     pub connections: usize,
     /// All other connections.
     pub half_open: usize,
-    /// Decisions that are remembered.
+    /// Flow cache entries.
     pub flows: usize,
-    /// Connections since the maps were made that found the table of connections full and went on among the half-open.
+    /// Connections that stayed in the half-open table because the established table was full, since the maps were
+    /// created.
     pub connections_full: u64,
-    /// VXLAN packets since the maps were made whose reserved bits were set and ignored.
+    /// VXLAN packets whose reserved bits were set and ignored, since the maps were created.
     pub vxlan_reserved: u64,
 }
 
-/// Counting copies whole tables, so it is not done more often.
+/// How long [`Counts`] are cached, because counting copies whole tables.
 pub const COUNTED_FOR: Duration = Duration::from_secs(10);
 
-/// What was counted last, and when.
+/// The cached counts and their time.
 #[derive(Debug, Default)]
 pub(crate) struct Counted(Mutex<Option<(Instant, Counts)>>);
 
 impl Counted {
-    /// What was counted last if it is young enough, or else what is counted at `now`.
+    /// Returns the cached counts, recounting if they have expired.
     pub(crate) fn counts(&self, maps: &Maps, now: Instant) -> Result<Counts, Error> {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((at, counts)) = *last
@@ -111,7 +111,7 @@ pub struct Hook {
     pub mechanism: &'static str,
 }
 
-/// The hooks that are pinned, on interfaces that are there.
+/// The pinned hooks of existing interfaces.
 pub(crate) fn hooks(pins: &Pins, links: &BTreeMap<u32, Link>) -> Result<Vec<Hook>, Error> {
     let pinned = entries(&pins.hooks())?;
     Ok(pinned

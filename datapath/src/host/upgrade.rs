@@ -1,16 +1,16 @@
 //! Hitless upgrade from a build with another map layout.
 //!
-//! Stubs on interfaces, and the program array that they call, outlive builds. While a build with other tables is in force,
-//! its programs go on with its tables, which they hold; this build fills its own. Then the hooks' slots turn to this
-//! build's programs, one map update each.
+//! The stubs on interfaces, and the program array that they call, persist across builds. The old build's programs keep
+//! forwarding with their own tables while this build fills new ones. The cutover then points each hook's slot at this
+//! build's program, with one map update per hook.
 //!
-//! Connections and whatever else has to outlive a build are in maps that both share (see [`crate::bpf::bpffs`]). Where this
-//! build gives such a map another size, the two have maps of their own and what is in the one is carried over to the
-//! other: while the tables are filled, again until there is little left, and once more behind the turn. The front of each
-//! value is the same in every build; what a build adds stands behind it and is zero in what came from before.
-//! Of what both have, the one counts that was seen later: a turn that was cut off anywhere is gone through again, and does no harm.
+//! Connections and other persistent state are in maps that both builds share (see [`crate::bpf::bpffs`]). If this build
+//! changes the size of such a map, it gets a new one and the entries are copied: at startup, repeatedly before the
+//! cutover until few are new, and once after it. Values may only grow at the end, and added fields are zero in copied
+//! entries. If both maps have a key, the more recently seen entry wins, so an interrupted cutover can safely be
+//! repeated.
 //!
-//! Until the turn nothing is taken away that the other build's programs use: tunnel devices, stubs on uplinks, next hops.
+//! Until the cutover, nothing that the old programs use is removed: tunnel devices, stubs on uplinks, or next hops.
 
 use std::io;
 use std::mem::offset_of;
@@ -32,18 +32,18 @@ use crate::monitor::conntrack_gc::said;
 use crate::sys::bpf_syscall::{Element, LOOKUP, NEXT_KEY, UPDATE, bpf};
 use crate::sys::grace;
 
-/// Rounds of carrying over before the turn, at most; each takes as long as the table is large.
+/// Maximum number of copy passes before the cutover. Each takes time proportional to the table's size.
 const ROUNDS: usize = 3;
 
-/// What is left to do until this build is in force.
+/// The state of a hitless upgrade.
 #[derive(Debug)]
 pub(crate) struct Succession {
-    /// Since when this build has waited, while another one is in force.
+    /// When this build started waiting for the cutover; `None` if it is active.
     pending: Option<Instant>,
 }
 
 impl Succession {
-    /// Carries over what another build left, so that names of numbers can be read.
+    /// Copies the previous build's persistent maps, so that the local IDs can be read.
     pub(crate) fn begin(pins: &Pins) -> Result<Self, Error> {
         carry_all(pins, false)?;
         Ok(Self {
@@ -51,23 +51,21 @@ impl Succession {
         })
     }
 
-    /// Whether the tables of another build are in force.
+    /// Whether another build's tables are still active.
     pub(crate) fn is_pending(&self) -> bool {
         self.pending.is_some()
     }
 }
 
 impl Datapath {
-    /// For how long this build has waited while another one's tables are in force; see [`Datapath::take_over`]. Nothing where
-    /// packets go by this build's.
+    /// How long this build has been waiting for [`Datapath::take_over`]; `None` if its own tables are active.
     #[must_use]
     pub fn waits(&self) -> Option<Duration> {
         self.succession.pending.map(|since| since.elapsed())
     }
 
-    /// Lets packets go by what this build applied, where a build with other layouts was in force until here: to be called
-    /// when every domain was applied once, for those that were not are forwarded no more. It does nothing where no such
-    /// build was.
+    /// Completes a hitless upgrade by switching traffic to this build's programs and tables. Call it after every domain
+    /// has been applied, because the others stop being forwarded. Does nothing if no upgrade is pending.
     pub fn take_over(&mut self) -> Result<(), Error> {
         if !self.succession.is_pending() {
             return Ok(());
@@ -99,8 +97,8 @@ impl Datapath {
         enter(&self.stubs.ebpf, &self.stubs.pins)
     }
 
-    /// Makes `CONNECTIONS` look full to the programs. New connections then stay in the LRU maps, which both loads share, so the
-    /// copy misses none. If the daemon dies meanwhile, the next one's cutover ends the pause.
+    /// Makes `CONNECTIONS` look full to the programs. New connections then stay in the LRU maps, which both loads
+    /// share, so the copy misses none. If the daemon dies meanwhile, the next one's cutover ends the pause.
     fn pause_promotions(&self, paused: bool) -> Result<(), Error> {
         const FULL: u64 = 1 << 40;
         let counters = &self.state.maps.established;
@@ -117,7 +115,7 @@ impl Datapath {
         Ok(())
     }
 
-    /// Lets packets go by this load's programs, unless another build's tables are in force.
+    /// Activates this load's programs, unless an upgrade is pending.
     pub(crate) fn succeed(&mut self) -> Result<(), Error> {
         if self.succession.is_pending() {
             info!("the previous datapath stays active until all domains are applied");
@@ -127,8 +125,8 @@ impl Datapath {
     }
 }
 
-/// Carries over all maps that were set aside; how many elements were not there. `replace`: of elements of which it cannot be
-/// told which was seen later, those that are there are older than those that come.
+/// Copies the entries of all maps in `former/`, and returns how many were new. With `replace`, a copied entry
+/// overwrites an existing one if timestamps cannot tell which is newer.
 fn carry_all(pins: &Pins, replace: bool) -> Result<usize, Error> {
     let mut added = 0;
     for former in pins.set_aside()? {
@@ -160,7 +158,7 @@ fn carry(name: &str, former: &Path, path: &Path, replace: bool) -> Result<usize,
         .map_err(|e| Error::map("carry over", "a map of another build")(MapError::IoError(e)))
 }
 
-/// Where in the values of a map it stands when each was seen last.
+/// The offset of the last-seen timestamp in a map's values, if they have one.
 fn seen_in(map: &str) -> Option<usize> {
     match map {
         "CONNECTIONS" | "HALF_OPEN" | "CROWDED" => Some(offset_of!(Connection, seen)),
@@ -169,13 +167,13 @@ fn seen_in(map: &str) -> Option<usize> {
     }
 }
 
-/// The seconds at a place of a value.
+/// Reads the timestamp at byte offset `place` of a value.
 fn seconds(value: &[u8], place: usize) -> Option<u32> {
     let bytes = value.get(place..)?.first_chunk()?;
     Some(u32::from_ne_bytes(*bytes))
 }
 
-/// A map of keys and values of whatever size.
+/// A map whose key and value sizes are known only at run time.
 struct Raw {
     data: MapData,
     key: usize,
@@ -184,7 +182,7 @@ struct Raw {
 }
 
 impl Raw {
-    /// The map at a pin; `None` if its elements are none of one key and one value.
+    /// Opens a pinned map. Returns `None` unless it is a plain or LRU hash map.
     fn open(path: &Path) -> Result<Option<Self>, Error> {
         let failed = || Error::map("open", "a map of another build");
         let data = MapData::from_pin(path).map_err(failed())?;
@@ -200,23 +198,23 @@ impl Raw {
         Ok(is_plain.then_some(raw))
     }
 
-    /// How many elements were not in `to`. What does not fit into it stays behind. `seen`: where it stands when an element
-    /// was seen last.
+    /// Copies the entries into `to` until it is full, and returns how many were new. `seen` is the offset of the
+    /// values' last-seen timestamp.
     fn carry_to(&self, to: &Self, seen: Option<usize>, replace: bool) -> io::Result<usize> {
         let (mut key, mut next) = (Vec::new(), vec![0; self.key]);
         let mut value = vec![0; self.value.max(to.value)];
         let mut scratch = vec![0; to.value];
         let mut added = 0;
-        // Where elements go meanwhile, the kernel may begin anew.
+        // Bound the loop, because iteration restarts if the current key is deleted concurrently.
         for _ in 0..2 * self.most {
             let from = if key.is_empty() { 0 } else { key.as_ptr() as u64 };
-            // SAFETY: the kernel reads a key, if there is one, and writes one, for which there is room.
+            // SAFETY: `from` is null or points to a key, and `next` has room for a key.
             let Some(()) = absent(unsafe { self.call(NEXT_KEY, from, next.as_mut_ptr() as u64, 0) })? else {
                 break;
             };
             key.clone_from(&next);
             value.fill(0);
-            // SAFETY: the kernel reads a key and writes a value, for which there is room.
+            // SAFETY: `key` holds a key, and `value` has room for a value.
             if absent(unsafe { self.call(LOOKUP, key.as_ptr() as u64, value.as_mut_ptr() as u64, 0) })?.is_none() {
                 continue;
             }
@@ -227,7 +225,7 @@ impl Raw {
             if is_there.is_some() && (is_later.is_lt() || is_later.is_eq() && !replace) {
                 continue;
             }
-            // SAFETY: the kernel reads a key and a value, of which there is as much as the map's values have.
+            // SAFETY: `key` holds a key, and `value` is at least as long as the target map's values.
             match unsafe { to.call(UPDATE, key.as_ptr() as u64, value.as_ptr() as u64, 0) } {
                 Err(e) if e.raw_os_error() == Some(libc::E2BIG) => break,
                 other => other?,
@@ -238,7 +236,7 @@ impl Raw {
     }
 
     /// # Safety
-    /// `key` and `value` are what the command makes of them: addresses of a key and of a value or another key.
+    /// `key` and `value` must be the addresses that `command` expects: of a key, and of a value or a second key.
     unsafe fn call(&self, command: libc::c_long, key: u64, value: u64, flags: u64) -> io::Result<()> {
         let mut element = Element {
             map: self.data.fd().as_fd().as_raw_fd().cast_unsigned(),
@@ -247,7 +245,7 @@ impl Raw {
             value,
             flags,
         };
-        // SAFETY: said by the caller.
+        // SAFETY: guaranteed by the caller.
         unsafe { bpf(command, &mut element) }
     }
 }
@@ -271,7 +269,7 @@ mod tests {
     fn raw(data: &MapData) -> Raw {
         let info = data.info().expect("a map");
         Raw {
-            data: MapData::from_id(info.id()).expect("it is there"),
+            data: MapData::from_id(info.id()).expect("open the map"),
             key: info.key_size() as usize,
             value: info.value_size() as usize,
             most: info.max_entries() as usize,
@@ -281,7 +279,7 @@ mod tests {
     fn hash<V: Pod>(entries: &[(u32, V)]) -> (HashMap<MapData, u32, V>, Raw) {
         let mut map = HashMap::create(100, 0).expect("a map");
         for (key, value) in entries {
-            map.insert(key, value, 0).expect("there is room");
+            map.insert(key, value, 0).expect("insert");
         }
         let raw = raw(map.map());
         (map, raw)
@@ -294,40 +292,40 @@ mod tests {
     }
 
     #[test]
-    fn values_that_grow_or_shrink_keep_their_front() {
-        if !privileged("values_that_grow_or_shrink_keep_their_front") {
+    fn copied_values_are_zero_extended_or_truncated() {
+        if !privileged("copied_values_are_zero_extended_or_truncated") {
             return;
         }
         let (_small, from) = hash::<[u32; 2]>(&[(1, [10, 11]), (2, [20, 21])]);
         let (grown, to) = hash::<[u32; 3]>(&[(2, [7, 7, 7])]);
-        assert_eq!(from.carry_to(&to, None, false).expect("carried"), 1);
+        assert_eq!(from.carry_to(&to, None, false).expect("copy"), 1);
         assert_eq!(
             content(&grown),
             [(1, [10, 11, 0]), (2, [7, 7, 7])],
-            "what is there is not older"
+            "existing entries are kept without replace"
         );
-        assert_eq!(from.carry_to(&to, None, true).expect("carried"), 0);
+        assert_eq!(from.carry_to(&to, None, true).expect("copy"), 0);
         assert_eq!(
             content(&grown),
             [(1, [10, 11, 0]), (2, [20, 21, 0])],
-            "what is there is older"
+            "existing entries are overwritten with replace"
         );
 
         let (shrunk, back) = hash::<u32>(&[]);
-        assert_eq!(to.carry_to(&back, None, true).expect("carried"), 2);
+        assert_eq!(to.carry_to(&back, None, true).expect("copy"), 2);
         assert_eq!(content(&shrunk), [(1, 10), (2, 20)]);
     }
 
     #[test]
-    fn of_what_both_have_the_one_counts_that_was_seen_later() {
-        if !privileged("of_what_both_have_the_one_counts_that_was_seen_later") {
+    fn copy_keeps_the_more_recently_seen_entry() {
+        if !privileged("copy_keeps_the_more_recently_seen_entry") {
             return;
         }
         for (replace, tie) in [(false, 'b'), (true, 'a')] {
             let value = |seen, who: char| [seen, who.into()];
             let (_former, from) = hash::<[u32; 2]>(&[(1, value(7, 'a')), (2, value(7, 'a')), (3, value(7, 'a'))]);
             let (map, to) = hash::<[u32; 2]>(&[(1, value(6, 'b')), (2, value(7, 'b')), (3, value(8, 'b'))]);
-            assert_eq!(from.carry_to(&to, Some(0), replace).expect("carried"), 0);
+            assert_eq!(from.carry_to(&to, Some(0), replace).expect("copy"), 0);
             assert_eq!(
                 content(&map),
                 [(1, value(7, 'a')), (2, value(7, tie)), (3, value(8, 'b'))]
@@ -336,13 +334,13 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_room_stays_behind() {
-        if !privileged("what_has_no_room_stays_behind") {
+    fn copy_stops_when_the_target_is_full() {
+        if !privileged("copy_stops_when_the_target_is_full") {
             return;
         }
         let all: Vec<(u32, u32)> = (0..100).map(|n| (n, n)).collect();
         let (_all, from) = hash::<u32>(&all);
         let few = HashMap::<MapData, u32, u32>::create(10, 0).expect("a map");
-        assert_eq!(from.carry_to(&raw(few.map()), None, true).expect("carried"), 10);
+        assert_eq!(from.carry_to(&raw(few.map()), None, true).expect("copy"), 10);
     }
 }

@@ -23,7 +23,8 @@ use crate::table::tables::address;
 /// The backends of each pool.
 pub(crate) type Pools = BTreeMap<u64, Vec<Address>>;
 
-/// A domain's edge with this host's numbers. It is kept, so that a health change needs nothing else.
+/// A domain's edge with this host's local IDs. It is cached, so that a health change can be applied without the rest of
+/// the domain.
 #[derive(Debug, Clone)]
 pub(crate) struct LocalEdge {
     pub(crate) edge: Edge,
@@ -97,8 +98,8 @@ impl LocalEdge {
         })
     }
 
-    /// Any endpoint may have been a backend, but the present ones' hosts come first. Unreachable hosts come last, where the
-    /// search stalls instead of failing.
+    /// Lists the hosts that a gateway node asks for an unknown connection. Any endpoint may have been a backend, but
+    /// hosts with current backends come first. Unreachable hosts come last, where the search stalls instead of failing.
     fn search_hosts(&self, tables: &mut Tables) {
         let is_gateway_node = self.edge.gateways.values().any(|it| it.position().is_some());
         if !is_gateway_node || self.edge.frontends().all(|it| it.network.is_some()) {

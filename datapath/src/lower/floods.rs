@@ -1,5 +1,5 @@
-//! Who gets the group frames of a segment: every port of this host in it, the sender's among them, and every other host
-//! that has a station in it.
+//! Lowers the flood list of a segment, which receives its BUM frames: every local port in the segment, including the
+//! sender, and every remote host that has an FDB entry in it.
 
 use datapath_common::{FLOOD_PEER, FLOOD_PORT, FloodTarget, MemberKey};
 use overlay::forwarding::{Forwarding, Segment};
@@ -8,7 +8,7 @@ use super::Ground;
 use super::groups::Bits;
 use crate::table::registry::Tables;
 
-/// Adds the set of a segment, under the number that it has if it is installed; the number and how many members it has.
+/// Adds a segment's flood list, and returns its set ID and length. An unchanged list keeps its ID.
 pub(super) fn lower(
     wanted: &Forwarding,
     segment: &Segment,
@@ -36,7 +36,7 @@ pub(super) fn lower(
     (set, count)
 }
 
-/// Ports whose interface is there.
+/// The segment's local ports that have an interface.
 fn ports(wanted: &Forwarding, segment: &Segment, ground: &Ground<'_>, bits: &Bits) -> Vec<FloodTarget> {
     let here = wanted
         .ports
@@ -55,7 +55,7 @@ fn ports(wanted: &Forwarding, segment: &Segment, ground: &Ground<'_>, bits: &Bit
     targets.collect()
 }
 
-/// Hosts to which there is a tunnel.
+/// The segment's remote hosts that have a tunnel.
 fn hosts(segment: &Segment, ground: &Ground<'_>) -> Vec<FloodTarget> {
     let numbers = segment.members.iter().filter_map(|host| ground.tunnels.hosts.get(host));
     let target = |number: &u32| FloodTarget {
@@ -77,10 +77,10 @@ mod tests {
     use crate::lower::sim::{forwarding, label, on, there, to_port};
 
     #[test]
-    fn group_frames_go_to_ports_and_to_member_hosts_with_a_tunnel() {
+    fn flood_list_has_local_ports_and_hosts_with_a_tunnel() {
         let mut wanted = forwarding("red");
         let first = on(&Tables::default(), &wanted);
-        let segment = wanted.networks.get_mut(&label("net")).expect("it is there");
+        let segment = wanted.networks.get_mut(&label("net")).expect("network exists");
         segment.members = [there(), NodeId::of_key(&[99; 32])].into();
         segment.flood = true;
         let second = on(&first, &wanted);
@@ -92,18 +92,21 @@ mod tests {
         };
         let installed = second.segments[&100];
         assert_eq!(installed.flags, map::SEGMENT_FLOOD);
-        assert_ne!(installed.flood, first.segments[&100].flood, "a set is never changed");
+        assert_ne!(
+            installed.flood, first.segments[&100].flood,
+            "a changed set gets a new ID"
+        );
         assert_eq!(
             (installed.flood_targets, second.targets_of(installed.flood)),
             (2, vec![to_port(33, 0), to_peer])
         );
-        assert_eq!(on(&second, &wanted), second, "one that is as it is wanted stays");
+        assert_eq!(on(&second, &wanted), second, "an unchanged set keeps its ID");
 
         wanted.ports.clear();
         wanted
             .networks
             .get_mut(&label("net"))
-            .expect("it is there")
+            .expect("network exists")
             .members
             .clear();
         let none = on(&second, &wanted);

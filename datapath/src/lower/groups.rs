@@ -1,10 +1,9 @@
-//! Which bit of the programs' tables stands for which group of a domain's rules.
+//! Assigns a bit of the FDB entries' group bitmap to each policy group of a domain.
 //!
-//! The numbers of groups are not stable from one compile to the next, and entries change one by one while rules change at
-//! once. So that no packet is ever judged by rules and groups that do not belong together, a group keeps its bit only
-//! while its members among the entries that stay are the same; another one gets a bit that no installed rule looks at.
-//! The one exception saves most of the work: where the rules are as they were and one station changes its groups, it
-//! alone is written.
+//! Group numbers differ between compiles, and FDB entries change one at a time while rules switch atomically. To keep
+//! rules and bitmaps consistent for every packet, a group keeps its bit only if its membership among the retained
+//! entries is unchanged. Otherwise it gets a bit that no installed rule tests. One exception saves most of the work: if
+//! the rules are unchanged and a single entry changes groups, only that entry is rewritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,15 +13,15 @@ use overlay::forwarding::{Direction, Forwarding, Group, Peer, Rule};
 use super::{Ground, rules};
 use crate::table::registry::Tables;
 
-/// How many bits there are.
+/// The width of a group bitmap.
 const BITS: u16 = 256;
 
-/// The bits of the groups that rules look at.
+/// Maps each group that the rules reference to its bit.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Bits(BTreeMap<Group, u16>);
 
 impl Bits {
-    /// Each group has the bit of its own number.
+    /// The identity mapping: group N gets bit N.
     pub(super) fn same(groups: impl IntoIterator<Item = Group>) -> Self {
         Self(
             groups
@@ -37,7 +36,7 @@ impl Bits {
         self.0.get(&group).copied()
     }
 
-    /// The bits of the groups of a station; groups that no rule looks at have none.
+    /// The bitmap for an FDB entry's groups. Groups that no rule references have no bit.
     pub(super) fn all(&self, groups: &BTreeSet<Group>) -> Groups {
         let mut bits = [0; 4];
         groups
@@ -48,14 +47,14 @@ impl Bits {
     }
 }
 
-/// A station: its segment and its MAC address.
+/// Identifies an FDB entry by VNI and MAC address.
 type StationOf = (u32, [u8; 6]);
 
-/// The entries that stay, by the bits that they have and the groups (bit by bit) that they come to be in: one of the
-/// stations that are so, and whether there are more.
+/// The retained FDB entries, keyed by their installed bitmap and their new groups (bit N for group N). The value is one
+/// such entry, and whether there are more.
 type Stay = BTreeMap<(Groups, Groups), (StationOf, bool)>;
 
-/// Chooses the bits.
+/// Chooses the bits for a full update.
 pub(super) fn choose(wanted: &Forwarding, ground: &Ground<'_>) -> Bits {
     let groups = referenced(&wanted.rules);
     let stay = entries_that_stay(wanted, ground, &groups);
@@ -71,8 +70,9 @@ pub(super) fn choose(wanted: &Forwarding, ground: &Ground<'_>) -> Bits {
     by_members(&groups, &stay, by_rules.as_ref(), ground)
 }
 
-/// The bits where nothing changes but some stations, which are all that `wanted` and `ground` have; none where that is not
-/// enough to know. If `previous` rules are replaced, the new ones must use the same groups, and no station may change groups.
+/// Chooses the bits for an incremental update, where `wanted` and `ground` hold only some FDB entries. Returns `None`
+/// if a full update is needed. If `previous` rules are replaced, the new ones must use the same groups, and no entry
+/// may change groups.
 pub(super) fn choose_for_some(wanted: &Forwarding, previous: Option<&[Rule]>, ground: &Ground<'_>) -> Option<Bits> {
     let groups = referenced(&wanted.rules);
     let bits = by_rules(previous.unwrap_or(&wanted.rules), ground).filter(|bits| bits.0.keys().eq(&groups))?;
@@ -81,7 +81,7 @@ pub(super) fn choose_for_some(wanted: &Forwarding, previous: Option<&[Rule]>, gr
     (domain.flags == rules::default(wanted) && changes_at_most(previous.is_none().into(), &bits, &stay)).then_some(bits)
 }
 
-/// The groups that rules look at.
+/// The groups that the rules reference.
 fn referenced(rules: &[Rule]) -> BTreeSet<Group> {
     let groups = rules.iter().flat_map(|rule| {
         let peer = match rule.peer {
@@ -120,7 +120,7 @@ fn entries_that_stay(wanted: &Forwarding, ground: &Ground<'_>, groups: &BTreeSet
     stay
 }
 
-/// The bits that make the wanted rules the installed ones, if there are such.
+/// The bit assignment under which the desired rules equal the installed ones, if there is one.
 fn by_rules(wanted: &[Rule], ground: &Ground<'_>) -> Option<Bits> {
     let domain = ground.installed.domains.get(&ground.numbers.domain)?;
     let same = Bits::same(referenced(wanted));
@@ -151,7 +151,7 @@ fn by_rules(wanted: &[Rule], ground: &Ground<'_>) -> Option<Bits> {
     Some(Bits(bits))
 }
 
-/// Whether at most `most` stations, zero or one, have other groups than these bits say.
+/// Whether this assignment changes the bitmaps of at most `most` FDB entries. `most` is 0 or 1.
 fn changes_at_most(most: usize, bits: &Bits, stay: &Stay) -> bool {
     let mut looked_at = [0; 4];
     bits.0.values().for_each(|bit| set(&mut looked_at, *bit));
@@ -175,7 +175,7 @@ fn by_members(groups: &BTreeSet<Group>, stay: &Stay, hint: Option<&Bits>, ground
     let mut bits = BTreeMap::new();
     let mut others = Vec::new();
     for group in groups {
-        // The bits that all who are in the group have, and nobody else.
+        // The installed bits that are set in exactly this group's members.
         let fit = stay.keys().fold([u64::MAX; 4], |fit, (has, comes)| {
             let fits = if is_in(*comes, *group) {
                 *has
@@ -199,13 +199,13 @@ fn by_members(groups: &BTreeSet<Group>, stay: &Stay, hint: Option<&Bits>, ground
     }
     let mut used = looked_at(ground.installed);
     stay.keys().for_each(|(has, _)| used = or(used, *has));
-    // Where no bit is left that means nothing, one that does is taken; the domain is closed while it changes its meaning.
+    // Prefer unused bits. Reassigning a used one closes the domain during the update.
     let (unused, last): (Vec<u16>, Vec<u16>) = free.into_iter().partition(|bit| !is_in(used, *bit));
     bits.extend(others.into_iter().zip(unused.into_iter().chain(last)));
     Bits(bits)
 }
 
-/// The bits that rules look at.
+/// The group bits that the rules in `tables` test.
 pub(crate) fn looked_at(tables: &Tables) -> Groups {
     let mut bits = [0; 4];
     for rule in tables.rules.values() {
@@ -234,7 +234,7 @@ pub(crate) fn or(a: Groups, b: Groups) -> Groups {
     [a[0] | b[0], a[1] | b[1], a[2] | b[2], a[3] | b[3]]
 }
 
-/// What is in `a` and not in `b`.
+/// The bits of `a` that are not in `b`.
 pub(crate) fn without(a: Groups, b: Groups) -> Groups {
     and(a, b.map(|word| !word))
 }

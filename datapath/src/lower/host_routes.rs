@@ -85,7 +85,8 @@ impl Host<'_> {
         })
     }
 
-    /// Prefers an address that is not deprecated, of the route's interface, in the next hop's subnet, and not unique-local.
+    /// Prefers an address that is not deprecated, of the route's interface, in the next hop's subnet, and not
+    /// unique-local.
     fn source(&self, route: &HostRoute) -> Option<IpAddr> {
         let hop = route.gateway.unwrap_or_else(|| route.prefix.addr());
         let usable = self.addresses.iter().filter(|it| {
@@ -111,7 +112,8 @@ fn is_global(route: &HostRoute) -> bool {
     !is_link_local(route.prefix.addr()) && !route.prefix.addr().is_multicast()
 }
 
-/// Gives each domain a slice of the ports of mode `host`. A domain keeps its slice, and a spare one awaits the next domain.
+/// Gives each domain a slice of the masquerading ports of mode `host`. A domain keeps its slice, and one spare slice is
+/// left for the next domain.
 pub(crate) fn shares(
     installed: &BTreeMap<u32, HostShare>,
     domains: &BTreeSet<u32>,

@@ -1,6 +1,8 @@
-//! From what a domain wants on this host to the bytes of the maps. Pure: interfaces, numbers, tunnels and what is
-//! installed of the domain are given. What is installed matters for numbers only: sets of rules, of next hops, of targets of
-//! group frames and routers that are as they are wanted keep theirs, and groups keep their bits, so that what does not change is not written.
+//! Lowers a domain's desired forwarding state to map entries.
+//!
+//! The code is pure: interfaces, local IDs, tunnels and the installed tables are inputs. The installed tables only
+//! influence the choice of IDs. Unchanged rule sets, next hop sets, flood lists and routers keep their IDs, and groups
+//! keep their bits, so that they need not be rewritten.
 
 pub(crate) mod edge;
 mod floods;
@@ -36,29 +38,29 @@ use crate::table::tables::address;
 /// The host side of a port's interface, attached and ready.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Interface {
-    /// Its index.
+    /// The interface index.
     pub ifindex: u32,
-    /// Its own MAC address; zero for a tap, whose MAC is the workload's business.
+    /// The interface's MAC address; zero for a tap, whose MAC address is left to the workload.
     pub mac: [u8; 6],
     /// Whether its other end is in another network namespace.
     pub namespace: bool,
 }
 
-/// Number of the tunnel of stations whose host has none: no host has it, so that packets to them have no route.
+/// The tunnel ID in FDB entries whose host has no tunnel. It is never allocated, so packets to them have no route.
 pub(crate) const NOWHERE: u32 = u32::MAX - 1;
 
-/// The ports whose interface is there.
+/// The interfaces of the ports that have one.
 pub(crate) type Interfaces = BTreeMap<EndpointName, Interface>;
 
-/// What a domain stands on at this moment.
+/// The host's current state, as input for lowering a domain.
 #[derive(Debug)]
 pub(crate) struct Ground<'a> {
     pub(crate) numbers: &'a DomainNumbers,
     pub(crate) interfaces: &'a Interfaces,
     pub(crate) tunnels: &'a Tunnels,
-    /// What a change of the domain may touch.
+    /// The installed entries that an update of this domain may touch.
     pub(crate) installed: &'a Tables,
-    /// All that is installed.
+    /// The installed entries of all domains.
     pub(crate) everything: &'a Tables,
     pub(crate) fresh: &'a mut Fresh,
 }
@@ -69,14 +71,15 @@ impl Ground<'_> {
     }
 }
 
-/// As [`lower`], of those stations only that `wanted` has; none if what they have cannot be said without the others.
+/// Like [`lower`], but for only the FDB entries in `wanted`. Returns `None` if their group bits depend on the other
+/// entries.
 pub(crate) fn lower_some(wanted: &Forwarding, previous_rules: Option<&[Rule]>, ground: Ground<'_>) -> Option<Tables> {
     let bits = groups::choose_for_some(wanted, previous_rules, &ground)?;
     Some(lower_with(wanted, ground, &bits))
 }
 
-/// The tables of one domain. A port without an interface is left out: nothing can reach it, and its own frames are
-/// denied. A station whose host has no tunnel is [`NOWHERE`].
+/// Computes the tables of one domain. A port without an interface is left out, so it can neither send nor receive. An
+/// FDB entry whose host has no tunnel points to [`NOWHERE`].
 pub(crate) fn lower(wanted: &Forwarding, ground: Ground<'_>) -> Tables {
     let bits = groups::choose(wanted, &ground);
     lower_with(wanted, ground, &bits)

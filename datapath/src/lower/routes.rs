@@ -1,5 +1,5 @@
-//! Routers: their numbers, routes and next hops. The routes of a router stand under its number and are never changed: a
-//! router with other routes gets another number, and its segments go over to it.
+//! Lowers routers, routes and next hops. Routes are keyed by router ID and never modified: a router whose routes change
+//! gets a new ID, and its segments switch to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,10 +12,10 @@ use super::Ground;
 use crate::table::registry::{Prefix, Tables};
 use crate::table::tables::{address, family, trie_length};
 
-/// The numbers of the routers of a domain.
+/// The IDs of a domain's routers.
 pub(super) type Routers<'a> = BTreeMap<&'a RouterName, u32>;
 
-/// Where a route leads, told without the number of a set.
+/// The target of a route, with next hops listed instead of referenced by set ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Target {
     Connected(u32),
@@ -24,11 +24,10 @@ enum Target {
     Gateway,
 }
 
-/// The routes of a router, whatever its number.
+/// A router's routes, with the router ID zeroed so that they can be compared.
 type Content = BTreeMap<Prefix<map::RouteKey>, Target>;
 
-/// Adds the routes of the routers that the segments here have, under the numbers that they are installed under if they
-/// are; the numbers.
+/// Adds the routes of the local segments' routers, and returns the router IDs. An unchanged router keeps its ID.
 pub(super) fn lower<'a>(wanted: &'a Forwarding, ground: &mut Ground<'_>, tables: &mut Tables) -> Routers<'a> {
     let mut numbers = Routers::new();
     for name in wanted.networks.values().filter_map(|segment| segment.router.as_ref()) {
@@ -53,7 +52,7 @@ pub(super) fn lower<'a>(wanted: &'a Forwarding, ground: &mut Ground<'_>, tables:
     numbers
 }
 
-/// Numbers that the router has in segments of its domain.
+/// The IDs under which the domain's installed segments reference this router.
 fn installed_as(router: &Router, ground: &Ground<'_>) -> BTreeSet<u32> {
     let segments = ground.installed.segments.values();
     segments
@@ -117,7 +116,7 @@ fn keep(number: u32, installed: &Tables, tables: &mut Tables) {
     }
 }
 
-/// Adds the routes under another number; routes with the same next hops share a set.
+/// Adds the routes under a new router ID, and returns it. Routes with the same next hops share a set.
 fn install(content: Content, ground: &mut Ground<'_>, tables: &mut Tables) -> u32 {
     let number = ground.number();
     let mut sets: Vec<(Vec<map::Hop>, u32)> = Vec::new();

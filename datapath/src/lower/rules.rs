@@ -1,4 +1,4 @@
-//! The rules of a domain, as the programs walk them: one list for each direction.
+//! Lowers a domain's policy rules to one ordered list per direction.
 
 use datapath_common as map;
 use ipnet::IpNet;
@@ -17,11 +17,11 @@ const SCTP: u16 = 132;
 
 /// Every destination port.
 const EVERY: (u16, u16) = (0, u16::MAX);
-/// No port at all.
+/// An empty port range.
 const NONE: (u16, u16) = (1, 0);
 
-/// Adds what the domain allows: its default and both lists, under the numbers that they are installed under if they are.
-/// Rules that cannot be said in full say nothing, and the domain denies.
+/// Adds the domain's default action and both rule lists. An unchanged list keeps its set ID. If any rule cannot be
+/// lowered, none is installed and the domain denies all traffic.
 pub(super) fn lower(wanted: &Forwarding, ground: &mut Ground<'_>, bits: &Bits, tables: &mut Tables) {
     let number = ground.numbers.domain;
     let installed = ground.installed.domains.get(&number);
@@ -41,7 +41,7 @@ pub(super) fn lower(wanted: &Forwarding, ground: &mut Ground<'_>, bits: &Bits, t
     tables.domains.insert(number, domain);
 }
 
-/// What happens to a connection of which no rule speaks, as `Domain::flags` has it.
+/// The default action for connections that match no rule, encoded for `Domain::flags`.
 pub(super) fn default(wanted: &Forwarding) -> u32 {
     match wanted.default_policy {
         DefaultPolicy::Allow => map::DOMAIN_ALLOW,
@@ -53,7 +53,7 @@ fn count(rules: &[map::Rule]) -> u32 {
     u32::try_from(rules.len()).unwrap_or(u32::MAX)
 }
 
-/// Adds a list, as it is installed or as a set of its own; the set's number.
+/// Adds a rule list and returns its set ID, reusing the `installed` ID if the rules are unchanged.
 fn set(rules: Vec<map::Rule>, installed: Option<u32>, ground: &mut Ground<'_>, tables: &mut Tables) -> u32 {
     if rules.is_empty() {
         return 0;
@@ -67,8 +67,10 @@ fn set(rules: Vec<map::Rule>, installed: Option<u32>, ground: &mut Ground<'_>, t
     set
 }
 
-/// The rules of a direction; `None` if one names a group that has no bit. Rules of one run are decided together, so they
-/// have a number in common. In a run no version speaks again behind another one: the programs count those that allow.
+/// Lowers the rules of one direction. Returns `None` if a rule references a group that has no bit.
+///
+/// Consecutive rules that are evaluated together form a run and share a policy number. Within a run, the rules of each
+/// policy version are contiguous, because the programs count the versions that allow a packet.
 pub(super) fn list(rules: &[Rule], direction: Direction, bits: &Bits) -> Option<Vec<map::Rule>> {
     let mut policy = 0;
     let mut before: Option<&Rule> = None;
@@ -138,7 +140,7 @@ fn protocol(protocol: &Protocol, action: Action) -> (u16, (u16, u16)) {
             map::ICMP_OF_FAMILY,
             (kind(*t) | u16::from(*c), kind(*t) | u16::from(*c)),
         ),
-        // A code of every type is no range. No object says it; if one did, it would allow nothing and deny all.
+        // A code without a type is not a range. No object can specify it, but fail closed in case one does.
         Protocol::Icmp(None, Some(_)) if action == Action::Deny => (map::ICMP_OF_FAMILY, EVERY),
         Protocol::Icmp(None, Some(_)) => (map::ICMP_OF_FAMILY, NONE),
         Protocol::Number(number) => ((*number).into(), EVERY),
@@ -216,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_are_groups_or_prefixes() {
+    fn rule_peers_become_groups_or_prefixes() {
         let v4 = "10.1.2.0/23".parse().expect("a prefix");
         let v6 = "2001:db8::1/32".parse().expect("a prefix");
         let table = [
@@ -246,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_of_a_policy_have_a_number_and_directions_a_list_each() {
+    fn consecutive_rules_of_a_policy_share_a_number_per_direction() {
         let of = |policy: &str| rule(policy, Protocol::Any, Action::Deny);
         let out = Rule {
             direction: Direction::Egress,
@@ -260,8 +262,9 @@ mod tests {
     }
 
     #[test]
-    fn no_version_speaks_twice_in_a_run() {
-        // Three versions written at once, the second of a higher priority, and nothing stands in between.
+    fn interleaved_policy_versions_start_a_new_run() {
+        // Three concurrent versions of one policy. Version 1 has a rule of higher priority, and no other policy is in
+        // between.
         let of = |version, action| Rule {
             version,
             versions: 3,
@@ -278,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_without_a_bit_cannot_be_said() {
+    fn rule_with_unassigned_group_cannot_be_lowered() {
         let rule = Rule {
             subject: Some(7),
             ..rule("p", Protocol::Any, Action::Deny)

@@ -37,7 +37,7 @@ pub(crate) fn label(text: &str) -> EndpointName {
     text.parse().expect("a label")
 }
 
-/// A domain with `web` here (10.0.0.1) and `db` on another host (10.0.0.2).
+/// A domain with the local endpoint `web` (10.0.0.1) and the remote endpoint `db` (10.0.0.2).
 pub(crate) fn forwarding(domain: &str) -> Forwarding {
     let vtep = Vtep {
         ipv4: Some([192, 0, 2, 2].into()),
@@ -105,7 +105,7 @@ pub(crate) fn routed(domain: &str) -> Forwarding {
         services: Default::default(),
     };
     wanted.networks.insert(label("far"), far);
-    wanted.networks.get_mut(&label("net")).expect("it is there").router = Some(label("gw"));
+    wanted.networks.get_mut(&label("net")).expect("network exists").router = Some(label("gw"));
     let prefix = |text: &str| text.parse().expect("a prefix");
     let via = [(label("net"), ip("10.0.0.2")), (label("net"), ip("10.0.0.1"))];
     let router = Router {
@@ -156,7 +156,7 @@ pub(crate) fn group<const N: usize>(wanted: &mut Forwarding, endpoint: &str, gro
         .stations
         .values_mut()
         .find(|station| station.endpoint == label(endpoint));
-    station.expect("it is there").groups = groups.into();
+    station.expect("endpoint exists").groups = groups.into();
 }
 
 pub(crate) fn peer(remote: &str) -> map::Peer {
@@ -207,7 +207,7 @@ pub(crate) fn lowered(wanted: &Forwarding, interfaces: &Interfaces, tunnels: &Tu
     lower(wanted, ground)
 }
 
-/// As it becomes on top of what is installed.
+/// Lowers `wanted` on top of the `installed` tables.
 pub(crate) fn on(installed: &Tables, wanted: &Forwarding) -> Tables {
     lowered(wanted, &interfaces(), &tunnels(), installed)
 }
@@ -237,7 +237,7 @@ pub(crate) fn station(vni: u32, mac: [u8; 6], peer: u32) -> (map::StationKey, ma
     (station_key(vni, mac), value)
 }
 
-/// The station in groups.
+/// Sets the group bitmap of an FDB entry.
 pub(crate) fn grouped((key, value): (map::StationKey, map::Station), groups: u64) -> (map::StationKey, map::Station) {
     let groups = [groups, 0, 0, 0];
     (key, map::Station { groups, ..value })
@@ -267,7 +267,7 @@ pub(crate) const SEGMENT: map::Segment = map::Segment {
     flood_targets: 0,
 };
 
-/// The only segment, with a set of those who get its group frames.
+/// The sample segment with the given flood list.
 pub(crate) fn flooding(flood: u32, flood_targets: u32) -> map::Segment {
     map::Segment {
         flood,

@@ -1,5 +1,5 @@
-//! Where MAC addresses live, whose IP addresses are, and who else may use one as a source. A segment's router is a
-//! station on every host.
+//! Lowers the FDB, the owners of IP addresses, and the allowed source prefixes. A segment's router has an FDB entry on
+//! every host.
 
 use datapath_common as map;
 use ipnet::IpNet;
@@ -10,7 +10,7 @@ use super::{Ground, NOWHERE, flag, port_flags};
 use crate::table::registry::{Prefix, Tables};
 use crate::table::tables::{address, family, trie_length};
 
-/// Adds all stations. One without an interface has addresses and is nowhere.
+/// Adds all FDB entries and their addresses. A local endpoint without an interface gets addresses but no FDB entry.
 pub(super) fn lower(wanted: &Forwarding, ground: &Ground<'_>, bits: &Bits, tables: &mut Tables) {
     for ((vni, mac), station) in &wanted.stations {
         let server = flag(wanted.may_serve_dhcp(*vni, station), map::STATION_SERVER);
@@ -78,7 +78,7 @@ fn shared_sources(sharing: &Sharing, (vni, mac): (u32, [u8; 6]), peer: u32, tabl
     }
 }
 
-/// What is a router's is nobody else's.
+/// Adds the routers' FDB entries and addresses, overriding any endpoint that claims the same ones.
 fn routers(wanted: &Forwarding, tables: &mut Tables) {
     for (network, segment) in &wanted.networks {
         let name = segment.router.as_ref();
@@ -112,7 +112,7 @@ fn routers(wanted: &Forwarding, tables: &mut Tables) {
     }
 }
 
-/// Without groups.
+/// Builds an FDB entry with an empty group bitmap. Returns `None` for a local endpoint without an interface.
 fn place(station: &Station, slot: u32, ground: &Ground<'_>) -> Option<map::Station> {
     match station.place {
         Place::Here => ground.interfaces.get(&station.endpoint).map(|interface| map::Station {

@@ -8,7 +8,7 @@ use overlay::name::{Mac, Vni};
 
 use super::flag;
 
-/// `previous` is the entry that it replaces, whose instances keep their health.
+/// Lowers a step. Appliance instances inherit their health from `previous`, the entry that is being replaced.
 pub(crate) fn lower(step: &Step, domain: u32, previous: &map::Step) -> map::Step {
     let mut entry = map::Step {
         id: step.id,

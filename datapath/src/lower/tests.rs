@@ -1,4 +1,4 @@
-//! Whole domains and the tables that they become.
+//! Tests of lowering whole domains.
 
 pub(crate) mod incremental;
 
@@ -16,7 +16,7 @@ use crate::table::registry::Prefix;
 use crate::table::tables::{family, trie_length};
 
 #[test]
-fn a_domain_becomes_these_tables() {
+fn simple_domain_lowers_to_expected_tables() {
     let port = map::Port {
         domain: 11,
         endpoint: 12,
@@ -56,7 +56,7 @@ fn a_domain_becomes_these_tables() {
 }
 
 #[test]
-fn a_router_is_a_station_of_its_segments() {
+fn router_has_an_fdb_entry_in_each_segment() {
     let tables = on(&Tables::default(), &routed("red"));
     let router = map::NEIGHBOUR_ROUTER;
     assert_eq!(
@@ -81,7 +81,7 @@ fn a_router_is_a_station_of_its_segments() {
             neighbour(200, "10.1.0.254", ROUTER_MAC, router),
         ]
         .into(),
-        "group 9, of which no rule speaks, has no bit"
+        "group 9 has no bit because no rule references it"
     );
     let number = tables.segments[&100].router;
     let segment = map::Segment {
@@ -167,12 +167,12 @@ fn each_direction_has_a_set_of_rules() {
 }
 
 #[test]
-fn extra_prefixes_are_sources() {
+fn extra_prefixes_become_allowed_sources() {
     let mut wanted = routed("red");
     let web = wanted
         .stations
         .get_mut(&(vni(100), mac(HERE_MAC)))
-        .expect("it is there");
+        .expect("endpoint exists");
     web.prefixes = ["10.5.0.0/16", "fd05::/16"]
         .map(|text| text.parse().expect("a prefix"))
         .into();
@@ -193,7 +193,7 @@ fn extra_prefixes_are_sources() {
 }
 
 #[test]
-fn a_port_without_an_interface_leaves_the_rest() {
+fn port_without_interface_is_omitted() {
     let tables = lowered(&forwarding("red"), &Interfaces::new(), &tunnels(), &Tables::default());
     assert!(tables.ports.is_empty());
     assert_eq!(
@@ -204,7 +204,7 @@ fn a_port_without_an_interface_leaves_the_rest() {
 }
 
 #[test]
-fn a_station_without_a_tunnel_is_nowhere() {
+fn fdb_entry_without_tunnel_is_unreachable() {
     let tables = lowered(
         &forwarding("red"),
         &interfaces(),
@@ -216,7 +216,7 @@ fn a_station_without_a_tunnel_is_nowhere() {
 }
 
 #[test]
-fn deny_is_the_absence_of_allow() {
+fn default_deny_clears_the_allow_flag() {
     let wanted = Forwarding {
         default_policy: DefaultPolicy::Deny,
         ..forwarding("red")
@@ -236,7 +236,7 @@ fn more_groups_than_bits_deny_everything() {
 }
 
 #[test]
-fn nothing_wanted_is_nothing() {
+fn empty_domain_lowers_to_empty_tables() {
     let wanted = Forwarding {
         networks: BTreeMap::new(),
         routers: BTreeMap::new(),

@@ -1,4 +1,4 @@
-//! Which hosts can be reached, and under which number.
+//! Chooses the addresses and IDs of the tunnels to remote hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -10,16 +10,16 @@ use overlay::fact::Vtep;
 use crate::table::registry::Tables;
 use crate::table::tables::address;
 
-/// The hosts of a domain that can be reached at all, each with the number of its tunnel.
+/// The tunnels to a domain's remote hosts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Tunnels {
-    /// Number of each host's tunnel.
+    /// The tunnel ID of each host that has a tunnel.
     pub(crate) hosts: BTreeMap<NodeId, u32>,
-    /// The tunnels.
+    /// The tunnels, by ID.
     pub(crate) peers: BTreeMap<u32, map::Peer>,
 }
 
-/// Our tunnel addresses and the ports of the tunnels.
+/// This host's tunnel addresses and UDP ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Local {
     pub(crate) ipv4: Option<Ipv4Addr>,
@@ -31,8 +31,8 @@ pub(crate) struct Local {
 }
 
 impl Local {
-    /// The two ends of the tunnel to a host: IPv4 if both have it, else IPv6. `None` without a family in common, if
-    /// the host claims an address of ours, or if it listens on another port than we send to.
+    /// The local and remote address of the tunnel to a host: IPv4 if both have it, else IPv6. Returns `None` if the
+    /// host has no address family in common with us, claims our own address, or uses another UDP port.
     pub(crate) fn tunnel(&self, theirs: &Vtep) -> Option<(IpAddr, IpAddr)> {
         let v4 = self.ipv4.zip(theirs.ipv4).map(|(a, b)| (IpAddr::V4(a), IpAddr::V4(b)));
         let v6 = self.ipv6.zip(theirs.ipv6).map(|(a, b)| (IpAddr::V6(a), IpAddr::V6(b)));
@@ -45,7 +45,7 @@ impl Local {
     }
 }
 
-/// Numbers of tunnels by their far end: those that `installed` has stay, others get the lowest that are free.
+/// Assigns a tunnel ID to each remote address. Installed tunnels keep their IDs, and new ones get the lowest free ones.
 pub(crate) fn number_tunnels(
     installed: &BTreeMap<u32, map::Peer>,
     remotes: impl IntoIterator<Item = IpAddr>,
@@ -63,7 +63,8 @@ pub(crate) fn number_tunnels(
     numbers
 }
 
-/// Adds to the tables of one domain the tunnels with the numbers that `others` need, as they are installed.
+/// Copies the installed tunnels that other domains use (`others`) into one domain's desired tables, so that they are
+/// not removed.
 pub(crate) fn keep_tunnels_of(others: &BTreeSet<u32>, installed: &Tables, wanted: &mut Tables) {
     for number in others {
         if let Some(peer) = installed.peers.get(number) {
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn tunnels_keep_their_numbers() {
+    fn tunnels_keep_their_ids() {
         let installed = [(2, peer("192.0.2.2"))].into();
         let numbers = number_tunnels(
             &installed,

@@ -9,30 +9,30 @@ use overlay::name::{DomainName, PolicyName};
 use crate::table::ids::{Name, Numbers};
 use crate::table::registry::Tables;
 
-/// One line of the audit counters.
+/// The counters of one audit rule.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AuditCount {
     /// The domain.
     pub domain: DomainName,
     /// The policy.
     pub policy: PolicyName,
-    /// Which of the policy's lists the rule is in.
+    /// Whether it is an ingress or an egress rule.
     pub direction: Direction,
-    /// Where the rule stands in that list, from 0.
+    /// The rule's index in the policy's list for that direction, from 0.
     pub number: u16,
-    /// Packets that opened a connection (or were looked at by rules again) and matched, since the rules of this direction
-    /// were changed last.
+    /// Matching packets that opened a connection or caused its re-evaluation, since the rules of this direction last
+    /// changed.
     pub packets: u64,
-    /// Their bytes.
+    /// The total size of those packets.
     pub bytes: u64,
 }
 
-/// The audit rules in force, by domain: where each stands in the list of its direction, and what it is called.
+/// The installed audit rules of each domain: direction, index in the rule set, policy name and index in the policy.
 #[derive(Debug, Default)]
 pub(crate) struct Audited(BTreeMap<DomainName, Vec<(Direction, u32, PolicyName, u16)>>);
 
 impl Audited {
-    /// These rules are in force.
+    /// Records a domain's audit rules after they have been applied.
     pub(crate) fn set(&mut self, wanted: &Forwarding) {
         self.0.remove(&wanted.domain);
         let mut rules = Vec::new();
@@ -46,7 +46,7 @@ impl Audited {
         }
     }
 
-    /// The counters of all these rules; those of a policy's concurrent versions are added up.
+    /// Returns the counters of all audit rules, summed over the concurrent versions of each policy.
     pub(crate) fn named(
         &self,
         counts: &BTreeMap<MemberKey, Count>,
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_are_found_by_the_set_and_the_place_in_it() {
+    fn counters_are_resolved_by_rule_set_and_index() {
         let mut wanted = forwarding("red");
         wanted.rules = vec![
             rule("web", 0, 0, Direction::Ingress, Action::Allow),

@@ -1,8 +1,8 @@
 //! Removes expired conntrack entries.
 //!
-//! Programs decide at every lookup what is over; this only makes room. And counting those that stay: programs count
-//! them for endpoints and domains, but do not see what is swept. They go on counting while a round takes its time: a
-//! count is set right by as much as it was wrong all the while.
+//! The programs check for expiry on every lookup, so this only frees space. It also corrects the per-endpoint and
+//! per-domain connection counters, which the programs maintain without seeing these removals. The counters keep
+//! changing during a scan, so each is corrected only by the error that persisted throughout the scan.
 
 use std::collections::BTreeMap;
 
@@ -14,37 +14,37 @@ use crate::bpf::maps::Maps;
 use crate::error::Error;
 use crate::sys::bpf_syscall::Cursor;
 
-/// Steps between the end of a round and the next one.
+/// Number of steps to skip between two scans.
 const REST: u32 = 30;
-/// About how many connections are looked at in a step.
+/// Approximate number of connections examined per step.
 const STEP: usize = 16_384;
 
-/// How far a round of looking at every connection came.
+/// The progress of an incremental scan of the conntrack table.
 #[derive(Debug, Default)]
 pub(crate) struct Sweep {
     cursor: Cursor,
-    /// Steps until the next round begins.
+    /// Steps until the next scan begins.
     rest: u32,
-    /// Counters of `ESTABLISHED` in this round, by key.
+    /// Observations of each `ESTABLISHED` counter during this scan.
     tallies: BTreeMap<u32, Tally>,
-    /// The counters were looked at in this round.
+    /// Whether the counters have been sampled in this scan.
     begun: bool,
 }
 
-/// A counter in a round, in which programs go on counting.
+/// Observations of one connection counter during a scan.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Tally {
-    /// Connections that were seen, each at another moment.
+    /// The live connections that the scan found for this counter.
     seen: u64,
-    /// What the counter said at least.
+    /// The counter's lowest sampled value.
     least: u64,
-    /// What it said at most.
+    /// The counter's highest sampled value.
     most: u64,
 }
 
 impl Tally {
-    /// What a counter has to say that says `count`. One that is right has said what was seen at some moment between least
-    /// and most; beyond them it counts too many, or too few.
+    /// Corrects the counter's current value `count`. If the counter is accurate, `seen` lies between `least` and
+    /// `most`, so any distance from that range is its error.
     fn right(&self, count: u64) -> u64 {
         count
             .saturating_sub(self.least.saturating_sub(self.seen))
@@ -53,7 +53,7 @@ impl Tally {
 }
 
 impl Sweep {
-    /// Looks at some connections and removes those that are over; how many.
+    /// Scans the next slice of the table, and returns the number of expired connections that it removed.
     pub(crate) fn step(&mut self, maps: &Maps) -> Result<usize, Error> {
         if self.rest > 0 {
             self.rest -= 1;
@@ -72,7 +72,7 @@ impl Sweep {
                 }
             }
             for (key, _) in found.iter().filter(|(_, connection)| is_over(*connection, now)) {
-                // It may have begun anew since it was read.
+                // Check again, because the connection may have been reopened since the batch was read.
                 if maps
                     .connections
                     .get(key)?
@@ -97,7 +97,7 @@ impl Sweep {
         Ok(removed)
     }
 
-    /// Notes what the counters say; one that is not there says 0.
+    /// Samples the counters. A missing counter counts as 0.
     fn note(&mut self, counted: &BTreeMap<u32, u64>) {
         for (key, tally) in &mut self.tallies {
             let count = counted.get(key).map_or(0, |count| said(*count));
@@ -116,12 +116,12 @@ impl Sweep {
     }
 }
 
-/// What a counter says; one that programs counted down below 0 says 0.
+/// A counter's value, or 0 if the programs decremented it below zero.
 pub(crate) fn said(count: u64) -> u64 {
     if count > i64::MAX.unsigned_abs() { 0 } else { count }
 }
 
-/// What has to be written, and what has to go, so that each counter is right; 0 is nobody.
+/// The counters to rewrite and the counters to remove. Key 0 means "no endpoint" and is skipped.
 fn corrections(tallies: &BTreeMap<u32, Tally>, counted: &BTreeMap<u32, u64>) -> (Vec<(u32, u64)>, Vec<u32>) {
     let (mut right, mut gone) = (Vec::new(), Vec::new());
     for (key, tally) in tallies.iter().filter(|(key, _)| **key != 0) {
@@ -136,19 +136,19 @@ fn corrections(tallies: &BTreeMap<u32, Tally>, counted: &BTreeMap<u32, u64>) -> 
     (right, gone)
 }
 
-/// Whether a connection is over, or in a state that no program knows.
+/// Whether a connection has expired or has an unknown state.
 pub(crate) fn is_over(connection: Connection, now: u32) -> bool {
     State::from_number(connection.state).is_none_or(|state| !state.live(connection.seen, now))
 }
 
-/// The clock of [`Connection::seen`].
+/// The current time on the clock of [`Connection::seen`].
 pub(crate) fn seconds() -> u32 {
     let time = clock_gettime(ClockId::CLOCK_MONOTONIC_COARSE);
-    // This clock is always there; if it were not, nothing would be over.
+    // This clock is always available. If it were not, a time of 0 would expire nothing.
     time.map_or(0, |time| u32::try_from(time.tv_sec()).unwrap_or(u32::MAX))
 }
 
-/// The same clock in milliseconds, which wrap.
+/// The same clock in milliseconds, wrapping at 32 bits.
 pub(crate) fn milliseconds() -> u32 {
     clock_gettime(ClockId::CLOCK_MONOTONIC_COARSE).map_or(0, |time| std::time::Duration::from(time).as_millis() as u32)
 }
@@ -157,7 +157,7 @@ pub(crate) fn milliseconds() -> u32 {
 mod tests {
     use super::*;
 
-    /// A round in which the counters say one after the other, and so many were seen of each key.
+    /// Simulates a scan with successive samples of `counters`, which finds `seen` connections per key.
     fn round(counters: &[&[(u32, u64)]], seen: &[(u32, u64)]) -> (Vec<(u32, u64)>, Vec<u32>) {
         let mut sweep = Sweep::default();
         let counters: Vec<BTreeMap<u32, u64>> = counters.iter().map(|said| said.iter().copied().collect()).collect();
@@ -167,11 +167,11 @@ mod tests {
         for (key, count) in seen {
             sweep.tallies.entry(*key).or_default().seen += count;
         }
-        corrections(&sweep.tallies, counters.last().expect("they said something"))
+        corrections(&sweep.tallies, counters.last().expect("at least one sample"))
     }
 
     #[test]
-    fn counts_that_stay_become_what_was_seen() {
+    fn stable_counters_are_set_to_the_scanned_count() {
         let seen = [(0, 7), (1, 3), (2, 5), (4, 1)];
         let counted = [(1, 3), (2, 9), (3, 2)];
         assert_eq!(round(&[&counted], &seen), (vec![(2, 5), (4, 1)], vec![3]));
@@ -181,35 +181,35 @@ mod tests {
     }
 
     #[test]
-    fn what_opens_and_closes_during_a_round_is_not_taken_back() {
-        // Seen early: nothing of all that opened since.
+    fn changes_during_a_scan_are_not_undone() {
+        // The scan missed all connections that opened after it began.
         assert_eq!(round(&[&[(1, 100)], &[(1, 90_000)]], &[(1, 100)]), (vec![], vec![]));
         assert_eq!(round(&[&[], &[(1, 90_000)]], &[]), (vec![], vec![]));
-        // Some of it.
+        // The scan saw some of them.
         assert_eq!(round(&[&[(1, 100)], &[(1, 9000)]], &[(1, 5000)]), (vec![], vec![]));
-        // Seen before they closed.
+        // The scan saw connections that closed later.
         assert_eq!(round(&[&[(1, 9000)], &[(1, 100)]], &[(1, 9000)]), (vec![], vec![]));
         assert_eq!(round(&[&[(1, 9000)], &[(1, 0)]], &[(1, 9000)]), (vec![], vec![1]));
     }
 
     #[test]
-    fn what_was_wrong_all_the_round_is_set_right_below_what_goes_on() {
-        // 40 were swept that are counted; 1000 open.
+    fn persistent_error_is_corrected_despite_concurrent_changes() {
+        // 40 expired connections are still counted, and 1000 open during the scan.
         assert_eq!(
             round(&[&[(1, 140)], &[(1, 1140)]], &[(1, 100)]),
             (vec![(1, 1100)], vec![])
         );
-        // 40 were never counted; 50 close.
+        // 40 connections were never counted, and 50 close during the scan.
         assert_eq!(round(&[&[(1, 100)], &[(1, 50)]], &[(1, 140)]), (vec![(1, 90)], vec![]));
         assert_eq!(
             round(&[&[(1, 500)], &[(1, 60)]], &[]),
             (vec![], vec![1]),
-            "all of it, at most"
+            "the correction stops at zero"
         );
     }
 
     #[test]
-    fn only_what_is_over_is_swept() {
+    fn expiry_depends_on_state_and_idle_time() {
         let connection = |state: State, seen| Connection {
             seen,
             state: state as u32,

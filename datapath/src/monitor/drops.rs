@@ -5,7 +5,7 @@ use overlay::name::{DomainName, EndpointName};
 
 use crate::table::ids::Numbers;
 
-/// One line of the drop counters.
+/// The drop counters of one reason and endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DropCount {
     /// Stable name of the reason.
@@ -14,18 +14,18 @@ pub struct DropCount {
     pub domain: Option<DomainName>,
     /// The endpoint, if it is known.
     pub endpoint: Option<EndpointName>,
-    /// Packets since the maps were made.
+    /// Packets dropped since the maps were created.
     pub packets: u64,
-    /// Their bytes.
+    /// The total size of those packets.
     pub bytes: u64,
 }
 
-/// Stable names of all reasons for which the datapath drops, in the order of their numbers.
+/// The stable names of all drop reasons, in numeric order.
 pub fn reasons() -> impl Iterator<Item = &'static str> {
     Reason::ALL.iter().map(|reason| reason.name())
 }
 
-/// The name of a counter that this build does not know: a later build counted it.
+/// The name for a drop reason that a newer build counted and this one does not know.
 const UNKNOWN: &str = "unknown";
 
 pub(crate) fn named(key: DropKey, count: Count, numbers: &Numbers) -> DropCount {
@@ -46,7 +46,7 @@ mod tests {
     use crate::table::ids::Name;
 
     #[test]
-    fn a_counter_is_named_as_far_as_it_is_known() {
+    fn drop_counters_resolve_known_names() {
         let (red, web) = ("red".parse().expect("a label"), "web".parse().expect("a label"));
         let name = |endpoint| Name {
             domain: DomainName::clone(&red),

@@ -8,23 +8,23 @@ use tracing::warn;
 use super::poll::Observed;
 use crate::sys::netlink::Statistics;
 
-/// Looks between two readings for each thousand interfaces.
+/// The time between two readings grows by one tick for every this many interfaces.
 const PER_LOOK: usize = 1000;
 
-/// What was lost since the start of the process, or since an interface was made if that is longer ago.
+/// The kernel's drops since the process started, including those that an interface had already counted by then.
 #[derive(Debug, Default)]
 pub(crate) struct Lost {
     seen: BTreeMap<u32, Statistics>,
     counts: BTreeMap<DropKey, Count>,
-    /// Looks until the next reading.
+    /// Ticks until the next reading.
     rest: usize,
 }
 
-/// Whose an interface is: the domain's and the endpoint's number.
+/// The local IDs of the domain and the endpoint that own an interface.
 pub(crate) type Whose = (u32, u32);
 
 impl Lost {
-    /// Adds what `statistics` say beyond what they said before. An interface that counts less than before is another one.
+    /// Adds the increase since the last reading. A counter that decreased means that the interface was replaced.
     fn note(&mut self, owners: &BTreeMap<u32, Whose>, statistics: &BTreeMap<u32, Statistics>) {
         self.seen.retain(|ifindex, _| owners.contains_key(ifindex));
         for (ifindex, (domain, endpoint)) in owners {
@@ -54,7 +54,7 @@ impl Lost {
         self.counts.iter().map(|(key, count)| (*key, *count))
     }
 
-    /// Forgets the counters of numbers that are given up.
+    /// Removes the counters of released local IDs.
     pub(crate) fn forget(&mut self, is_spare: impl Fn(u32) -> bool) {
         self.counts
             .retain(|key, _| !is_spare(key.domain) && !is_spare(key.endpoint));
@@ -62,7 +62,7 @@ impl Lost {
 }
 
 impl Lost {
-    /// To be called at every look. Reads all counters at once, and seldom where there are many interfaces.
+    /// Call it on every tick. It reads all interfaces at once, and less often if there are many.
     pub(crate) async fn poll(&mut self, host: &Observed<'_>) {
         self.rest = self.rest.saturating_sub(1);
         if self.rest > 0 {
@@ -102,7 +102,7 @@ mod tests {
         assert_eq!(counted(&lost), [(2, 45, 3)]);
         lost.note(&owners, &said(1, 3));
         assert_eq!(counted(&lost), [(2, 44, 1), (2, 45, 3)]);
-        // Another interface with the index of one that is gone.
+        // A new interface reuses the index of a deleted one.
         lost.note(&owners, &said(0, 2));
         assert_eq!(counted(&lost), [(2, 44, 1), (2, 45, 5)]);
         lost.note(&BTreeMap::new(), &said(9, 9));

@@ -25,7 +25,7 @@ pub(crate) struct Monitors {
     sweep: Sweep,
 }
 
-/// What the monitors may read.
+/// The host state that the monitors read.
 #[derive(Debug)]
 pub(crate) struct Observed<'a> {
     pub(crate) local: Local,
@@ -37,7 +37,7 @@ pub(crate) struct Observed<'a> {
 }
 
 impl Monitors {
-    /// Advances every monitor by one tick.
+    /// Advances every monitor by one tick. It is called once per second.
     pub(crate) async fn poll(&mut self, host: &Observed<'_>) {
         self.lost.poll(host).await;
         if let Err(error) = self.tests.poll(host) {

@@ -16,7 +16,7 @@ pub struct QuotaUse {
     pub endpoint: Option<EndpointName>,
     /// The connections that count against the quota.
     pub used: u64,
-    /// The quota. A domain's shrinks as the others grow.
+    /// The quota. A domain's quota shrinks as other domains use more connections.
     pub limit: u64,
 }
 

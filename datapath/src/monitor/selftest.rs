@@ -1,10 +1,10 @@
 //! Tests that the kernel's tunnel devices decapsulate packets which this host sends to itself.
 //!
-//! Asked of each device and tunnel address at the start, when there is another device, and every minute; never waits
-//! for anything, and no workload's packet depends on it.
+//! Each pair of device and tunnel address is tested at startup, when the device is replaced, and every minute. The test
+//! never blocks, and workload traffic does not depend on it.
 //!
-//! Not tested here: what leaves this host. `offload_test` tells whether super-packets of TCP reach other hosts, path probes
-//! whether single packets do and come back.
+//! Traffic that leaves this host is covered elsewhere: `offload_test` checks TCP GSO packets, and the path probes check
+//! single packets in both directions.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,27 +23,27 @@ use crate::bpf::maps::PROBES;
 use crate::error::Error;
 use crate::table::tables::address;
 
-/// What a Geneve header without options begins with (RFC 8926 section 3.4): Ethernet frames.
+/// The start of a Geneve header with no options and an Ethernet payload (RFC 8926 section 3.4).
 const GENEVE: [u8; 4] = [0, 0, 0x65, 0x58];
-/// Datagrams of the super-packet, and bytes of each.
+/// The number and size of the datagrams in the GSO packet.
 const SEGMENTS: u32 = 8;
 const SEGMENT: usize = 1000;
-/// The single packet's number; those of the super-packet follow.
+/// The sequence number of the single packet. The GSO packet's datagrams use the following ones.
 const SINGLE: u32 = 1;
-/// Looks that an answer may take.
+/// Ticks to wait for the packets to arrive.
 const PATIENCE: u32 = 3;
-/// Looks from one test to the next: after one that passed, and after one that failed.
+/// Ticks until the next test: `AGAIN` after a pass, `SOON` after a failure.
 const AGAIN: u32 = 60;
 const SOON: u32 = 5;
 
-/// What came out of the last test, for an operator to see.
+/// The latest self-test results, for operators.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SelfTest {
-    /// Each tunnel device that is in use was tested, with each tunnel address. False without a device.
+    /// Whether every tunnel device in use has been tested with every tunnel address. False if there is no device.
     pub done: bool,
-    /// What does not work and what to do, tunnelled TCP to other hosts included; empty if all works.
+    /// The failures with their remedies, including those of the offload test; empty if everything works.
     pub problems: Vec<String>,
-    /// Tunnel addresses of other hosts that a TCP super-packet reached whole: the last one by each uplink and IP version.
+    /// For each uplink and IP version, the last peer that a TCP GSO packet reached intact.
     pub reached: Vec<IpAddr>,
 }
 
@@ -60,11 +60,11 @@ pub(crate) struct Tests {
 struct State {
     /// The device's index.
     device: u32,
-    /// Under way: the nonce.
+    /// The nonce of the test in progress.
     asked: Option<u64>,
-    /// Looks until it is judged, or else until the next test.
+    /// Ticks until the running test times out, or else until the next test.
     rest: u32,
-    /// `None` before the first verdict; nothing in it if all works.
+    /// `None` before the first result, `Some(None)` after a pass, and otherwise the problem.
     verdict: Option<Option<String>>,
 }
 
@@ -78,7 +78,7 @@ impl Tests {
         }
     }
 
-    /// Begins with what is another device, and forgets what is gone.
+    /// Adds state for new or replaced devices, and drops that of removed ones.
     fn follow(&mut self, devices: &BTreeMap<End, u32>) {
         self.states.retain(|end, state| devices.get(end) == Some(&state.device));
         for (end, device) in devices {
@@ -90,7 +90,7 @@ impl Tests {
         }
     }
 
-    /// Whether another device is tested with this address: answers to both would stand in one place.
+    /// Whether another device is being tested with this address. Both tests would use the same `PROBES` entry.
     fn is_taken(&self, (ip, port): End) -> bool {
         let mut others = self.states.iter().filter(|(end, _)| end.0 == ip && end.1 != port);
         others.any(|(_, state)| state.asked.is_some())
@@ -98,7 +98,7 @@ impl Tests {
 }
 
 impl Tests {
-    /// To be called at every look.
+    /// Call it on every tick.
     pub(crate) fn poll(&mut self, host: &Observed<'_>) -> Result<(), Error> {
         let ports = [
             (Encapsulation::Vxlan, host.local.port),
@@ -149,14 +149,14 @@ impl Tests {
     }
 }
 
-/// Sends one packet, and a super-packet of several.
+/// Sends a single packet and a UDP GSO packet to this host's own tunnel port.
 fn ask((ip, port): End, geneve: bool, nonce: u64) -> io::Result<()> {
     let socket = UdpSocket::bind((ip, 0))?;
     socket.set_nonblocking(true)?;
     let segment = |sequence| {
         let mut bytes = request(sequence, nonce, 0).to_vec();
         if geneve {
-            // The VNI stands where VXLAN has it.
+            // Geneve has its VNI at the same offset as VXLAN.
             bytes[..4].copy_from_slice(&GENEVE);
         }
         bytes.resize(SEGMENT.max(PROBE_PAYLOAD), 0);
@@ -169,14 +169,14 @@ fn ask((ip, port): End, geneve: bool, nonce: u64) -> io::Result<()> {
     socket.send_to(&all, (ip, port)).map(|_| ())
 }
 
-/// The numbers of the packets that came out of the device.
+/// The sequence numbers of the packets that the device decapsulated.
 fn heard(probes: &HashMap<MapData, Address, Probed>, ip: IpAddr, nonce: u64) -> Result<Vec<u32>, Error> {
     match probes.get(&address(ip), 0) {
         Ok(probed) if probed.nonce == nonce => {
             let numbers = probed.echoes.iter().map(|echo| echoed(*echo).0);
             Ok(numbers.filter(|number| *number != 0).collect())
         }
-        // Another prober emptied the map: as if nothing had come.
+        // Another prober cleared the map; treat the packets as lost.
         Ok(_) | Err(MapError::KeyNotFound) => Ok(Vec::new()),
         Err(error) => Err(Error::map("read", PROBES)(error)),
     }
@@ -192,7 +192,7 @@ fn forget(probes: &mut HashMap<MapData, Address, Probed>, ip: IpAddr) -> Result<
     crate::bpf::maps::absent_is_fine(probes.remove(&address(ip))).map_err(Error::map("write", PROBES))
 }
 
-/// What does not work; nothing if all does.
+/// Describes the failure and its remedy; `None` if all packets arrived.
 fn problem((ip, port): End, heard: &[u32]) -> Option<String> {
     let segments = heard.iter().filter(|number| **number > SINGLE).count();
     if heard.is_empty() {
@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_did_not_come_is_named() {
+    fn problem_describes_the_missing_packets() {
         let end = (IpAddr::from([192, 0, 2, 1]), 4789);
         let all: Vec<u32> = (SINGLE..=SINGLE + SEGMENTS).collect();
         assert_eq!(problem(end, &all), None);
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_verdict_stands_until_there_is_another() {
+    fn status_reports_the_latest_result() {
         let end = (IpAddr::from([192, 0, 2, 1]), 4789);
         let mut tests = Tests::default();
         assert_eq!(tests.status(), SelfTest::default());
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn each_device_is_tested_and_one_at_a_time_with_an_address() {
+    fn every_device_is_tested_one_at_a_time_per_address() {
         let [one, other] = [1, 2].map(|last| IpAddr::from([192, 0, 2, last]));
         let (vxlan, geneve) = ((one, 4789), (one, 6081));
         let mut tests = Tests::default();
@@ -271,10 +271,10 @@ mod tests {
         let taken = [vxlan, geneve, (other, 4789)].map(|end| tests.is_taken(end));
         assert_eq!(taken, [false, true, false]);
         judge(vxlan, tests.states.get_mut(&vxlan).expect("a state"), None);
-        assert!(!tests.status().done, "one of three");
+        assert!(!tests.status().done, "only one of three tests has finished");
         tests.follow(&[(vxlan, 5)].into());
-        assert!(tests.status().done, "the others are gone");
+        assert!(tests.status().done, "the untested devices were removed");
         tests.follow(&[(vxlan, 8)].into());
-        assert!(!tests.status().done, "it is another device");
+        assert!(!tests.status().done, "a replaced device must be tested again");
     }
 }

@@ -13,7 +13,7 @@ use crate::sys::links::{Owner, is_ours};
 use crate::sys::netlink::{Kind, Link, Netlink, Owned};
 use crate::sys::netns::{self, Identity, Namespace};
 
-/// Why a port waits, in words that say what to do.
+/// Why a port cannot be programmed yet, as a message with a remedy.
 #[derive(Debug)]
 pub(crate) struct Waiting(pub(crate) String);
 
@@ -23,16 +23,16 @@ impl From<Error> for Waiting {
     }
 }
 
-/// What a port is bound to, as far as it can be used.
+/// The usable interface or namespace that a port is bound to.
 #[derive(Debug)]
 pub(crate) enum Bound {
-    /// An interface that is there.
+    /// An existing host interface.
     Interface(Link),
-    /// A namespace of a workload.
+    /// A workload's network namespace.
     Namespace(Namespace, Identity),
 }
 
-/// What a binding has to fit in with.
+/// The host state against which a binding is checked.
 #[derive(Debug)]
 pub(crate) struct Surroundings<'a> {
     /// Every interface of the host.
@@ -41,17 +41,17 @@ pub(crate) struct Surroundings<'a> {
     pub(crate) addresses: Vec<Owned>,
     /// Interfaces that carry tunnels.
     pub(crate) underlay: &'a BTreeSet<u32>,
-    /// Interfaces of other endpoints, with a word for whose.
+    /// The interfaces of other endpoints, each with its owner's name for error messages.
     pub(crate) taken: BTreeMap<u32, String>,
 }
 
 impl Surroundings<'_> {
-    /// The interface with a name.
+    /// Finds an interface by name.
     pub(crate) fn named(&self, name: &str) -> Option<&Link> {
         self.links.values().find(|link| link.name == name)
     }
 
-    /// Whether a binding can be used.
+    /// Resolves a binding, or returns why it cannot be used.
     pub(crate) fn check(&self, binding: &Binding) -> Result<Bound, Waiting> {
         match binding {
             Binding::Interface { name } => {
@@ -68,7 +68,7 @@ impl Surroundings<'_> {
         }
     }
 
-    /// As [`Self::check`], and whether the name of the interface to be made in a namespace is free there.
+    /// Like [`Self::check`], but also checks that the interface name is free inside the namespace.
     pub(crate) async fn check_inside(
         &self,
         netlink: &Netlink,
@@ -91,7 +91,7 @@ impl Surroundings<'_> {
         Ok(())
     }
 
-    /// Refuses an interface that somebody else uses.
+    /// Rejects an interface that is in other use or of an unsuitable type.
     fn is_free(&self, link: &Link) -> Result<(), Waiting> {
         let name = &link.name;
         if let Some(owner) = self.taken.get(&link.ifindex) {
@@ -134,7 +134,7 @@ impl Surroundings<'_> {
     }
 }
 
-/// The name of the interface to be made in a namespace is another one's.
+/// The error for an interface name that already exists in the namespace.
 pub(crate) fn name_is_taken(path: &Path, interface: &str) -> Waiting {
     Waiting(format!(
         "{} already has an interface {interface}: attach with another --ifname or remove it",

@@ -1,6 +1,6 @@
 //! Waits for the kernel to notice a port's carrier, because it drops packets until then.
 //!
-//! It decides nothing about ports: the tables of a domain are in force before anybody waits here.
+//! The wait does not delay forwarding: the domain's tables are already written when it starts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,14 +13,14 @@ use super::setup::PortState;
 use crate::error::Error;
 use crate::sys::netlink::{Link, Netlink};
 
-/// How long all ports of a domain are waited for.
+/// The total timeout for all ports of a domain.
 const MOST: Duration = Duration::from_secs(2);
-/// Between two looks, at first and at most.
+/// The initial and the maximum polling interval.
 const STEP: Duration = Duration::from_millis(2);
 const STEP_MOST: Duration = Duration::from_millis(50);
 
-/// Waits, up to [`MOST`] for all of them together, until the kernel sends by both ends of every port that is programmed
-/// and has somebody at its other end. One that is not so far waits: the event that says so comes.
+/// Waits up to [`MOST`] in total until both ends of every programmed port with a carrier are operational. A port that
+/// times out is reported as waiting; a link event follows once it is ready.
 pub(crate) async fn wait(
     netlink: &Netlink,
     mut ports: BTreeMap<EndpointName, PortState>,
@@ -76,7 +76,7 @@ async fn still_pending(
     Ok(left)
 }
 
-/// Up, with somebody at the other end, and the kernel does not send yet.
+/// Whether a link is up and has a carrier, but is not operational yet.
 fn is_coming(link: &Link) -> bool {
     link.up && link.carrier && !link.operational
 }
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_has_somebody_at_its_other_end_can_be_waited_for() {
+    fn only_links_with_a_carrier_are_waited_for() {
         let link = |up, carrier, operational| Link {
             up,
             carrier,

@@ -21,17 +21,17 @@ use crate::sys::routes::{Route, Via, routes};
 /// Above the metrics that the kernel and DHCP clients use. The interface index is added, to make it unique.
 const BACKUP_METRIC: u32 = 30_000;
 
-/// How the inner end has to be.
+/// The desired configuration of the veth's end inside the namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Inside {
     pub(crate) interface: String,
     pub(crate) mac: [u8; 6],
     pub(crate) mtu: u32,
     pub(crate) addresses: BTreeMap<IpAddr, u8>,
-    /// Where everything else is reached; none without a router.
+    /// The router addresses to use as next hops; empty if the network has no router.
     pub(crate) gateways: BTreeSet<IpAddr>,
     pub(crate) default_route: bool,
-    /// The prefixes behind the gateways.
+    /// The prefixes that are reachable through the router.
     pub(crate) routes: Arc<BTreeSet<IpNet>>,
 }
 
@@ -49,7 +49,7 @@ impl Inside {
     }
 }
 
-/// Sets it up, and up. Only what differs is changed.
+/// Configures the interface with index `inner` and sets it up. Only settings that differ are changed.
 pub(crate) async fn set_up(namespace: &Namespace, inner: u32, wanted: Inside) -> Result<(), Error> {
     namespace
         .run(async move |netlink: &Netlink| set_up_inside(netlink, inner, &wanted).await)
@@ -89,7 +89,8 @@ async fn set_up_inside(netlink: &Netlink, inner: u32, wanted: &Inside) -> Result
     set_routes(netlink, inner, wanted).await
 }
 
-/// The link-local address is the one of the MAC (RFC 4291 appendix A), usable at once: nobody else can have it.
+/// Enables IPv6 with an EUI-64 link-local address (RFC 4291 appendix A). DAD is turned off, because no other endpoint
+/// can have that address.
 async fn prepare_ipv6(netlink: &Netlink, inner: u32, interface: &str) -> Result<(), Error> {
     set_ipv6(interface, "disable_ipv6", "0")?;
     set_ipv6(interface, "accept_dad", "0")?;
@@ -100,7 +101,7 @@ async fn prepare_ipv6(netlink: &Netlink, inner: u32, interface: &str) -> Result<
 }
 
 async fn set_addresses(netlink: &Netlink, inner: u32, wanted: &Inside) -> Result<(), Error> {
-    // A connection for each list: it may be longer than what is read of it.
+    // Use a separate connection, because a long dump is abandoned halfway.
     let there: Vec<Owned> = Netlink::connect()?.addresses_of(inner).await?;
     let is_wanted = |a: &Owned| wanted.addresses.get(&a.ip) == Some(&a.prefix);
     for stale in there.iter().filter(|a| a.ours && !is_wanted(a)) {
@@ -125,7 +126,7 @@ async fn set_addresses(netlink: &Netlink, inner: u32, wanted: &Inside) -> Result
             continue;
         }
         match add_address(netlink, inner, *ip, *prefix).await {
-            // The workload switched IPv6 off: that is its own affair, and its IPv4 goes on.
+            // The workload has disabled IPv6. That is allowed, and IPv4 keeps working.
             Err(e) if ip.is_ipv6() && e.errno() == Some(libc::EACCES) => {}
             other => other?,
         }
@@ -133,7 +134,7 @@ async fn set_addresses(netlink: &Netlink, inner: u32, wanted: &Inside) -> Result
     Ok(())
 }
 
-/// Without duplicate address detection: the fabric knows whose an address is.
+/// Adds an address without duplicate address detection, because Fabric already knows each address's owner.
 async fn add_address(netlink: &Netlink, inner: u32, ip: IpAddr, prefix: u8) -> Result<(), Error> {
     let mut request = netlink.handle.address().add(inner, ip, prefix).replace();
     let message = request.message_mut();
@@ -149,8 +150,9 @@ async fn add_address(netlink: &Netlink, inner: u32, ip: IpAddr, prefix: u8) -> R
     )))
 }
 
-/// Adds a default route in each family that has a gateway. If another interface has the default route, adds the router's
-/// prefixes, and a default route that takes over when that interface is removed. The workload's own routes stay.
+/// Adds a default route in each family that has a gateway. If another interface has the default route, adds the
+/// router's prefixes, and a default route that takes over when that interface is removed. The workload's own routes
+/// stay.
 async fn set_routes(netlink: &Netlink, inner: u32, wanted: &Inside) -> Result<(), Error> {
     let there = routes(inner).await?;
     for default in [IpNet::V4(Default::default()), IpNet::V6(Default::default())] {

@@ -1,16 +1,17 @@
-//! Namespaces that are named by a process, as `/proc/PID/ns/net`. PIDs are reused, above all after a boot, so such a path is
-//! valid only for the process that had the PID when its endpoint was attached.
+//! Namespaces that are named by a process, as `/proc/PID/ns/net`. PIDs are reused, above all after a boot, so such a
+//! path is valid only for the process that had the PID when its endpoint was attached.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-/// The start time of the process behind each known path. After a restart of the daemon, existing veths vouch for their paths.
+/// The start time of the process behind each known path. After a daemon restart, a path is trusted if its veth still
+/// exists.
 #[derive(Debug, Default)]
 pub(crate) struct Processes(BTreeMap<(String, PathBuf), u64>);
 
 impl Processes {
-    /// Ties a path to its present process, for the endpoint whose veth has this name.
+    /// Binds a path to its current process, for the endpoint whose veth has this name.
     pub(crate) fn remember(&mut self, veth: &str, path: &Path) {
         if let Some(time) = start_time(path) {
             if self.0.len().is_power_of_two() {
@@ -20,7 +21,7 @@ impl Processes {
         }
     }
 
-    /// Whether the path leads through another process than the remembered one.
+    /// Whether the path is under `/proc/PID` and that process is not the remembered one.
     pub(crate) fn is_foreign(&self, veth: &str, path: &Path) -> bool {
         pid(path).is_some()
             && start_time(path).is_none_or(|time| self.0.get(&(veth.to_owned(), path.to_owned())) != Some(&time))
@@ -34,7 +35,8 @@ fn pid(path: &Path) -> Option<u32> {
     }
 }
 
-/// Field 22 of `/proc/PID/stat`. Field 2 is the program's name, which may contain anything.
+/// Reads the process's start time, field 22 of `/proc/PID/stat`. Field 2 is the program's name, which may contain
+/// spaces and parentheses.
 fn start_time(path: &Path) -> Option<u64> {
     let stat = fs::read(format!("/proc/{}/stat", pid(path)?)).ok()?;
     String::from_utf8_lossy(&stat)

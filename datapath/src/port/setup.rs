@@ -24,17 +24,17 @@ use crate::sys::netns::{Identity, Namespace};
 use crate::sys::offload;
 use crate::table::registry::{Key, Operation};
 
-/// What became of a port of a [`overlay::forwarding::Forwarding`].
+/// The state of a port of a [`overlay::forwarding::Forwarding`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PortState {
-    /// Its packets flow.
+    /// The port is set up and forwards packets.
     Programmed {
-        /// The host side of its interface.
+        /// The index of the host-side interface.
         ifindex: u32,
-        /// Name of the host side.
+        /// The name of the host-side interface.
         name: String,
     },
-    /// Its interface or namespace is not there, or cannot be used; the text says why. It attaches when that is over.
+    /// Its interface or namespace is missing or unusable, for the given reason. It is attached once that is resolved.
     Waiting(String),
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Ports {
     pub(crate) outdated: BTreeSet<DomainName>,
 }
 
-/// A port that was made ready, and all that can be seen of it from outside its namespace.
+/// A port that was set up, with a snapshot of its state as visible from the host's namespace.
 #[derive(Debug, Clone)]
 pub(crate) struct Kept {
     port: Port,
@@ -56,15 +56,15 @@ pub(crate) struct Kept {
     ready: Ready,
     link: Link,
     namespace: Option<Identity>,
-    /// When it was made ready, counted in changes of its domain.
+    /// The domain update in which it was last set up, as a sequence number.
     turn: u64,
 }
 
-/// Ports that were made ready, of one domain.
+/// The ports of one domain that were set up.
 pub(crate) type KeptPorts = BTreeMap<EndpointName, Kept>;
 
 impl Kept {
-    /// Its interface and what is said of it, if nothing was asked of it since that it does not do.
+    /// The port's cached interface and state, if its configuration and MTU are unchanged.
     pub(crate) fn as_it_was(&self, port: &Port, mtu: u32) -> Option<(Interface, PortState)> {
         let state = PortState::Programmed {
             ifindex: self.ready.interface.ifindex,
@@ -74,11 +74,11 @@ impl Kept {
     }
 }
 
-/// In each change, so many ports of the domain are made ready again though nothing of them seems to have changed: what
-/// was taken from inside a namespace comes back. Those of longest ago come first.
+/// Number of apparently unchanged ports that each domain update sets up again, oldest first. This restores settings
+/// that were removed inside a namespace.
 const AGAIN: usize = 4;
 
-/// What it takes to make ports ready.
+/// The context for setting up ports.
 #[derive(Debug)]
 pub(crate) struct Workbench<'a> {
     pub(crate) node: NodeId,
@@ -91,8 +91,8 @@ pub(crate) struct Workbench<'a> {
 }
 
 impl Workbench<'_> {
-    /// Makes the interfaces of a domain's ports ready, as far as they can be, and says what became of each port. All are
-    /// checked before the first one is touched.
+    /// Sets up the interfaces of a domain's ports, as far as possible, and returns each port's state. All ports are
+    /// checked before the first one is changed.
     pub(crate) async fn ready_all(
         &mut self,
         wanted: &Forwarding,
@@ -154,7 +154,7 @@ impl Workbench<'_> {
         link.as_ref() == Some(&kept.link) && mtu == Some(kept.mtu) && namespace == kept.namespace && *port == kept.port
     }
 
-    /// Makes the interface of a port ready: attached, then quiet, then up.
+    /// Sets up one port's interface and caches the result in `kept`.
     async fn ready(
         &mut self,
         wanted: &Forwarding,
@@ -183,7 +183,7 @@ impl Workbench<'_> {
             }
             (_, Bound::Interface(link)) => {
                 let ready = self.existing(&link, mtu).await?;
-                // A network card filters by its own MAC address, which no station has.
+                // A NIC filters on its own MAC address, which is not the endpoint's.
                 if port.options.has_more_macs() || !matches!(link.kind, Kind::Veth | Kind::Tun) {
                     self.netlink.set_promiscuous(&link).await?;
                 }
@@ -193,7 +193,7 @@ impl Workbench<'_> {
                 return Err(Waiting(format!("{name} is no interface")));
             }
         };
-        // As it is from here on; what changes it later is told by an event, and compared with this.
+        // Snapshot the link after setup, to detect later changes.
         if let Some(link) = self.netlink.link(ready.interface.ifindex).await? {
             let made = Kept {
                 port: port.clone(),
@@ -266,7 +266,8 @@ impl Workbench<'_> {
         Ok(Ready { interface, name })
     }
 
-    /// Keeps the veth of a former run if it leads where it should; else it is denied, then removed.
+    /// Reuses an existing veth if it leads to the right namespace and interface. Otherwise removes its port entry, then
+    /// deletes it.
     async fn take_over(
         &mut self,
         owner: Owner<'_>,
@@ -318,7 +319,8 @@ impl Workbench<'_> {
         made.ok_or_else(|| Waiting(format!("{name} vanished while it was set up: is its namespace gone?")))
     }
 
-    /// The order matters: what is attached denies until its port is programmed, and only then comes up.
+    /// Attaches the stubs, disables the host's stack on the interface, and only then sets it up. The stubs drop all
+    /// traffic until the port is programmed, so none can leak.
     async fn attach_quiet_up(&mut self, link: &Link, mtu: u32) -> Result<(), Waiting> {
         if !self.stubs.claim_ingress(self.netlink, link).await? {
             return Err(Waiting(format!(
@@ -346,7 +348,7 @@ struct Ready {
     name: String,
 }
 
-/// What counts of a link: a carrier that comes and goes, as when a virtual machine starts, is nothing to act on.
+/// A link without its carrier state, for comparisons. Carrier changes, such as when a VM starts, need no action.
 pub(crate) fn outline(link: &Link) -> Link {
     Link {
         carrier: false,

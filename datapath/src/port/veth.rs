@@ -9,7 +9,7 @@ use crate::sys::links::{Owner, group};
 use crate::sys::netlink::{Link, Netlink};
 use crate::sys::netns::Namespace;
 
-/// Makes the pair, the inner end at once under its final name in its namespace; both ends stay down.
+/// Creates the pair, with the inner end directly in its namespace under its final name. Both ends stay down.
 pub(crate) async fn create(
     netlink: &Netlink,
     owner: Owner<'_>,

@@ -13,7 +13,7 @@ use crate::sys::links::Owner;
 use crate::sys::netlink::Link;
 use crate::sys::netns::{self, Identity};
 
-/// Every port of every domain that was applied.
+/// The last seen interface and namespace of every applied port.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
     ports: BTreeMap<(DomainName, EndpointName), Watched>,
@@ -38,7 +38,7 @@ impl Watched {
     fn look(&self, links: &BTreeMap<u32, Link>) -> Seen {
         let link = links.values().find(|link| link.name == self.interface);
         let link = link.map(|link| Link {
-            // What waits may wait for just that.
+            // A waiting port may be waiting for exactly this flag.
             operational: self.waiting && link.operational,
             ..outline(link)
         });
@@ -50,7 +50,7 @@ impl Watched {
 }
 
 impl Watch {
-    /// Watches what the ports of a domain hang on, from `links` on, and nothing else of that domain.
+    /// Replaces the watched ports of a domain, with `links` as the baseline.
     pub(crate) fn set(
         &mut self,
         node: NodeId,
@@ -87,7 +87,7 @@ impl Watch {
         }
     }
 
-    /// Whether something differs from what was seen last. It is seen then.
+    /// Whether any port's interface or namespace has changed. Also updates the baseline.
     pub(crate) fn differs(&mut self, links: &BTreeMap<u32, Link>) -> bool {
         let mut differs = false;
         for watched in self.ports.values_mut() {
@@ -118,14 +118,14 @@ impl Watch {
         }
     }
 
-    /// Whether a namespace differs; no message tells of those.
+    /// Whether any port's namespace has changed. This must be polled, because there is no event for it.
     pub(crate) fn namespace_differs(&self) -> bool {
         self.ports
             .values()
             .any(|w| w.namespace.as_deref().and_then(netns::identity) != w.seen.namespace)
     }
 
-    /// Whether namespaces have to be looked at from time to time.
+    /// Whether any port is bound to a namespace, and so needs polling.
     pub(crate) fn has_namespaces(&self) -> bool {
         self.ports.values().any(|watched| watched.namespace.is_some())
     }
@@ -144,7 +144,7 @@ mod tests {
     use crate::lower::sim::forwarding;
 
     #[test]
-    fn a_link_that_comes_is_told_once() {
+    fn new_link_is_reported_once() {
         let node = NodeId::of_key(&[1; 32]);
         let mut wanted = forwarding("red");
         for port in wanted.ports.values_mut() {

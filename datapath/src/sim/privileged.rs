@@ -1,6 +1,6 @@
 //! Skips tests that need root, or fails them where they are required.
 
-/// Whether the test can run; says so, or fails where it must.
+/// Whether the test runs as root. If not, prints that it is skipped, or panics if privileged tests are required.
 pub(crate) fn privileged(test: &str) -> bool {
     if nix::unistd::geteuid().is_root() {
         return true;

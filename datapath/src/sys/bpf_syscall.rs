@@ -1,7 +1,7 @@
 //! Batched map access through bpf(2), which aya lacks.
 //!
-//! Where a kernel lacks them for a kind of map, it is one call for each element. What is written here is only bytes;
-//! what they mean is the caller's business.
+//! If the kernel has no batch operations for a map type, it falls back to one call per element. Keys and values are
+//! treated as plain bytes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,11 +17,11 @@ use nix::libc;
 
 use crate::error::Error;
 
-/// Most elements in one call, so that none takes long.
+/// Maximum number of elements per call, to keep each call short.
 const MOST: usize = 4096;
-/// Most elements that a bucket of a hash can have; more is not asked for.
+/// The limit up to which a batch grows to fit one hash bucket.
 const ROOM_MAX: usize = 1 << 20;
-/// What the kernel answers where a kind of map has no batches (`ENOTSUPP`, not in the C library).
+/// `ENOTSUPP`, returned for map types without batch operations. libc does not define it.
 const NO_BATCHES: i32 = 524;
 
 /// Commands of bpf(2) (`enum bpf_cmd`).
@@ -33,18 +33,18 @@ const LOOKUP_BATCH: libc::c_long = 24;
 const UPDATE_BATCH: libc::c_long = 26;
 const DELETE_BATCH: libc::c_long = 27;
 
-/// `union bpf_attr` of the commands for one element.
+/// `union bpf_attr` for the single-element commands.
 #[repr(C)]
 pub(crate) struct Element {
     pub(crate) map: u32,
     pub(crate) zero: u32,
     pub(crate) key: u64,
-    /// Or the next key.
+    /// The value, or the next key for `NEXT_KEY`.
     pub(crate) value: u64,
     pub(crate) flags: u64,
 }
 
-/// `union bpf_attr` of the commands for many.
+/// `union bpf_attr` for the batch commands.
 #[repr(C)]
 struct Batch {
     from: u64,
@@ -57,7 +57,7 @@ struct Batch {
     flags: u64,
 }
 
-/// A hash, an LRU hash, an array, a trie or a program array with keys `K` and values `V`.
+/// A handle to a hash, LRU hash, array, trie or program array with keys `K` and values `V`.
 pub(crate) struct Elements<K, V> {
     name: &'static str,
     map: OwnedFd,
@@ -65,22 +65,23 @@ pub(crate) struct Elements<K, V> {
     types: PhantomData<fn() -> (K, V)>,
 }
 
-/// How far a walk through a map came. Elements that come or go meanwhile may be met or not, and some twice.
+/// The position of an iteration over a map. Concurrently added or removed elements may be missed, and some elements may
+/// be returned twice.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Cursor {
-    /// What the kernel calls the place; empty at the start.
+    /// The kernel's opaque position; empty at the start.
     place: Vec<u8>,
     is_over: bool,
 }
 
 impl Cursor {
-    /// Whether the walk came to the end.
+    /// Whether the iteration has finished.
     pub(crate) fn is_over(&self) -> bool {
         self.is_over
     }
 }
 
-/// An operation stopped early: so many elements were done before the one that the kernel refused.
+/// A partial failure: `done` elements were processed before the kernel refused one.
 #[derive(Debug)]
 pub(crate) struct Stopped {
     pub(crate) done: usize,
@@ -96,7 +97,7 @@ impl<K, V> fmt::Debug for Elements<K, V> {
 }
 
 impl<K: Pod, V: Pod> Elements<K, V> {
-    /// Of a map whose keys and values have the sizes of `K` and `V`.
+    /// Opens a handle. Fails unless the map's key and value sizes match `K` and `V`.
     pub(crate) fn of(name: &'static str, map: &Map) -> Result<Self, Error> {
         match map {
             Map::HashMap(data)
@@ -108,7 +109,7 @@ impl<K: Pod, V: Pod> Elements<K, V> {
         }
     }
 
-    /// As `of`, of a map by itself.
+    /// Like [`Self::of`], but from untyped map data.
     pub(crate) fn new(name: &'static str, data: &MapData) -> Result<Self, Error> {
         let info = data.info().map_err(Error::map("look at", name))?;
         if (info.key_size() as usize, info.value_size() as usize) != (size_of::<K>(), size_of::<V>()) {
@@ -123,7 +124,7 @@ impl<K: Pod, V: Pod> Elements<K, V> {
         })
     }
 
-    /// All of it.
+    /// Reads all entries, sorted by key.
     pub(crate) fn read(&self) -> Result<BTreeMap<K, V>, Error>
     where
         K: Ord,
@@ -131,7 +132,7 @@ impl<K: Pod, V: Pod> Elements<K, V> {
         Ok(self.read_all()?.into_iter().collect())
     }
 
-    /// All of it, in no order.
+    /// Reads all entries, in no particular order.
     pub(crate) fn read_all(&self) -> Result<Vec<(K, V)>, Error> {
         let mut entries = Vec::new();
         let mut cursor = Cursor::default();
@@ -149,7 +150,7 @@ impl<K: Pod, V: Pod> Elements<K, V> {
         Ok(entries)
     }
 
-    /// How many values are like that.
+    /// Counts the values that match a predicate.
     pub(crate) fn count(&self, is_counted: impl Fn(&V) -> bool) -> Result<usize, Error> {
         let mut count = 0;
         let mut cursor = Cursor::default();
@@ -160,7 +161,7 @@ impl<K: Pod, V: Pod> Elements<K, V> {
         Ok(count)
     }
 
-    /// The next elements of a walk, about `most` of them; none or few is not the end.
+    /// Reads about `most` further entries. A short or empty result does not mean the end; check the cursor.
     pub(crate) fn walk(&self, cursor: &mut Cursor, most: usize) -> Result<Vec<(K, V)>, Error> {
         let result = if self.has_batches {
             match self.walk_batch(cursor, most.clamp(1, MOST)) {
@@ -178,7 +179,7 @@ impl<K: Pod, V: Pod> Elements<K, V> {
         self.lookup(key).map_err(self.failed("read"))
     }
 
-    /// Inserts or replaces, in this order.
+    /// Inserts or replaces entries, in order.
     pub(crate) fn put(&self, entries: &[(K, V)]) -> Result<(), Stopped> {
         for (number, chunk) in entries.chunks(MOST).enumerate() {
             let (keys, values): (Vec<K>, Vec<V>) = chunk.iter().copied().unzip();
@@ -188,7 +189,7 @@ impl<K: Pod, V: Pod> Elements<K, V> {
         Ok(())
     }
 
-    /// Removes, in this order; what is not there is fine.
+    /// Removes keys in order, ignoring missing ones.
     pub(crate) fn remove(&self, keys: &[K]) -> Result<(), Stopped> {
         let mut done = 0;
         while let Some(left) = keys.get(done..).filter(|left| !left.is_empty()) {
@@ -212,14 +213,14 @@ impl<K: Pod, V: Pod> Elements<K, V> {
         move |(done, error)| Stopped {
             done: before + done,
             error: match error.raw_os_error() {
-                // What a trie says where a hash says E2BIG.
+                // A full trie returns ENOSPC, whereas a full hash returns E2BIG.
                 Some(libc::ENOSPC) => Error::Full { table: name },
                 _ => Error::map("write", name)(MapError::IoError(error)),
             },
         }
     }
 
-    /// Updates or deletes; how many were done before an error.
+    /// Runs an update or delete batch. An error includes the number of elements that were processed.
     fn many(&self, command: libc::c_long, keys: &[K], values: &[V]) -> Result<(), (usize, io::Error)> {
         if !self.has_batches || keys.len() == 1 {
             return self.each(command, keys, values);
@@ -244,9 +245,9 @@ impl<K: Pod, V: Pod> Elements<K, V> {
 
     fn lookup(&self, key: &K) -> io::Result<Option<V>> {
         let mut value = MaybeUninit::<V>::uninit();
-        // SAFETY: the kernel reads a key and writes a value, for which there is room.
+        // SAFETY: `key` is a valid key, and `value` has room for a value.
         match unsafe { self.one(LOOKUP, address(key), value.as_mut_ptr() as u64) } {
-            // SAFETY: the kernel wrote all of it, and any bytes are a `Pod`.
+            // SAFETY: the kernel initialized the value, and any bytes are a valid `Pod`.
             Ok(()) => Ok(Some(unsafe { value.assume_init() })),
             Err(e) if e.raw_os_error() == Some(libc::ENOENT) => Ok(None),
             Err(e) => Err(e),
@@ -257,7 +258,7 @@ impl<K: Pod, V: Pod> Elements<K, V> {
         let mut room = most;
         loop {
             let (mut keys, mut values) = (Vec::<K>::with_capacity(room), Vec::<V>::with_capacity(room));
-            // A hash's place is four bytes, an array's or a trie's is a key.
+            // The position is a four-byte bucket index for a hash, and a key for an array or a trie.
             let mut place = vec![0_u8; size_of::<K>().max(4)];
             let mut batch = self.batch(keys.as_mut_ptr(), values.as_mut_ptr(), room);
             batch.from = if cursor.place.is_empty() {
@@ -266,13 +267,13 @@ impl<K: Pod, V: Pod> Elements<K, V> {
                 cursor.place.as_ptr() as u64
             };
             batch.to = place.as_mut_ptr() as u64;
-            // SAFETY: there is room for `count` keys and values and for a place; the place to go on from is one that the
-            // kernel wrote.
+            // SAFETY: the buffers have room for `count` keys and values and for a position. The start position is null
+            // or was written by the kernel.
             let result = unsafe { bpf(LOOKUP_BATCH, &mut batch) };
             match result.as_ref().map_err(io::Error::raw_os_error) {
                 Ok(()) => {}
                 Err(Some(libc::ENOENT)) => cursor.is_over = true,
-                // A bucket of a hash has more than there is room for.
+                // One hash bucket has more elements than the buffers hold.
                 Err(Some(libc::ENOSPC)) if room < ROOM_MAX => {
                     room *= 4;
                     continue;
@@ -280,7 +281,7 @@ impl<K: Pod, V: Pod> Elements<K, V> {
                 Err(_) => return result.map(|()| Vec::new()),
             }
             let count = (batch.count as usize).min(room);
-            // SAFETY: the kernel wrote so many of each, and any bytes are a `Pod`.
+            // SAFETY: the kernel initialized `count` keys and values, and any bytes are a valid `Pod`.
             unsafe { keys.set_len(count) };
             // SAFETY: as above.
             unsafe { values.set_len(count) };
@@ -298,7 +299,7 @@ impl<K: Pod, V: Pod> Elements<K, V> {
                 cursor.place.as_ptr() as u64
             };
             let mut next = MaybeUninit::<K>::uninit();
-            // SAFETY: the kernel reads a key, if there is one, and writes one, for which there is room.
+            // SAFETY: `from` is null or points to a key, and `next` has room for a key.
             match unsafe { self.one(NEXT_KEY, from, next.as_mut_ptr() as u64) } {
                 Ok(()) => {}
                 Err(e) if e.raw_os_error() == Some(libc::ENOENT) => {
@@ -307,9 +308,9 @@ impl<K: Pod, V: Pod> Elements<K, V> {
                 }
                 Err(e) => return Err(e),
             }
-            // SAFETY: the kernel wrote all of it, and any bytes are a `Pod`.
+            // SAFETY: the kernel initialized the key, and any bytes are a valid `Pod`.
             let key = unsafe { next.assume_init() };
-            // SAFETY: a `Pod` without padding, which is as many bytes.
+            // SAFETY: `K` is a `Pod` without padding, so all of its bytes are initialized.
             let bytes = unsafe { std::slice::from_raw_parts(from_ref(&key).cast::<u8>(), size_of::<K>()) };
             cursor.place = bytes.to_vec();
             entries.extend(self.lookup(&key)?.map(|value| (key, value)));
@@ -331,7 +332,7 @@ impl<K: Pod, V: Pod> Elements<K, V> {
     }
 
     /// # Safety
-    /// `key` and `value` are what the command makes of them: addresses of a `K` and of a `V` or another `K`.
+    /// `key` and `value` must be the addresses that `command` expects: of a `K`, and of a `V` or a second `K`.
     unsafe fn one(&self, command: libc::c_long, key: u64, value: u64) -> io::Result<()> {
         let mut element = Element {
             map: self.map.as_raw_fd().cast_unsigned(),
@@ -340,7 +341,7 @@ impl<K: Pod, V: Pod> Elements<K, V> {
             value,
             flags: 0,
         };
-        // SAFETY: said by the caller.
+        // SAFETY: guaranteed by the caller.
         unsafe { bpf(command, &mut element) }
     }
 }
@@ -354,9 +355,9 @@ fn lacks_batches(error: &io::Error) -> bool {
 }
 
 /// # Safety
-/// `attributes` are those of the command, and what they point to has the sizes of the map's keys and values.
+/// `attributes` must match `command`, and its pointers must be valid for the map's key and value sizes.
 pub(crate) unsafe fn bpf<A>(command: libc::c_long, attributes: &mut A) -> io::Result<()> {
-    // SAFETY: said by the caller.
+    // SAFETY: guaranteed by the caller.
     let done = unsafe { libc::syscall(libc::SYS_bpf, command, std::ptr::from_mut(attributes), size_of::<A>()) };
     if done < 0 {
         return Err(io::Error::last_os_error());
@@ -409,23 +410,23 @@ mod tests {
             return;
         }
         for has_batches in [true, false] {
-            let ebpf = EbpfLoader::new().load(OBJECT).expect("the maps are made");
+            let ebpf = EbpfLoader::new().load(OBJECT).expect("create the maps");
             let hops: Elements<MemberKey, Hop> = elements(&ebpf, "HOPS", has_batches);
-            assert_eq!(hops.read().expect("nothing"), BTreeMap::new());
+            assert_eq!(hops.read().expect("read"), BTreeMap::new());
             let all: Vec<_> = (0..10_000).map(hop).collect();
-            hops.put(&all).expect("there is room");
-            assert_eq!(hops.read().expect("all"), all.iter().copied().collect());
-            assert_eq!(hops.get(&hop(77).0).expect("one"), Some(hop(77).1));
+            hops.put(&all).expect("write");
+            assert_eq!(hops.read().expect("read"), all.iter().copied().collect());
+            assert_eq!(hops.get(&hop(77).0).expect("get"), Some(hop(77).1));
             let gone: Vec<_> = (0..10_000).step_by(2).map(|index| hop(index).0).collect();
             for _ in 0..2 {
-                hops.remove(&gone).expect("also what is not there");
+                hops.remove(&gone).expect("missing keys are ignored");
             }
             let odd = all.iter().filter(|(key, _)| key.index % 2 == 1);
-            assert_eq!(hops.read().expect("half"), odd.copied().collect());
+            assert_eq!(hops.read().expect("read"), odd.copied().collect());
 
             let slots: Elements<u32, u32> = elements(&ebpf, "GENERATIONS", has_batches);
-            slots.put(&[(0, 5), (81_919, 6)]).expect("there is room");
-            let read = slots.read().expect("all");
+            slots.put(&[(0, 5), (81_919, 6)]).expect("write");
+            let read = slots.read().expect("read");
             assert_eq!((read.len(), read[&0], read[&1], read[&81_919]), (81_920, 5, 0, 6));
         }
     }
@@ -436,10 +437,10 @@ mod tests {
             return;
         }
         for has_batches in [true, false] {
-            let ebpf = EbpfLoader::new().load(OBJECT).expect("the maps are made");
+            let ebpf = EbpfLoader::new().load(OBJECT).expect("create the maps");
             let routes: Elements<Key<RouteKey>, Route> = elements(&ebpf, "ROUTES", has_batches);
             let all: Vec<_> = (0..200).map(route).collect();
-            routes.put(&all).expect("there is room");
+            routes.put(&all).expect("write");
             routes.remove(&[route(3).0, route(3).0, route(4).0]).expect("removed");
             let (mut cursor, mut seen) = (Cursor::default(), Vec::new());
             while !cursor.is_over() {
@@ -452,14 +453,14 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_room_is_named_and_what_came_before_is_there() {
-        if !privileged("what_has_no_room_is_named_and_what_came_before_is_there") {
+    fn full_map_is_reported_and_earlier_entries_remain() {
+        if !privileged("full_map_is_reported_and_earlier_entries_remain") {
             return;
         }
         for has_batches in [true, false] {
             let mut loader = EbpfLoader::new();
             loader.map_max_entries("HOPS", 100).map_max_entries("ROUTES", 10);
-            let ebpf = loader.load(OBJECT).expect("the maps are made");
+            let ebpf = loader.load(OBJECT).expect("create the maps");
             let hops: Elements<MemberKey, Hop> = elements(&ebpf, "HOPS", has_batches);
             let stopped = hops.put(&(0..200).map(hop).collect::<Vec<_>>()).expect_err("full");
             assert!(
@@ -472,7 +473,7 @@ mod tests {
                 ),
                 "{stopped:?}"
             );
-            assert_eq!(hops.read().expect("what fits").len(), 100);
+            assert_eq!(hops.read().expect("read").len(), 100);
             let routes: Elements<Key<RouteKey>, Route> = elements(&ebpf, "ROUTES", has_batches);
             let stopped = routes.put(&(0..20).map(route).collect::<Vec<_>>()).expect_err("full");
             assert!(
@@ -489,11 +490,11 @@ mod tests {
     }
 
     #[test]
-    fn a_map_of_other_sizes_is_refused() {
-        if !privileged("a_map_of_other_sizes_is_refused") {
+    fn mismatched_key_or_value_size_is_refused() {
+        if !privileged("mismatched_key_or_value_size_is_refused") {
             return;
         }
-        let ebpf = EbpfLoader::new().load(OBJECT).expect("the maps are made");
+        let ebpf = EbpfLoader::new().load(OBJECT).expect("create the maps");
         let map = ebpf.map("HOPS").expect("a map");
         assert!(matches!(
             Elements::<u32, Hop>::of("HOPS", map),

@@ -28,18 +28,18 @@ pub struct Capture {
 /// A captured frame.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Captured {
-    /// Since the Unix epoch.
+    /// The capture time, since the Unix epoch.
     pub time: Duration,
     /// Its full length.
     pub length: u32,
-    /// Its first bytes.
+    /// The frame, truncated to the snap length.
     pub data: Vec<u8>,
 }
 
 impl Capture {
     /// Starts to buffer frames.
     pub fn open(ifindex: u32, snap_length: u32) -> io::Result<Self> {
-        // Chains reinject packets with a mark, which would show them twice.
+        // Skip marked packets: chains reinject packets with a mark, so they would appear twice.
         let unmarked = [((libc::SKF_AD_OFF + libc::SKF_AD_MARK).cast_unsigned(), 0)];
         let socket = PacketSocket::with_snap_length(ifindex, libc::ETH_P_ALL as u16, &unmarked, u32::MAX)?;
         setsockopt(&socket.0, sockopt::RcvBufForce, &BUFFER)?;
@@ -61,7 +61,7 @@ impl Capture {
         })
     }
 
-    /// The frames that found the buffer full since the last call.
+    /// The number of frames lost to a full buffer since the last call.
     pub fn missed(&self) -> io::Result<u32> {
         let mut counts = libc::tpacket_stats {
             tp_packets: 0,

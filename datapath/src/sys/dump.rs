@@ -7,8 +7,8 @@ use rtnetlink::{Error, Handle};
 
 const ATTEMPTS: usize = 4;
 
-/// Dumps a table. An interrupted dump may lack unrelated entries, so it is repeated. If every attempt is interrupted, the result
-/// has the entries of all attempts, oldest first; the notifications of the changes then cause another dump.
+/// Dumps a table. An interrupted dump may lack unrelated entries, so it is repeated. If every attempt is interrupted,
+/// the result has the entries of all attempts, oldest first; the notifications of the changes then cause another dump.
 pub(super) async fn dump(handle: &Handle, query: Message) -> Result<Vec<Message>, Error> {
     let mut request = NetlinkMessage::from(query);
     request.header.flags = NLM_F_REQUEST | NLM_F_DUMP;

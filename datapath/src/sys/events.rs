@@ -16,13 +16,13 @@ use tokio::task::JoinHandle;
 use super::netlink::connect_failed;
 use crate::error::Error;
 
-/// An interface, an address or a root qdisc came, went or changed.
+/// An interface, an address or a root qdisc was added, removed or changed.
 pub(crate) const LINKS: u8 = 1;
-/// A route or routing rule came, went or changed.
+/// A route or routing rule was added, removed or changed.
 pub(crate) const ROUTES: u8 = 2;
-/// A neighbour came, went or changed.
+/// A neighbour entry was added, removed or changed.
 pub(crate) const NEIGHBOURS: u8 = 4;
-/// Everything: at the start and after a loss.
+/// All flags, which are set at startup and after notifications were lost.
 const ALL: u8 = LINKS | ROUTES | NEIGHBOURS;
 
 const GROUPS: [MulticastGroup; 9] = [
@@ -37,7 +37,7 @@ const GROUPS: [MulticastGroup; 9] = [
     MulticastGroup::Ipv6Route,
 ];
 
-/// A subscription. Dropping it ends it.
+/// A subscription to rtnetlink notifications, which ends on drop.
 #[derive(Debug)]
 pub(crate) struct Events {
     happened: Arc<Happened>,
@@ -57,8 +57,8 @@ impl Drop for Events {
 }
 
 impl Events {
-    /// Subscribes in the network namespace of this thread, on a socket that serves nothing else: when its buffer
-    /// overflows, no answer is lost. All that was before the subscription counts as having happened.
+    /// Subscribes in this thread's network namespace, with all flags initially set. It uses a dedicated socket, so that
+    /// an overflow cannot lose replies to requests.
     pub(crate) fn subscribe() -> Result<Self, Error> {
         let (connection, _, messages) = rtnetlink::new_multicast_connection(&GROUPS).map_err(connect_failed)?;
         let happened = Arc::new(Happened {
@@ -74,15 +74,15 @@ impl Events {
         self.listener.is_finished()
     }
 
-    /// What happened since the last call.
+    /// Returns and clears the dirty flags.
     pub(crate) fn take(&self) -> u8 {
         self.happened.bits.swap(0, Ordering::AcqRel)
     }
 
-    /// Resolves when `take` has something to give, at the latest when the subscription ends. Cancel-safe.
+    /// Resolves when a flag is set, which also happens when the subscription ends. Cancel-safe.
     pub(crate) async fn wait(&self) {
         while self.happened.bits.load(Ordering::Acquire) == 0 {
-            // A permit is kept if the bits were set in between.
+            // `Notify` stores a permit, so a flag that was set after the check is not missed.
             self.happened.woken.notified().await;
         }
     }
@@ -102,7 +102,7 @@ async fn listen(
             note(bits(&message.payload));
         }
     };
-    // Whichever ends first, the subscription has ended.
+    // The subscription ends as soon as either future does.
     tokio::select! {
         () = connection => {}
         () = boil_down => {}
@@ -124,7 +124,7 @@ fn bits(payload: &NetlinkPayload<RouteNetlinkMessage>) -> u8 {
             Message::NewNeighbour(_) | Message::DelNeighbour(_) => NEIGHBOURS,
             _ => 0,
         },
-        // The socket's buffer overflowed: something was lost.
+        // The socket buffer overflowed, so notifications were lost.
         _ => ALL,
     }
 }
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_loss_counts_as_everything() {
+    fn overrun_sets_all_flags() {
         assert_eq!(bits(&NetlinkPayload::Overrun(Vec::new())), ALL);
         assert_eq!(
             bits(&NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewLink(

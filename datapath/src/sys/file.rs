@@ -1,6 +1,6 @@
 //! Opens user-supplied paths without blocking on a FIFO.
 //!
-//! Who opens looks at what it got before reading it.
+//! The caller must check the file's type before reading it.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -9,7 +9,7 @@ use std::path::Path;
 
 use nix::libc::{O_NOCTTY, O_NONBLOCK};
 
-/// Opens what is at a path for reading, at once.
+/// Opens a path for reading, without blocking.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new()
         .read(true)

@@ -1,19 +1,18 @@
-//! Waiting until no packet is on its way that saw what was before.
+//! Waits for an RCU grace period, after which no running eBPF program can still use old map entries.
 
 use std::thread;
 use std::time::Duration;
 
 use nix::libc;
 
-/// `MEMBARRIER_CMD_GLOBAL`: returns when every CPU has passed what the kernel calls a grace period, and so has every
-/// program that ran when it was called.
+/// `MEMBARRIER_CMD_GLOBAL`, which returns after a grace period, when every program that was running has finished.
 const GLOBAL: libc::c_long = 1;
-/// Longer than any program runs. The kernel refuses to tell on hosts with CPUs that have no tick (`nohz_full`).
+/// The fallback sleep, longer than any program runs. The kernel refuses the command on hosts with `nohz_full` CPUs.
 const UNTOLD: Duration = Duration::from_millis(100);
 
 /// Returns when every program that was running has ended.
 pub(crate) fn wait() {
-    // SAFETY: no pointers.
+    // SAFETY: the call takes no pointers.
     if unsafe { libc::syscall(libc::SYS_membarrier, GLOBAL, 0, 0) } != 0 {
         thread::sleep(UNTOLD);
     }

@@ -12,13 +12,14 @@ use rtnetlink::packet_route::route::{
 use super::netlink::{Netlink, gateway, route_mtu};
 use crate::error::Error;
 
-/// Most routes per family. Of a full BGP table, only the default route matters.
+/// Maximum number of routes kept per family. Beyond it only default and local routes are kept, which suffices for a
+/// full BGP table.
 const ROUTES_MAX: usize = 16_384;
-/// The first port above the kernel's default range.
+/// The first port above the kernel's default ephemeral range.
 const DEFAULT_FIRST_PORT: u32 = 61_000;
 const PORTS_MIN: u32 = 1024;
 
-/// A route of the main table, or to the host itself.
+/// A route of the main table, or a local route.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HostRoute {
     pub(crate) prefix: IpNet,

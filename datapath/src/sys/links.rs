@@ -12,10 +12,10 @@ use rtnetlink::{LinkMessageBuilder, LinkUnspec};
 use super::netlink::{Kind, Link, Netlink};
 use crate::error::Error;
 
-/// First word of the alias of an interface that we made.
+/// The first word of the alias of every interface that Fabric creates.
 pub(crate) const ALIAS: &str = "fabric";
 
-/// Whose interface it is.
+/// The node and endpoint that a veth belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Owner<'a> {
     pub(crate) node: NodeId,
@@ -24,21 +24,21 @@ pub(crate) struct Owner<'a> {
 }
 
 impl Owner<'_> {
-    /// Name of the host side of the endpoint's veth: `fab` and 60 bits of a hash, 15 characters (IFNAMSIZ less the
-    /// final zero).
+    /// The name of the veth's host side: `fab` plus 60 bits of a hash, 15 characters in all (`IFNAMSIZ` minus the
+    /// terminator).
     pub(crate) fn interface(&self) -> String {
         let hash = fnv1a(self.alias().as_bytes());
         let digit = |place: u32| char::from_digit((hash >> (5 * place) & 0x1f) as u32, 32).unwrap_or('0');
         "fab".chars().chain((0..12).map(digit)).collect()
     }
 
-    /// Alias of the host side, by which an operator and a later run know it.
+    /// The alias of the host side, which identifies the owner to operators and to later runs.
     pub(crate) fn alias(&self) -> String {
         format!("{ALIAS} {} {}/{}", self.node, self.domain, self.endpoint)
     }
 }
 
-/// The domain and the endpoint in the alias of an interface that `node` made.
+/// Parses the domain and endpoint from the alias of an interface that `node` created.
 pub(crate) fn owner_of(link: &Link, node: NodeId) -> Option<(DomainName, EndpointName)> {
     let rest = link
         .alias
@@ -50,26 +50,26 @@ pub(crate) fn owner_of(link: &Link, node: NodeId) -> Option<(DomainName, Endpoin
     Some((domain.parse().ok()?, endpoint.parse().ok()?))
 }
 
-/// The group (`IFLA_GROUP`) in which a node makes interfaces. It is set with the request that makes them, as an alias cannot
-/// be: who finds one without an alias knows whose it is.
+/// The link group (`IFLA_GROUP`) of a node's interfaces. Unlike an alias, it can be set at creation, so it identifies
+/// the owner of an interface that has no alias yet.
 pub(crate) fn group(node: NodeId) -> u32 {
     const OURS: u32 = 0x4000_0000;
     OURS | (fnv1a(node.as_str().as_bytes()) as u32 & (OURS - 1))
 }
 
-/// Whether `node` made it and died before it was named. What is up was named before it came up, and lost its alias since: it
-/// may be in use.
+/// Whether `node` created the interface and crashed before setting its alias. An interface that is up does not count:
+/// it once had an alias and may be in use.
 pub(crate) fn is_unfinished(link: &Link, node: NodeId) -> bool {
     let is_made = matches!(link.kind, Kind::Veth | Kind::Tunnel(_));
     is_made && !link.up && link.alias.is_empty() && link.group == group(node)
 }
 
-/// Whether the fabric made it, for whatever node.
+/// Whether any Fabric node created the interface.
 pub(crate) fn is_ours(link: &Link) -> bool {
     link.alias.strip_prefix(ALIAS).is_some_and(|rest| rest.starts_with(' '))
 }
 
-/// FNV-1a, 64 bits: stable over builds, unlike the standard library's hashers.
+/// 64-bit FNV-1a, which is stable across builds, unlike the standard library's hashers.
 pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
@@ -77,7 +77,8 @@ pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
 }
 
 impl Netlink {
-    /// Takes the host's stack off an interface: no IPv6, no generated address, no ARP; and sets its MTU.
+    /// Disables IPv6, address generation and ARP on an interface, so that the host's stack stays silent on it, and sets
+    /// its MTU.
     pub(crate) async fn quiet(&self, link: &Link, mtu: u32) -> Result<(), Error> {
         set_ipv6(&link.name, "disable_ipv6", "1")?;
         let name = &link.name;
@@ -129,7 +130,7 @@ impl Netlink {
         .await
     }
 
-    /// Removes an interface, and with a veth its other end. One that is gone is fine.
+    /// Deletes an interface, including a veth's peer. Succeeds if it does not exist.
     pub(crate) async fn delete(&self, link: &Link) -> Result<(), Error> {
         let deleted = self.handle.link().del(link.ifindex).execute().await;
         match deleted.map_err(Error::netlink(format!("remove {}", link.name))) {
@@ -156,7 +157,7 @@ pub(crate) fn addr_gen_mode(ifindex: u32, mode: In6AddrGenMode) -> LinkMessage {
         .build()
 }
 
-/// Writes an IPv6 sysctl of an interface of this thread's namespace. A kernel without IPv6 has none and needs none.
+/// Writes an interface's IPv6 sysctl in this thread's namespace. Does nothing on a kernel without IPv6.
 pub(crate) fn set_ipv6(interface: &str, key: &str, value: &str) -> Result<(), Error> {
     let path = PathBuf::from("/proc/sys/net/ipv6/conf").join(interface).join(key);
     if matches!(interface, "all" | "default") {
@@ -174,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_owner_is_found_by_its_alias_and_has_a_short_name() {
+    fn alias_identifies_the_owner_and_name_fits_ifnamsiz() {
         let node = NodeId::of_key(&[1; 32]);
         let (domain, endpoint) = ("red".parse().expect("a label"), "web-1".parse().expect("a label"));
         let owner = Owner {
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_this_node_made_and_did_not_name_is_unfinished() {
+    fn only_own_down_links_without_alias_are_unfinished() {
         let nodes = [NodeId::of_key(&[1; 32]), NodeId::of_key(&[2; 32])];
         let made = Link {
             kind: Kind::Veth,
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn every_interface_at_once_is_refused() {
+    fn set_ipv6_refuses_all_and_default() {
         for name in ["all", "default"] {
             assert!(matches!(set_ipv6(name, "disable_ipv6", "1"), Err(Error::File { .. })));
         }

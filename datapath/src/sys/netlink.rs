@@ -19,7 +19,8 @@ use super::dump::dump;
 use super::tunnel::{self, Tunnel};
 use crate::error::Error;
 
-/// Marks addresses and neighbours as ours (`IFA_PROTO`, `NDA_PROTOCOL`); a number that no known daemon uses.
+/// The protocol value (`IFA_PROTO`, `NDA_PROTOCOL`) that marks addresses and neighbours as ours. No known daemon uses
+/// it.
 pub(crate) const OUR_PROTOCOL: u8 = 0xfa;
 
 /// A connection to the kernel. Dropping it closes it.
@@ -47,20 +48,20 @@ pub(crate) struct Link {
     pub(crate) mac: [u8; 6],
     pub(crate) mtu: u32,
     pub(crate) up: bool,
-    /// Somebody is at the other end.
+    /// The link has a carrier.
     pub(crate) carrier: bool,
-    /// The kernel sends by it: up, with a carrier that it has noticed.
+    /// The kernel transmits on it: it is up, and the kernel has processed its carrier.
     pub(crate) operational: bool,
     pub(crate) no_arp: bool,
     /// It has a root qdisc, which may limit what it sends.
     pub(crate) queues: bool,
     /// The bridge, bond or VRF it is a port of.
     pub(crate) master: Option<u32>,
-    /// A veth's other end: its index and, if it is elsewhere, the number of its namespace as seen from here.
+    /// A veth's peer: its index, and its namespace ID (nsid) if it is in another namespace.
     pub(crate) peer: (Option<u32>, Option<i32>),
 }
 
-/// Kinds of interface that matter here.
+/// The interface types that the datapath distinguishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Kind {
     Veth,
@@ -68,7 +69,7 @@ pub(crate) enum Kind {
     Loopback,
     /// A VXLAN or Geneve device.
     Tunnel(Tunnel),
-    /// A bridge, bond, VRF or encrypted tunnel: no workload is at its other end.
+    /// A bridge, bond, VRF or encrypted tunnel, which cannot be a workload's interface.
     Joint,
     #[default]
     Other,
@@ -88,7 +89,7 @@ pub(crate) struct Owned {
     pub(crate) deprecated: bool,
 }
 
-/// Where packets to an address go.
+/// The result of a route lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Route {
     pub(crate) ifindex: u32,
@@ -97,10 +98,11 @@ pub(crate) struct Route {
     pub(crate) mtu: Option<u32>,
 }
 
-/// Most entries that are read of a list of a workload's namespace.
+/// Maximum number of entries read from a dump in a workload's namespace.
 pub(crate) const READ_MAX: usize = 65_536;
 
-/// What a list begins with. Who stops reading closes the connection: the kernel goes on as long as somebody listens.
+/// Collects at most `most` entries of a dump. The caller must then close the connection, or the kernel keeps sending
+/// the rest.
 pub(crate) async fn at_most<T>(
     most: usize,
     list: impl TryStream<Ok = T, Error = rtnetlink::Error>,
@@ -115,14 +117,14 @@ pub(crate) struct Neighbour {
     pub(crate) mac: Option<[u8; 6]>,
     /// We added it.
     pub(crate) ours: bool,
-    /// An administrator set it: it is left alone.
+    /// It is a static entry, which Fabric must not change.
     pub(crate) fixed: bool,
 }
 
 /// Neighbours by interface and address.
 pub(crate) type Neighbours = BTreeMap<(u32, IpAddr), Neighbour>;
 
-/// Packets that the kernel dropped on an interface since it is there.
+/// The packets that the kernel has dropped on an interface since it was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Statistics {
     pub(crate) received: u64,
@@ -161,7 +163,7 @@ impl Netlink {
             .collect())
     }
 
-    /// What the kernel dropped on every interface, by index.
+    /// The drop counters of every interface, by index.
     pub(crate) async fn statistics(&self) -> Result<BTreeMap<u32, Statistics>, Error> {
         let links = self.handle.link().get().execute().try_collect::<Vec<_>>().await;
         let links = links.map_err(Error::netlink("read the interfaces' counters"))?;
@@ -183,7 +185,7 @@ impl Netlink {
         one(get.execute().try_next().await).map_err(Error::netlink(format!("look at {name}")))
     }
 
-    /// One interface of the namespace that this one knows by a number; `None` if either is gone.
+    /// One interface in the namespace with the given nsid; `None` if either is gone.
     pub(crate) async fn link_of(&self, namespace: i32, ifindex: u32) -> Result<Option<Link>, Error> {
         let mut get = self.handle.link().get().match_index(ifindex);
         get.message_mut().attributes.push(LinkAttribute::IfNetnsId(namespace));
@@ -207,7 +209,8 @@ impl Netlink {
             .collect())
     }
 
-    /// The addresses of an interface of a namespace that somebody else fills: what comes behind so many is not read.
+    /// The addresses of an interface in a workload's namespace. The workload controls their number, so at most
+    /// `READ_MAX` are read.
     pub(crate) async fn addresses_of(&self, ifindex: u32) -> Result<Vec<Owned>, Error> {
         let all = at_most(READ_MAX, self.handle.address().get().execute()).await;
         let all = all.map_err(Error::netlink("list the addresses in the namespace"))?;
@@ -247,7 +250,7 @@ impl Netlink {
         message.header.flags |= flags;
         match self.handle.route().get(message).execute().try_next().await {
             Ok(message) => Ok(message),
-            // No route, or our address is not there: both are a state of the host, not an error of the request.
+            // A missing route or local address is a state of the host, not a failed request.
             Err(rtnetlink::Error::NetlinkError(_)) => Ok(None),
             Err(e) => Err(Error::netlink(format!("look up the route to {remote}"))(e)),
         }
@@ -284,7 +287,7 @@ impl Netlink {
         Ok(listed.iter().filter_map(parse_neighbour).collect())
     }
 
-    /// The number that this namespace has for another one, given as an open file; `None` if it has none.
+    /// The nsid that this namespace has assigned to the one open as `file`; `None` if there is none.
     pub(crate) async fn namespace_number(&self, file: u32) -> Result<Option<i32>, Error> {
         let mut message = NsidMessage::default();
         message.attributes.push(NsidAttribute::Fd(file));
@@ -357,7 +360,7 @@ pub(crate) fn parse_link(message: &LinkMessage) -> Link {
     }
     link.operational = match oper_state {
         State::Up => true,
-        // What never had to wait for a carrier; a veth always has.
+        // Devices that do not track a carrier stay in this state. A veth does track one, so it is not ready yet.
         State::Unknown => link.kind != Kind::Veth,
         _ => false,
     };
@@ -397,7 +400,7 @@ fn parse_address(message: &AddressMessage) -> Option<Owned> {
             _ => {}
         }
     }
-    // On a point-to-point link `Address` is the other end's.
+    // On a point-to-point link, `Address` is the peer's address.
     let ip = local.or(address)?;
     Some(Owned {
         ifindex: message.header.index,
@@ -483,7 +486,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_list_without_an_end_is_read_to_its_bound() {
+    async fn endless_dump_is_cut_off_at_the_limit() {
         let endless = futures::stream::repeat(7).map(Ok);
         assert_eq!(at_most(3, endless).await.expect("a list"), [7, 7, 7]);
     }

@@ -1,6 +1,6 @@
 //! Runs work in another network namespace, on a dedicated thread that is never reused.
 //!
-//! It sees the namespace's own `/proc/sys/net`.
+//! The thread sees that namespace's `/proc/sys/net`.
 
 use std::fs::File;
 use std::io;
@@ -23,7 +23,7 @@ pub(crate) struct Namespace {
     path: PathBuf,
 }
 
-/// Tells one namespace from every other, as long as it lives.
+/// Uniquely identifies a namespace for as long as it exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Identity {
     device: u64,
@@ -31,7 +31,7 @@ pub(crate) struct Identity {
 }
 
 impl Namespace {
-    /// Opens what is at a path, which may be anything: a FIFO or a device is refused at once.
+    /// Opens a namespace file. Anything else, such as a FIFO or a device, is refused without blocking.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let file = file::open(path)?;
         if fstatfs(&file)?.filesystem_type() != NSFS_MAGIC {
@@ -56,7 +56,7 @@ impl Namespace {
         })
     }
 
-    /// Runs `work` in the namespace, on a thread of its own with a netlink connection of that namespace.
+    /// Runs `work` on a new thread in the namespace, with a netlink connection to that namespace.
     pub(crate) async fn run<W, T>(&self, work: W) -> Result<T, Error>
     where
         W: AsyncFnOnce(&Netlink) -> Result<T, Error> + Send + 'static,
@@ -66,7 +66,7 @@ impl Namespace {
         let path = self.path.clone();
         let (done, result) = tokio::sync::oneshot::channel();
         let spawned = thread::Builder::new().name("fabric-netns".into()).spawn(move || {
-            // The receiver is gone only if nobody wants the result any more.
+            // Sending fails only if the caller was cancelled.
             let _ = done.send(enter(file, &path, work));
         });
         spawned.map_err(Error::file("start a thread for", &self.path))?;
@@ -84,7 +84,7 @@ where
     runtime.block_on(async { work(&Netlink::connect()?).await })
 }
 
-/// What is at a path, if it can be looked at.
+/// The identity of the namespace at a path; `None` if the path is inaccessible.
 pub(crate) fn identity(path: &Path) -> Option<Identity> {
     path.metadata().ok().map(|m| Identity {
         device: m.dev(),
@@ -102,14 +102,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_namespace_is_opened_and_nothing_else_is() {
+    fn open_accepts_only_namespaces() {
         assert!(Namespace::open(Path::new("/proc/self/ns/net")).is_ok());
         let why = Namespace::open(Path::new("/proc/self/exe")).expect_err("a program");
         assert!(why.to_string().contains("not a network namespace"), "{why}");
     }
 
     #[test]
-    fn a_fifo_without_a_writer_is_refused_at_once() {
+    fn fifo_is_refused_without_blocking() {
         let folder = tempfile::tempdir().expect("a folder");
         let fifo = folder.path().join("fifo");
         nix::unistd::mkfifo(&fifo, nix::sys::stat::Mode::S_IRWXU).expect("a FIFO");

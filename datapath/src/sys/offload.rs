@@ -8,22 +8,22 @@ use std::sync::OnceLock;
 use nix::libc::{self, ifreq};
 use tracing::{debug, warn};
 
-/// Packets of SCTP may leave as one, of which no program can make a tunnel's packets.
+/// The feature that allows SCTP GSO packets, which the programs cannot encapsulate.
 const SCTP: &str = "tx-sctp-segmentation";
-/// `ETH_SS_FEATURES`, `ETH_GSTRING_LEN`: the list of their names, and bytes of each.
+/// `ETH_SS_FEATURES` and `ETH_GSTRING_LEN`: the string set of feature names, and the size of each name.
 const FEATURES: u32 = 4;
 const NAME: usize = 32;
-/// Most features that a kernel is expected to have, in words of 32 bits.
+/// The maximum size of the feature bitmap, in 32-bit words.
 const WORDS: usize = 4;
 
 nix::ioctl_readwrite_bad!(
-    /// Asks or tells an interface's driver what the request points to.
+    /// Runs the ethtool command that the request points to.
     ethtool,
     libc::SIOCETHTOOL,
     ifreq
 );
 
-/// `struct ethtool_sset_info`, of one list.
+/// `struct ethtool_sset_info` for one string set.
 #[repr(C)]
 struct Count {
     command: u32,
@@ -46,14 +46,15 @@ struct Names {
 struct Set {
     command: u32,
     words: u32,
-    /// Which features, and which of them are on.
+    /// For each word: the mask of features to change, and their new values.
     features: [[u32; 2]; WORDS],
 }
 
-/// Where the kernel has a feature: its number, and how many words it has for all.
+/// A feature's bit index, and the number of words in the kernel's feature bitmap.
 type Place = Option<(usize, u32)>;
 
-/// Has the kernel cut what SCTP sends by an interface into packets. Where it refuses, only bursts of SCTP are lost.
+/// Disables SCTP GSO on an interface, so that the kernel segments in software. If this fails, only SCTP bursts are
+/// lost.
 pub(crate) fn cut_sctp(interface: &str) {
     static PLACE: OnceLock<Place> = OnceLock::new();
     if let Err(refused) = disable(interface, SCTP, &PLACE) {
@@ -61,7 +62,8 @@ pub(crate) fn cut_sctp(interface: &str) {
     }
 }
 
-/// Disables LRO, as the kernel does wherever it forwards: some drivers deliver merged packets that cannot be segmented again.
+/// Disables LRO, as the kernel does wherever it forwards: some drivers deliver merged packets that cannot be segmented
+/// again.
 pub(crate) fn disable_lro(interface: &str) {
     static PLACE: OnceLock<Place> = OnceLock::new();
     if let Err(error) = disable(interface, "rx-lro", &PLACE) {
@@ -69,7 +71,7 @@ pub(crate) fn disable_lro(interface: &str) {
     }
 }
 
-/// `cache` holds the feature's place, which is the same for all interfaces of a kernel.
+/// Turns a feature off. `cache` holds its bit index, which is the same for all interfaces.
 fn disable(interface: &str, feature: &str, cache: &OnceLock<Place>) -> io::Result<()> {
     let place = match cache.get() {
         Some(place) => *place,
@@ -116,19 +118,19 @@ fn find(interface: &str, feature: &str) -> io::Result<Place> {
         .map(|number| (number, count.count.div_ceil(32))))
 }
 
-/// Hands a command to the driver, which answers in its place.
+/// Runs an ethtool command. The kernel writes its reply into `command`.
 fn ask<T>(interface: &str, command: &mut T) -> io::Result<()> {
     let mut request = request(interface)?;
     request.ifr_ifru.ifru_data = std::ptr::from_mut(command).cast();
     let socket = UnixDatagram::unbound()?;
-    // SAFETY: the request points to a live value of the layout and with the room that its command has.
+    // SAFETY: the request points to a live value with the layout and size that its command needs.
     unsafe { ethtool(socket.as_raw_fd(), &raw mut request) }?;
     Ok(())
 }
 
-/// About the interface of this name.
+/// An `ifreq` for the named interface.
 pub(crate) fn request(name: &str) -> io::Result<ifreq> {
-    // SAFETY: integers and arrays of them, for which zero is valid.
+    // SAFETY: all zeros is a valid `ifreq`.
     let mut request: ifreq = unsafe { std::mem::zeroed() };
     if name.len() >= request.ifr_name.len() {
         return Err(io::ErrorKind::InvalidInput.into());

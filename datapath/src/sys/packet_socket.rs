@@ -7,16 +7,16 @@ use nix::errno::Errno;
 use nix::libc;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, recv, send, socket};
 
-/// Enough for ARP and ND.
+/// Bytes read per frame; enough for ARP and ND.
 const SNAP_LENGTH: usize = 96;
-/// Most frames per call of `receive`.
+/// Maximum number of frames per call of `receive`.
 const BATCH: usize = 1024;
 
 #[derive(Debug)]
 pub(crate) struct PacketSocket(pub(super) OwnedFd);
 
 impl PacketSocket {
-    /// Receives the frames that have these bytes at these offsets.
+    /// Opens a socket whose filter accepts only frames that match all `(offset, value)` pairs in `bytes`.
     pub(crate) fn open(ifindex: u32, ether_type: u16, bytes: &[(u32, u8)]) -> io::Result<Self> {
         Self::with_snap_length(ifindex, ether_type, bytes, SNAP_LENGTH as u32)
     }
@@ -75,12 +75,12 @@ impl PacketSocket {
         Ok(Self(socket))
     }
 
-    /// Sends a frame, or loses it as a link might.
+    /// Sends a frame. Errors are ignored, like loss on a link.
     pub(crate) fn send(&self, frame: &[u8]) {
         let _ = send(self.0.as_raw_fd(), frame, MsgFlags::empty());
     }
 
-    /// The waiting frames, cut or padded with zeros.
+    /// The pending frames, truncated or zero-padded to `SNAP_LENGTH`.
     pub(crate) fn receive(&self) -> impl Iterator<Item = [u8; SNAP_LENGTH]> {
         (0..BATCH).map_while(|_| {
             let mut frame = [0; SNAP_LENGTH];

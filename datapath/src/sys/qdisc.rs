@@ -1,4 +1,5 @@
-//! The qdisc at an interface's ingress: `clsact`, or the older `ingress`. Both take the same place.
+//! Queries and removes an interface's ingress qdisc. It is either `clsact` or the older `ingress`, which exclude each
+//! other.
 
 use futures::StreamExt as _;
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_ECHO, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
@@ -9,7 +10,7 @@ use super::netlink::{Link, Netlink};
 use crate::error::Error;
 
 impl Netlink {
-    /// The kind of that qdisc, if there is one.
+    /// The kind of the ingress qdisc, if there is one.
     pub(crate) async fn ingress_qdisc(&self, link: &Link) -> Result<Option<String>, Error> {
         let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetQueueDiscipline(message(link)));
         request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_ECHO;
@@ -31,7 +32,7 @@ impl Netlink {
             }))
     }
 
-    /// Removes that qdisc with its filters.
+    /// Removes the ingress qdisc and its filters.
     pub(crate) async fn remove_ingress_qdisc(&self, link: &Link) -> Result<(), Error> {
         let mut request = self.handle.qdisc().del(link.ifindex.cast_signed());
         *request.message_mut() = message(link);

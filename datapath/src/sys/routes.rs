@@ -46,7 +46,7 @@ impl Netlink {
         )))
     }
 
-    /// One that is gone is fine.
+    /// Removes a route. Succeeds if it does not exist.
     pub(crate) async fn remove_route(&self, ifindex: u32, (to, gateway): Via) -> Result<(), Error> {
         let removed = self.handle.route().del(message(ifindex, to, gateway)).execute().await;
         match removed.map_err(Error::netlink(format!(

@@ -3,16 +3,16 @@
 use overlay::object::domain::Encapsulation;
 use rtnetlink::packet_route::link::{InfoData, InfoGeneve, InfoVxlan, LinkInfo};
 
-/// What the kernel says of a tunnel device.
+/// The settings of a kernel tunnel device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Tunnel {
     pub(crate) encapsulation: Encapsulation,
     pub(crate) port: u16,
-    /// Where to is told with each packet.
+    /// The device is in external (collect-metadata) mode, where each packet carries its own tunnel destination.
     pub(crate) external: bool,
 }
 
-/// What the description of a link says of a tunnel.
+/// Extracts the tunnel settings from a link attribute, if it describes a VXLAN or Geneve device.
 pub(crate) fn tunnel(info: &LinkInfo) -> Option<Tunnel> {
     let LinkInfo::Data(data) = info else { return None };
     let mut tunnel = Tunnel {

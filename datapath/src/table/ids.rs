@@ -1,7 +1,7 @@
 //! The local IDs by which the programs know domains and endpoints.
 //!
-//! Numbers and names stand in a pinned map that only user space reads, so that a drop counter keeps its name after a
-//! restart. A number is given to another name only after every entry and counter with it is gone.
+//! IDs and names are stored in a pinned map that only user space reads, so that drop counters keep their names after a
+//! restart. An ID is reused only after every entry and counter that refers to it has been removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +11,11 @@ use overlay::name::{DomainName, EndpointName};
 /// Longest label (RFC 1035 section 2.3.4).
 const LABEL: usize = 63;
 
-/// How a name stands in the map: domain and endpoint, each filled up with zeros; no endpoint for a domain's own.
+/// A name as stored in the map: domain and endpoint, each padded with zeros. The endpoint is empty in a domain's own
+/// name.
 pub(crate) type Encoded = [u8; 2 * LABEL + 2];
 
-/// What has a number.
+/// The name of a domain or an endpoint that has a local ID.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Name {
     /// The domain.
@@ -33,7 +34,7 @@ impl Name {
         bytes
     }
 
-    /// `None` for bytes that no `encode` made.
+    /// Returns `None` if the bytes are not a valid encoding.
     pub(crate) fn decode(bytes: &Encoded) -> Option<Self> {
         let text = |part: &[u8]| {
             let end = part.iter().position(|byte| *byte == 0).unwrap_or(part.len());
@@ -53,19 +54,19 @@ impl Name {
     }
 }
 
-/// Which number is whose.
+/// The two-way mapping between local IDs and names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Numbers {
     names: BTreeMap<u32, Name>,
     numbers: BTreeMap<Name, u32>,
 }
 
-/// The numbers of one domain and of its endpoints on this host.
+/// The local IDs of one domain and of its endpoints on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DomainNumbers {
-    /// The domain's.
+    /// The domain's ID.
     pub(crate) domain: u32,
-    /// Those of its ports.
+    /// The IDs of its local endpoints.
     pub(crate) endpoints: BTreeMap<EndpointName, u32>,
 }
 
@@ -78,27 +79,28 @@ impl FromIterator<(u32, Name)> for Numbers {
 }
 
 impl Numbers {
-    /// The name behind a number.
+    /// The name that has this ID.
     pub(crate) fn name(&self, number: u32) -> Option<&Name> {
         self.names.get(&number)
     }
 
-    /// The number of a name.
+    /// The ID of a name.
     pub(crate) fn number(&self, name: &Name) -> Option<u32> {
         self.numbers.get(name).copied()
     }
 
-    /// All that are given out.
+    /// All allocated IDs with their names.
     pub(crate) fn all(&self) -> impl Iterator<Item = (u32, &Name)> {
         self.names.iter().map(|(number, name)| (*number, name))
     }
 
-    /// How many are given out.
+    /// The number of allocated IDs.
     pub(crate) fn len(&self) -> usize {
         self.names.len()
     }
 
-    /// Numbers for a domain and its ports, and those among them that have to be written to the map. Zero is nobody's.
+    /// Assigns IDs to a domain and its ports, and also returns the new ones, which must be written to the map. Zero is
+    /// never assigned.
     pub(crate) fn assign(&mut self, wanted: &Forwarding) -> (DomainNumbers, Vec<(u32, Name)>) {
         self.assign_names(&wanted.domain, wanted.ports.keys())
     }
@@ -129,7 +131,7 @@ impl Numbers {
         (DomainNumbers { domain, endpoints }, fresh)
     }
 
-    /// Numbers that nothing in `used` needs any more.
+    /// The allocated IDs that are not in `used`.
     pub(crate) fn spare(&self, used: &BTreeSet<u32>) -> Vec<u32> {
         self.names
             .keys()
@@ -138,7 +140,7 @@ impl Numbers {
             .collect()
     }
 
-    /// Forgets a number. Only after its entries and counters are gone.
+    /// Releases an ID. Call it only after the ID's entries and counters have been removed.
     pub(crate) fn release(&mut self, number: u32) {
         if let Some(name) = self.names.remove(&number) {
             self.numbers.remove(&name);
@@ -159,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn names_survive_the_way_through_the_map() {
+    fn name_encoding_round_trips() {
         let long = "x".repeat(LABEL);
         for given in [name("red", None), name("red", Some("web-1")), name(&long, Some(&long))] {
             assert_eq!(Name::decode(&given.encode()), Some(given));
@@ -169,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_keeps_its_number_and_no_two_share_one() {
+    fn ids_are_stable_and_unique() {
         let mut numbers = Numbers::from_iter([(7, name("blue", None))]);
         let (red, fresh) = numbers.assign(&forwarding("red"));
         assert_eq!(fresh.len(), 1 + red.endpoints.len());
@@ -182,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_nothing_uses_is_spare() {
+    fn only_unused_ids_are_releasable() {
         let mut numbers = Numbers::from_iter([(1, name("red", None)), (2, name("red", Some("web")))]);
         assert_eq!(numbers.spare(&[1].into()), [2]);
         numbers.release(2);

@@ -46,11 +46,11 @@ macro_rules! map_table {
                 floating Floating "FLOATING": abi::nat::NatKey => abi::Address;
                 /// SNAT ports of local endpoints.
                 port_blocks PortBlock "PORT_BLOCKS": abi::nat::BlockKey => abi::nat::PortBlock;
-                /// Port block → station.
+                /// Port block → the FDB entry that owns it.
                 port_owners PortOwner "PORT_OWNERS": abi::nat::NatKey => abi::StationKey;
                 /// Load balancers.
                 services Service "SERVICES": abi::nat::NatKey => abi::nat::Service;
-                /// Local addresses that gateway nodes may choose.
+                /// Local addresses that gateway nodes may choose as backends.
                 backends Backend "BACKENDS": abi::nat::NatKey => abi::Address;
                 /// The hosts that a gateway node asks for a connection.
                 search_hosts SearchHost "SEARCH_HOSTS": abi::nat::NatKey => u32;
@@ -87,7 +87,7 @@ macro_rules! map_table {
                 step_flows "STEP_FLOWS": abi::step::StepKey => abi::step::StepFlow, Persistent;
                 step_half_open "STEP_HALF_OPEN": abi::step::StepKey => abi::step::StepFlow, Persistent;
             }
-            // Only pinned; whoever needs one opens it.
+            // Only pinned here; each user opens its own handle.
             pinned {
                 "PROGRAMS": u32 => u32, Persistent;
                 "ON_LINK": abi::NeighbourKey => abi::gateway::OnLink, Persistent;
@@ -145,14 +145,14 @@ pub(crate) fn persistent() -> impl Iterator<Item = &'static str> {
         .map(|map| map.name)
 }
 
-/// One change of one map. Each is idempotent, but for a bump, of which one more does no harm.
+/// A change to one map. `Put` and `Remove` are idempotent, and repeating a `Bump` is harmless.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {
     /// Insert or replace.
     Put(Entry),
-    /// Remove, if it is there.
+    /// Remove the key if it exists.
     Remove(Key),
-    /// Count up a slot of `GENERATIONS`.
+    /// Increment a counter in `GENERATIONS`, which invalidates the cached flows that depend on it.
     Bump(u32),
 }
 
@@ -214,11 +214,11 @@ macro_rules! tables {
 }
 map_table!(tables);
 
-/// A key of a trie. Ordered by its data first, so that what shares the first field lies together.
+/// An LPM trie key. It sorts by data first, so that keys with the same first field are adjacent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Prefix<K> {
     pub(crate) data: K,
-    /// How many leading bits of `data` count.
+    /// The prefix length, in bits of `data`.
     pub(crate) length: u32,
 }
 

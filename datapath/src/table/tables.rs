@@ -1,6 +1,6 @@
 //! Queries over `Tables`, and key conversions.
 //!
-//! What is installed and what is wanted are both of this type.
+//! `Tables` represents both the installed and the desired state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,11 +11,11 @@ use datapath_common::{
 
 use super::registry::{Prefix, Tables};
 
-/// Bits of a trie's key before the address: VNI or router, and family.
+/// The number of bits before the address in a trie key: the VNI or router ID, and the family.
 pub(crate) const PREFIX_HEAD: u32 = 64;
 
 impl Tables {
-    /// Numbers of domains and endpoints that entries refer to.
+    /// The local IDs of domains and endpoints that entries reference.
     pub(crate) fn numbers_in_use(&self) -> BTreeSet<u32> {
         let ports = self.ports.values().flat_map(|port| [port.domain, port.endpoint]);
         let segments = self.segments.values().map(|segment| segment.domain);
@@ -38,7 +38,7 @@ impl Tables {
         members(&self.hops, set).map(|(_, hop)| *hop).collect()
     }
 
-    /// The members of a set of those who get group frames, in their order.
+    /// The targets of a flood list, in their order.
     pub(crate) fn targets_of(&self, set: u32) -> Vec<FloodTarget> {
         members(&self.floods, set).map(|(_, target)| *target).collect()
     }
@@ -66,7 +66,7 @@ impl Tables {
         }
     }
 
-    /// Whether a set or a router has this number.
+    /// Whether a set or a router uses this ID.
     pub(crate) fn has_number(&self, number: u32) -> bool {
         members(&self.rules, number).next().is_some()
             || members(&self.hops, number).next().is_some()
@@ -76,7 +76,7 @@ impl Tables {
             || self.domains.values().any(|d| [d.egress, d.ingress].contains(&number))
     }
 
-    /// The highest number of a set or a router.
+    /// The highest ID of any set or router.
     pub(crate) fn highest_number(&self) -> u32 {
         let sets = [
             self.rules.last_key_value().map(|(key, _)| key.set),
@@ -97,12 +97,12 @@ impl Tables {
     }
 }
 
-/// The segment of a prefix.
+/// The VNI of a prefix key.
 pub(crate) fn vni_of(prefix: &Prefix<PrefixKey>) -> u32 {
     u32::from_be_bytes(prefix.data.vni)
 }
 
-/// Not above any prefix of a segment.
+/// The lower bound of a segment's prefix keys, for range queries.
 pub(crate) fn first_prefix(vni: u32) -> Prefix<PrefixKey> {
     Prefix {
         data: PrefixKey {
@@ -119,19 +119,19 @@ pub(crate) fn members<V>(sets: &BTreeMap<MemberKey, V>, set: u32) -> impl Iterat
     sets.range(MemberKey { set, index: 0 }..=MemberKey { set, index: u32::MAX })
 }
 
-/// 4 or 6, as tries have it.
+/// The family field of a trie key: 4 or 6.
 pub(crate) fn family(ip: IpAddr) -> [u8; 4] {
     let family: u32 = if ip.is_ipv4() { 4 } else { 6 };
     family.to_be_bytes()
 }
 
-/// Of a prefix's length, how many bits of a trie's key that is.
+/// Converts an IP prefix length to the prefix length of a trie key.
 pub(crate) fn trie_length(ip: IpAddr, length: u8) -> u32 {
     let mapping = if ip.is_ipv4() { 96 } else { 0 };
     PREFIX_HEAD + mapping + u32::from(length)
 }
 
-/// The form in which maps hold an address.
+/// Converts an address to the maps' format, in which IPv4 addresses are IPv4-mapped.
 pub(crate) fn address(ip: IpAddr) -> Address {
     match ip {
         IpAddr::V4(v4) => mapped(v4.octets()),
@@ -139,7 +139,7 @@ pub(crate) fn address(ip: IpAddr) -> Address {
     }
 }
 
-/// The address that a map holds.
+/// Converts an address from the maps' format.
 pub(crate) fn ip(address: Address) -> IpAddr {
     IpAddr::from(address).to_canonical()
 }
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_survive_the_way_through_a_map() {
+    fn address_conversion_round_trips() {
         for text in ["192.0.2.1", "2001:db8::1", "::1"] {
             let given: IpAddr = text.parse().expect("an address");
             assert_eq!(ip(address(given)), given);

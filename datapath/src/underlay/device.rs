@@ -1,8 +1,8 @@
 //! Maintains one kernel tunnel device (`vxlan external`, `geneve external`) per encapsulation in use.
 //!
-//! A device owns the UDP port, so that network cards and the kernel aggregate tunnelled TCP, and carries what the
-//! programs cannot (`CARRIERS.md`). The programs work without it: what is in its way is told, never an error of the
-//! datapath.
+//! The device owns the UDP port, which lets NICs and GRO aggregate tunnelled TCP, and it handles the packets that the
+//! programs cannot (`CARRIERS.md`). Forwarding works without it, so a failure to create it is reported as a problem and
+//! not as an error.
 
 use std::collections::BTreeMap;
 
@@ -21,12 +21,12 @@ use crate::sys::links::{ALIAS, fnv1a, group};
 use crate::sys::netlink::{Kind, Link, Netlink};
 use crate::sys::tunnel::Tunnel;
 
-/// Source ports of tunnels (RFC 7348 section 5).
+/// The source port range for tunnels (RFC 7348 section 5).
 const SOURCE_PORTS: (u16, u16) = (49_152, 65_535);
-/// Looks between two tries to make what could not be made.
+/// Ticks between two attempts to create a missing device.
 const REST: u32 = 10;
 
-/// A tunnel device, for an operator to see.
+/// The status of a tunnel device, for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Device {
     /// `vxlan` or `geneve`.
@@ -35,22 +35,22 @@ pub struct Device {
     pub name: String,
     /// Its UDP port.
     pub port: u16,
-    /// Why it is not in use and what to do; nothing if it is.
+    /// Why the device is unavailable, with a remedy; `None` if it is in use.
     pub problem: Option<String>,
 }
 
-/// The devices, wanted and made.
+/// The state of the tunnel devices that are needed.
 #[derive(Debug, Default)]
 pub(crate) struct Devices {
     made: BTreeMap<&'static str, Made>,
-    /// Looks until what could not be made is tried again.
+    /// Ticks until the next attempt to create missing devices.
     rest: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Made {
     device: Device,
-    /// 0 where there is a problem.
+    /// 0 if the device is unavailable.
     ifindex: u32,
     /// Another socket or device has the port.
     shared: bool,
@@ -66,18 +66,18 @@ impl Devices {
         self.made.get(word(encapsulation)).map_or(0, |made| made.ifindex)
     }
 
-    /// What could not be made, and what nobody needs, is looked at next time.
+    /// Makes the next tick retry missing devices and remove unused ones.
     pub(crate) fn look_soon(&mut self) {
         self.rest = 0;
     }
 
-    /// The indices of those in use.
+    /// The interface indexes of the devices in use.
     pub(crate) fn indices(&self) -> impl Iterator<Item = u32> {
         self.made.values().map(|made| made.ifindex).filter(|index| *index != 0)
     }
 }
 
-/// What it takes to create and remove the devices.
+/// The context for creating and removing the devices.
 #[derive(Debug)]
 pub(crate) struct DeviceSetup<'a> {
     pub(crate) devices: &'a mut Devices,
@@ -91,8 +91,8 @@ pub(crate) struct DeviceSetup<'a> {
 }
 
 impl DeviceSetup<'_> {
-    /// Makes the devices that are wanted, as they should be, and removes those that are not, unless another build's
-    /// programs use them. What could not be made before is tried with `again` only.
+    /// Creates or repairs the needed devices, and removes the others unless an upgrade is pending. A device that failed
+    /// earlier is retried only if `again` is set.
     pub(crate) async fn keep_devices(&mut self, again: bool) -> Result<(), Error> {
         for encapsulation in [Encapsulation::Vxlan, Encapsulation::Geneve] {
             let known = self.devices.made.get(word(encapsulation));
@@ -111,7 +111,7 @@ impl DeviceSetup<'_> {
         let Some(mut settings) = self.state.maps.settings()? else {
             return Ok(());
         };
-        // A Geneve port that no domain uses belongs to others as well.
+        // If no domain uses Geneve, its port also counts as shared with other software.
         let shared = |it, flag| {
             if self.devices.made.get(word(it)).is_none_or(|made| made.shared) {
                 flag
@@ -130,7 +130,7 @@ impl DeviceSetup<'_> {
         Ok(())
     }
 
-    /// To be called at every look.
+    /// Call it on every tick. It periodically rechecks the devices and retries the missing ones.
     pub(crate) async fn look_at_devices(&mut self) -> Result<(), Error> {
         self.devices.rest = self.devices.rest.saturating_sub(1);
         if self.devices.rest > 0 {
@@ -189,10 +189,11 @@ impl DeviceSetup<'_> {
         }
     }
 
-    /// The order matters, as for a workload's interface: it comes up when our stub is on it.
+    /// Creates or reuses a device and returns its index. Like a workload's interface, it is set up only after the stubs
+    /// are attached.
     async fn ready_device(&mut self, name: &str, tunnel: Tunnel) -> Result<u32, Error> {
         let alias = alias(self.node, tunnel.encapsulation);
-        // What was seen last may be older than what we made.
+        // Query the kernel, because the cached links may predate the device.
         let link = match self.netlink.link_named(name).await? {
             Some(link) if link.kind == Kind::Tunnel(tunnel) && (link.alias.is_empty() || link.alias == alias) => link,
             Some(link) if link.alias == alias && self.upgrading => return Err(Error::InUse(link.name)),
@@ -235,7 +236,7 @@ impl DeviceSetup<'_> {
     }
 }
 
-/// Removes the devices of a node; what was removed, a line each.
+/// Removes a node's devices, and appends a line to `lines` for each.
 pub(crate) async fn purge(netlink: &Netlink, node: NodeId, lines: &mut Vec<String>) -> Result<(), Error> {
     let aliases = [Encapsulation::Vxlan, Encapsulation::Geneve].map(|encapsulation| alias(node, encapsulation));
     for link in netlink.links().await?.values() {
@@ -247,7 +248,7 @@ pub(crate) async fn purge(netlink: &Netlink, node: NodeId, lines: &mut Vec<Strin
     Ok(())
 }
 
-/// Makes a device, down. It takes packets without a UDP checksum over IPv6, as the programs send them.
+/// Creates a device in the down state. It accepts zero UDP checksums over IPv6, because the programs send those.
 pub(crate) async fn create(netlink: &Netlink, node: NodeId, name: &str, tunnel: Tunnel) -> Result<(), Error> {
     let group = LinkAttribute::Group(group(node));
     let message = match tunnel.encapsulation {
@@ -270,7 +271,7 @@ pub(crate) async fn create(netlink: &Netlink, node: NodeId, name: &str, tunnel: 
     made.map_err(Error::netlink(format!("make the tunnel device {name}")))
 }
 
-/// Why a device is not there, and what to do.
+/// Explains why a device is unavailable, and suggests a remedy.
 fn problem(error: &Error, name: &str, tunnel: Tunnel) -> String {
     let (word, port) = (word(tunnel.encapsulation), tunnel.port);
     let loses = "until then tunnelled TCP is not aggregated, and GSO packets of workloads' own tunnels are dropped";
@@ -293,7 +294,7 @@ fn word(encapsulation: Encapsulation) -> &'static str {
     }
 }
 
-/// `fabvx` or `fabgn` and 50 bits of a hash, 15 characters (IFNAMSIZ less the final zero).
+/// The device name: `fabvx` or `fabgn` plus 50 bits of a hash, 15 characters in all (`IFNAMSIZ` minus the terminator).
 fn name(node: NodeId, encapsulation: Encapsulation) -> String {
     let prefix = match encapsulation {
         Encapsulation::Vxlan => "fabvx",
@@ -304,7 +305,7 @@ fn name(node: NodeId, encapsulation: Encapsulation) -> String {
     prefix.chars().chain((0..10).map(digit)).collect()
 }
 
-/// By which an operator and a later run know it.
+/// The device's alias, which identifies the owner to operators and to later runs.
 fn alias(node: NodeId, encapsulation: Encapsulation) -> String {
     format!("{ALIAS} {node} device {}", word(encapsulation))
 }
@@ -314,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_fits_and_is_a_nodes_own() {
+    fn device_names_fit_ifnamsiz_and_are_unique() {
         let nodes = [NodeId::of_key(&[1; 32]), NodeId::of_key(&[2; 32])];
         let names = nodes.map(|node| name(node, Encapsulation::Vxlan));
         assert!(names.iter().all(|name| name.len() == 15), "{names:?}");
@@ -323,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_problem_says_what_to_do() {
+    fn problem_text_depends_on_errno() {
         let tunnel = Tunnel {
             encapsulation: Encapsulation::Vxlan,
             port: 4789,

@@ -35,7 +35,7 @@ impl Default for Underlay {
     }
 }
 
-/// The underlay interfaces.
+/// The underlay interfaces: those that have a tunnel address, and those that tunnels leave or may arrive on.
 pub(crate) fn interfaces(
     local: &Local,
     links: &BTreeMap<u32, Link>,
@@ -50,22 +50,23 @@ pub(crate) fn interfaces(
         .collect()
 }
 
-/// What the underlay carries: the smallest MTU of its interfaces, in bytes.
+/// The smallest MTU of the underlay interfaces, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnderlayMtu {
-    /// Of those by which tunnels to other hosts leave.
+    /// Taken from the interfaces that route to other hosts.
     Known(u32),
-    /// While no other host is known: of those that carry our addresses, or else of those to which default routes lead.
+    /// No peer is known yet, so it is taken from the interfaces with a tunnel address, or else from those with a
+    /// default route.
     Guessed(u32),
-    /// No way leads anywhere.
+    /// No interface has a usable route.
     Nowhere,
 }
 
-/// That, or which tunnel address no interface has.
+/// The underlay MTU, or the tunnel address that is missing from all interfaces.
 pub(crate) type Carried = Result<UnderlayMtu, IpAddr>;
 
 impl Netlink {
-    /// Asks the kernel. Addresses on the loopback interface say nothing.
+    /// Determines the underlay MTU. The loopback interface is ignored.
     pub(crate) async fn carried(
         &self,
         local: &Local,
@@ -93,7 +94,7 @@ impl Netlink {
     }
 }
 
-/// The interfaces with our addresses.
+/// The interfaces that have a local tunnel address.
 fn carrying(local: &Local, addresses: &[Owned]) -> impl Iterator<Item = u32> {
     let ours = addresses
         .iter()
@@ -109,7 +110,7 @@ fn smallest(links: &BTreeMap<u32, Link>, interfaces: impl IntoIterator<Item = u3
         .min()
 }
 
-/// An address for documentation (RFC 5737, RFC 9637): only the default route leads there.
+/// A documentation address (RFC 5737, RFC 9637), which only the default route should match.
 fn elsewhere(local: IpAddr) -> IpAddr {
     match local {
         IpAddr::V4(_) => Ipv4Addr::new(203, 0, 113, 1).into(),
@@ -122,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tunnels_arrive_where_our_address_is_and_where_they_leave() {
+    fn underlay_includes_address_and_route_interfaces() {
         let link = |ifindex, kind| {
             (
                 ifindex,

@@ -1,6 +1,6 @@
 //! Resolves the route, next hop and MAC addresses of each tunnel.
 //!
-//! The kernel keeps the next hops resolved (managed neighbours); what is not resolved yet, the programs leave to the
+//! The kernel keeps the next hops resolved as managed neighbours. For an unresolved one, the programs fall back to the
 //! kernel's own lookup.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,10 +19,11 @@ use crate::error::Error;
 use crate::sys::netlink::{Kind, Link, Neighbour, Neighbours, Netlink, OUR_PROTOCOL, Route};
 use crate::table::tables::{address, ip};
 
-/// The two ends of a tunnel, ours first.
+/// The local and the remote address of a tunnel.
 pub(crate) type Ends = (IpAddr, IpAddr);
 
-/// The tunnels as they are routed at this moment, and the interfaces by which they may arrive. Asks the kernel to keep their next hops resolved.
+/// Looks up each tunnel's current route and the interfaces on which it may arrive. Also asks the kernel to keep the
+/// next hops resolved.
 pub(crate) async fn route_peers(
     netlink: &Netlink,
     links: &BTreeMap<u32, Link>,
@@ -45,7 +46,7 @@ pub(crate) async fn route_peers(
     Ok((peers, uplinks))
 }
 
-/// The tunnels with their MAC addresses as `neighbours` has them; routes stay.
+/// Updates the tunnels' MAC addresses from `neighbours`, without changing their routes.
 pub(crate) fn resolve_peers(
     peers: &BTreeMap<u32, Peer>,
     links: &BTreeMap<u32, Link>,
@@ -58,7 +59,7 @@ pub(crate) fn resolve_peers(
 }
 
 fn peer(ends: Ends, route: Option<Route>, links: &BTreeMap<u32, Link>, neighbours: &Neighbours) -> Peer {
-    // A route over the loopback interface leads back to us: it is no way to another host.
+    // A route through the loopback interface cannot reach another host.
     let route = route.filter(|route| {
         links
             .get(&route.ifindex)
@@ -106,8 +107,8 @@ fn resolved(peer: Peer, links: &BTreeMap<u32, Link>, neighbours: &Neighbours) ->
     }
 }
 
-/// Makes the next hop a managed neighbour, or at least starts to resolve it. An entry that an administrator fixed
-/// stays as it is; a refusal costs only speed, because the programs then leave the lookup to the kernel.
+/// Makes the next hop a managed neighbour, or at least triggers its resolution. Static entries are left alone. A
+/// failure only costs speed, because the programs then fall back to the kernel's lookup.
 async fn keep_resolved(netlink: &Netlink, peer: &Peer, links: &BTreeMap<u32, Link>, neighbours: &Neighbours) {
     let next_hop = ip(peer.next_hop);
     let known = neighbours
@@ -141,7 +142,7 @@ async fn keep_resolved(netlink: &Netlink, peer: &Peer, links: &BTreeMap<u32, Lin
     }
 }
 
-/// Gives up the neighbours that no tunnel needs; returns how many.
+/// Removes our neighbour entries that no tunnel needs, and returns their number.
 pub(crate) async fn release_neighbours(netlink: &Netlink, peers: &BTreeMap<u32, Peer>) -> Result<usize, Error> {
     let needed: BTreeSet<(u32, IpAddr)> = peers.values().map(|peer| (peer.ifindex, ip(peer.next_hop))).collect();
     let neighbours = netlink.neighbours().await?;
@@ -221,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn on_the_link_the_host_itself_is_the_next_hop() {
+    fn on_link_peer_is_its_own_next_hop() {
         let route = Route {
             ifindex: 2,
             gateway: None,
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn no_route_and_a_route_to_ourselves_are_no_way() {
+    fn missing_or_loopback_route_leaves_the_tunnel_unrouted() {
         for route in [
             None,
             Some(Route {
@@ -248,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_neighbour_that_fails_takes_its_mac_along() {
+    fn failed_neighbour_clears_the_next_hop_mac() {
         let route = Route {
             ifindex: 2,
             gateway: None,

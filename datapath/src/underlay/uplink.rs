@@ -1,7 +1,7 @@
 //! Chooses among the ECMP next hops to a host.
 //!
-//! Tunnels may arrive by each, and leave by one that has a carrier: by the one that the kernel chooses for the two
-//! ends, or, where that has lost its carrier, by another.
+//! Tunnel packets may arrive on any of them. They leave through the one that the kernel picks for the tunnel's
+//! addresses, or through another if that one has lost its carrier.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -14,20 +14,20 @@ use super::nexthop::Ends;
 use crate::error::Error;
 use crate::sys::netlink::{Link, Netlink, Route, gateway, route_mtu};
 
-/// Interfaces by which the far end of each tunnel is reached.
+/// The interfaces that lead to each tunnel's peer, by tunnel ID.
 pub(crate) type Uplinks = BTreeMap<u32, BTreeSet<u32>>;
 
-/// The way to a host.
+/// The routing to one peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Way {
-    /// By which packets leave; `None` if there is none.
+    /// The route that outgoing packets take; `None` if there is none.
     pub(crate) route: Option<Route>,
-    /// By which they may arrive.
+    /// The interfaces on which incoming packets may arrive.
     pub(crate) uplinks: BTreeSet<u32>,
 }
 
 impl Netlink {
-    /// The way between two ends.
+    /// Looks up the route and the uplinks of a tunnel.
     pub(crate) async fn way(&self, ends: Ends, links: &BTreeMap<u32, Link>) -> Result<Way, Error> {
         let Some(route) = self.route(ends.0, ends.1).await? else {
             return Ok(Way::default());
@@ -42,7 +42,7 @@ impl Netlink {
         })
     }
 
-    /// The next hops of a route that has several; none if it has one.
+    /// The next hops of a multipath route; empty for an ordinary route.
     async fn next_hops(&self, (local, remote): Ends) -> Result<Vec<Route>, Error> {
         let mut message = match (local, remote) {
             (IpAddr::V4(local), IpAddr::V4(remote)) => RouteMessageBuilder::<Ipv4Addr>::new()
@@ -55,7 +55,7 @@ impl Netlink {
                 .build(),
             _ => return Ok(Vec::new()),
         };
-        // The whole entry of the table, not only what the kernel makes of it for these two ends.
+        // Request the whole FIB entry, and not only the next hop chosen for these addresses.
         message.header.flags.insert(RouteFlags::FibMatch);
         match self.handle.route().get(message).execute().try_next().await {
             Ok(message) => Ok(message.as_ref().map(parse_next_hops).unwrap_or_default()),
@@ -81,7 +81,8 @@ fn parse_next_hops(message: &RouteMessage) -> Vec<Route> {
     .collect()
 }
 
-/// The kernel's choice while its link has a carrier, or else a next hop whose link has one. Hosts spread over them.
+/// Keeps the kernel's choice if its link has a carrier. Otherwise picks a next hop that has one, spreading peers by
+/// address.
 fn choose(route: Route, hops: &[Route], links: &BTreeMap<u32, Link>, remote: IpAddr) -> Route {
     let lives = |ifindex| links.get(&ifindex).is_some_and(|link: &Link| link.up && link.carrier);
     if lives(route.ifindex) {
@@ -119,19 +120,23 @@ mod tests {
     }
 
     #[test]
-    fn packets_leave_by_a_link_that_lives() {
+    fn next_hop_with_a_carrier_is_preferred() {
         let hops = [hop(2), hop(3), hop(4)];
         let remote = |last| IpAddr::from([192, 0, 2, last]);
         let chosen = |hops: &[Route], alive: &[u32], last| choose(hop(2), hops, &links(alive), remote(last)).ifindex;
         assert_eq!(chosen(&hops, &[2, 3, 4], 7), 2, "the kernel's choice");
         assert_eq!(chosen(&hops, &[3], 7), 3);
-        assert_eq!([0, 1].map(|last| chosen(&hops, &[3, 4], last)), [3, 4], "they spread");
-        assert_eq!(chosen(&hops, &[], 7), 2, "there is nothing better");
-        assert_eq!(chosen(&[], &[3, 4], 7), 2, "there is only one");
+        assert_eq!(
+            [0, 1].map(|last| chosen(&hops, &[3, 4], last)),
+            [3, 4],
+            "peers are spread"
+        );
+        assert_eq!(chosen(&hops, &[], 7), 2, "no link has a carrier");
+        assert_eq!(chosen(&[], &[3, 4], 7), 2, "the route is not multipath");
     }
 
     #[test]
-    fn dead_next_hops_are_none() {
+    fn dead_next_hops_are_skipped() {
         let next = |ifindex, flags| {
             let mut hop = RouteNextHop::default();
             (hop.interface_index, hop.flags) = (ifindex, flags);

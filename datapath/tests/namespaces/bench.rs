@@ -1,4 +1,4 @@
-//! What a change costs. Prints times and asserts none.
+//! Benchmarks applying changes to a large domain. Prints the times and does not assert on them.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -86,7 +86,7 @@ fn one_endpoint_among_many() {
     add(&mut wanted, STATIONS);
     timed("one station more", &mut || a.apply(&wanted).operations);
     let key = (vni(100), station(7, &hosts).0);
-    wanted.stations.get_mut(&key).expect("it is there").groups = [1, 2].into();
+    wanted.stations.get_mut(&key).expect("exists").groups = [1, 2].into();
     timed("one in other groups", &mut || a.apply(&wanted).operations);
     wanted.rules.push(Rule {
         subject: None,
@@ -95,7 +95,7 @@ fn one_endpoint_among_many() {
     timed("one rule more", &mut || a.apply(&wanted).operations);
     for number in 20..30 {
         let key = (vni(100), station(number, &hosts).0);
-        wanted.stations.get_mut(&key).expect("it is there").groups = BTreeSet::new();
+        wanted.stations.get_mut(&key).expect("exists").groups = BTreeSet::new();
     }
     timed("ten in no groups", &mut || a.apply(&wanted).operations);
     wanted.ports.remove(&label("web-3"));

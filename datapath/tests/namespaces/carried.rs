@@ -1,4 +1,4 @@
-//! Frames for many and frames that are not IP, across hosts (rows of `CARRIERS.md`).
+//! Broadcast, multicast, unknown unicast and non-IP frames between hosts (see `CARRIERS.md`).
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV6, UdpSocket};
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
@@ -9,14 +9,14 @@ use crate::lab::{Host, dropped, two_hosts};
 use crate::namespace::{DEADLINE, Namespace, eventually, privileged};
 use crate::wanted::{Workload, domain, label};
 
-/// For local experiments (IEEE 802).
+/// The IEEE 802 local experimental EtherType.
 const ETHER_TYPE: u16 = 0x88b5;
 const PORT: u16 = 9000;
 const PORT6: u16 = 9006;
 const GROUP4: Ipv4Addr = Ipv4Addr::new(239, 1, 2, 3);
 const GROUP6: Ipv6Addr = Ipv6Addr::new(0xff15, 0, 0, 0, 0, 0, 0, 0x1234);
 
-/// Has two hosts with a workload each know where the members of their network are, and perhaps flood it.
+/// Programs two hosts, with one workload each, as members of one network. `flood` enables unknown unicast flooding.
 fn acquaint(hosts: [&Host; 2], [web, far]: [&Namespace; 2], flood: bool) {
     let [a, b] = hosts;
     let workloads = [
@@ -32,7 +32,7 @@ fn acquaint(hosts: [&Host; 2], [web, far]: [&Namespace; 2], flood: bool) {
     }
 }
 
-/// Two hosts with a workload each, whose network knows where its members are.
+/// Two hosts with one workload each, in a network without unknown unicast flooding.
 fn acquainted(v6: bool) -> (Host, Host, Namespace, Namespace) {
     let (a, b) = two_hosts(!v6, v6);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
@@ -42,19 +42,19 @@ fn acquainted(v6: bool) -> (Host, Host, Namespace, Namespace) {
     (a, b, web, far)
 }
 
-/// A socket of a namespace's interface for frames of our ethertype.
+/// Opens a packet socket for `ETHER_TYPE` frames in the namespace.
 fn frames(namespace: &Namespace) -> OwnedFd {
     let opened = namespace.thread(async || {
         // SAFETY: no pointers.
         let socket = unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_RAW, i32::from(ETHER_TYPE.to_be())) };
-        assert!(socket >= 0, "root may open it");
-        // SAFETY: it is open and nobody else's.
+        assert!(socket >= 0, "cannot open a packet socket");
+        // SAFETY: the descriptor is open and has no other owner.
         let socket = unsafe { OwnedFd::from_raw_fd(socket) };
         let timeout = libc::timeval {
             tv_sec: DEADLINE.as_secs() as libc::time_t,
             tv_usec: 0,
         };
-        // SAFETY: the pointer and the size are of the same live value.
+        // SAFETY: the pointer and the size describe the same live value.
         let set = unsafe {
             libc::setsockopt(
                 socket.as_raw_fd(),
@@ -67,17 +67,17 @@ fn frames(namespace: &Namespace) -> OwnedFd {
         assert_eq!(set, 0);
         socket
     });
-    opened.join().expect("the thread")
+    opened.join().expect("thread panicked")
 }
 
 fn send_frame(from: &Namespace, frame: &[u8]) {
     let socket = frames(from);
-    let index = from.thread(async || nix::net::if_::if_nametoindex("eth0").expect("it is there"));
+    let index = from.thread(async || nix::net::if_::if_nametoindex("eth0").expect("exists"));
     // SAFETY: integers only, for which zero is valid.
     let mut to: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
     to.sll_family = libc::AF_PACKET as u16;
-    to.sll_ifindex = index.join().expect("the thread") as i32;
-    // SAFETY: the pointers and the sizes are of the same live values.
+    to.sll_ifindex = index.join().expect("thread panicked") as i32;
+    // SAFETY: each pointer and its size describe the same live value.
     let sent = unsafe {
         libc::sendto(
             socket.as_raw_fd(),
@@ -93,7 +93,7 @@ fn send_frame(from: &Namespace, frame: &[u8]) {
 
 fn receive_frame(socket: &OwnedFd, hosts: [&Host; 2]) -> Vec<u8> {
     let mut buffer = vec![0; 2000];
-    // SAFETY: the pointer and the size are of the same live value.
+    // SAFETY: the pointer and the size describe the same live value.
     let length = unsafe { libc::recv(socket.as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len(), 0) };
     assert!(length > 0, "no frame within {DEADLINE:?}: {:?}", hosts.map(Host::drops));
     buffer.truncate(length as usize);
@@ -124,11 +124,11 @@ fn across(v6: bool) {
         let socket = UdpSocket::bind(("0.0.0.0", PORT)).expect("the port is free");
         socket
             .join_multicast_v4(&GROUP4, &[10, 0, 0, 3].into())
-            .expect("it joins");
-        socket.set_read_timeout(Some(DEADLINE)).expect("not zero");
+            .expect("join the group");
+        socket.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
         socket
     });
-    let receiver = receiver.join().expect("the thread");
+    let receiver = receiver.join().expect("thread panicked");
     for (group, size) in [
         ([10, 0, 0, 255].into(), 10),
         (GROUP4, 10),
@@ -136,38 +136,38 @@ fn across(v6: bool) {
         (GROUP4, 5000),
     ] {
         let sender = web.thread(async move || {
-            let socket = UdpSocket::bind("10.0.0.1:0").expect("the address is there");
+            let socket = UdpSocket::bind("10.0.0.1:0").expect("bind");
             socket.set_broadcast(true).expect("a flag");
-            socket.send_to(&vec![7; size], (group, PORT)).expect("there is a way");
+            socket.send_to(&vec![7; size], (group, PORT)).expect("send");
         });
-        sender.join().expect("the thread");
+        sender.join().expect("thread panicked");
         let mut buffer = [0; 6000];
-        assert_eq!(receiver.recv(&mut buffer).expect("it arrives"), size, "{group}");
+        assert_eq!(receiver.recv(&mut buffer).expect("receive"), size, "{group}");
     }
 
     let receiver = far.thread(async || {
         let socket = UdpSocket::bind(("::", PORT6)).expect("the port is free");
-        let index = nix::net::if_::if_nametoindex("eth0").expect("it is there");
-        socket.join_multicast_v6(&GROUP6, index).expect("it joins");
-        socket.set_read_timeout(Some(DEADLINE)).expect("not zero");
+        let index = nix::net::if_::if_nametoindex("eth0").expect("exists");
+        socket.join_multicast_v6(&GROUP6, index).expect("join the group");
+        socket.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
         socket
     });
-    let receiver = receiver.join().expect("the thread");
+    let receiver = receiver.join().expect("thread panicked");
     let sender = web.thread(async move || {
-        let socket = UdpSocket::bind("[::]:0").expect("ports are free");
-        let index = nix::net::if_::if_nametoindex("eth0").expect("it is there");
+        let socket = UdpSocket::bind("[::]:0").expect("bind");
+        let index = nix::net::if_::if_nametoindex("eth0").expect("exists");
         let to = SocketAddrV6::new(GROUP6, PORT6, 0, index);
-        socket.send_to(b"six", to).expect("there is a way");
+        socket.send_to(b"six", to).expect("send");
     });
-    sender.join().expect("the thread");
+    sender.join().expect("thread panicked");
     let mut buffer = [0; 10];
-    assert_eq!(receiver.recv(&mut buffer).expect("it arrives"), 3);
+    assert_eq!(receiver.recv(&mut buffer).expect("receive"), 3);
 }
 
-/// A machine behind a workload, of whose address only that one's stack knows.
+/// The receiver is a macvlan interface behind a workload, with addresses that the fabric does not know.
 #[test]
-fn datagrams_to_nobody_that_is_known_reach_who_listens() {
-    if !privileged("datagrams_to_nobody_that_is_known_reach_who_listens") {
+fn unknown_unicast_is_delivered_only_with_flooding() {
+    if !privileged("unknown_unicast_is_delivered_only_with_flooding") {
         return;
     }
     let (a, b, web, far) = acquainted(false);
@@ -175,15 +175,15 @@ fn datagrams_to_nobody_that_is_known_reach_who_listens() {
     far.must("ip addr add 10.0.0.77/32 dev behind0");
     far.must("ip link set behind0 up");
     web.must("ip neigh add 10.0.0.77 lladdr 02:00:00:00:77:77 dev eth0");
-    let behind = far.thread(async || UdpSocket::bind("10.0.0.77:9000").expect("the address is there"));
-    let behind = behind.join().expect("the thread");
-    behind.set_read_timeout(Some(DEADLINE)).expect("not zero");
-    let sender = web.thread(async || UdpSocket::bind("10.0.0.1:0").expect("the address is there"));
-    let sender = sender.join().expect("the thread");
-    let send = |text: &[u8]| sender.send_to(text, ("10.0.0.77", PORT)).expect("there is a way");
+    let behind = far.thread(async || UdpSocket::bind("10.0.0.77:9000").expect("bind"));
+    let behind = behind.join().expect("thread panicked");
+    behind.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
+    let sender = web.thread(async || UdpSocket::bind("10.0.0.1:0").expect("bind"));
+    let sender = sender.join().expect("thread panicked");
+    let send = |text: &[u8]| sender.send_to(text, ("10.0.0.77", PORT)).expect("send");
 
     send(b"not flooded");
-    eventually("it is dropped", || dropped(&a, "unknown_destination") > 0);
+    eventually("the datagram is dropped", || dropped(&a, "unknown_destination") > 0);
     acquaint([&a, &b], [&web, &far], true);
     send(b"flooded");
     let mut buffer = [0; 20];
@@ -194,15 +194,15 @@ fn datagrams_to_nobody_that_is_known_reach_who_listens() {
 }
 
 #[test]
-fn groups_and_frames_that_are_not_ip_over_ipv4() {
-    if privileged("groups_and_frames_that_are_not_ip_over_ipv4") {
+fn multicast_and_non_ip_frames_cross_hosts_over_ipv4() {
+    if privileged("multicast_and_non_ip_frames_cross_hosts_over_ipv4") {
         across(false);
     }
 }
 
 #[test]
-fn groups_and_frames_that_are_not_ip_over_ipv6() {
-    if privileged("groups_and_frames_that_are_not_ip_over_ipv6") {
+fn multicast_and_non_ip_frames_cross_hosts_over_ipv6() {
+    if privileged("multicast_and_non_ip_frames_cross_hosts_over_ipv6") {
         across(true);
     }
 }

@@ -1,4 +1,4 @@
-//! The kernel's own tunnel device: made, kept, made again, removed; and what the kernel drops on interfaces.
+//! The lifecycle and self-test of the kernel's tunnel device, and the accounting of kernel drops on interfaces.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -12,7 +12,7 @@ use crate::namespace::{Namespace, eventually, privileged};
 use crate::tap::open_tap;
 use crate::wanted::{Workload, domain};
 
-/// The name of a host's device, if it has one that is in use.
+/// The name of the host's VXLAN device, unless the device reports a problem.
 fn device(host: &Host) -> Option<String> {
     let devices = host.status().devices;
     assert_eq!(devices.len(), 1, "{devices:?}");
@@ -33,8 +33,8 @@ fn is_up(host: &Host, name: &str) -> bool {
 }
 
 #[test]
-fn a_tunnel_device_is_quiet_kept_repaired_and_purged() {
-    if !privileged("a_tunnel_device_is_quiet_kept_repaired_and_purged") {
+fn tunnel_device_is_created_kept_repaired_and_purged() {
+    if !privileged("tunnel_device_is_created_kept_repaired_and_purged") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -57,13 +57,13 @@ fn a_tunnel_device_is_quiet_kept_repaired_and_purged() {
 
     a.kill();
     a.open();
-    assert_eq!(link(&a, &name), shown, "a restart keeps it");
+    assert_eq!(link(&a, &name), shown, "a restart keeps the device");
     assert_eq!(device(&a).as_ref(), Some(&name));
 
     a.namespace.must(&format!("ip link set {name} down"));
-    eventually("it is up again", || is_up(&a, &name));
+    eventually("the device is up again", || is_up(&a, &name));
     a.namespace.must(&format!("ip link del {name}"));
-    eventually("it is made again", || {
+    eventually("the device is recreated", || {
         is_up(&a, &name) && a.programs(&name) == ["stub_from_devic", "stub_to_device"]
     });
     assert_eq!(device(&a).as_ref(), Some(&name));
@@ -76,8 +76,8 @@ fn a_tunnel_device_is_quiet_kept_repaired_and_purged() {
 }
 
 #[test]
-fn a_port_that_is_in_use_is_told_and_packets_flow() {
-    if !privileged("a_port_that_is_in_use_is_told_and_packets_flow") {
+fn busy_udp_port_is_reported_and_forwarding_continues() {
+    if !privileged("busy_udp_port_is_reported_and_forwarding_continues") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -86,7 +86,7 @@ fn a_port_that_is_in_use_is_told_and_packets_flow() {
     let socket = a
         .namespace
         .thread(async || UdpSocket::bind("0.0.0.0:4789").expect("the port is free"));
-    let socket = socket.join().expect("the thread");
+    let socket = socket.join().expect("thread panicked");
     a.open();
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
     let workloads = [
@@ -98,14 +98,14 @@ fn a_port_that_is_in_use_is_told_and_packets_flow() {
     let devices = a.status().devices;
     let problem = devices[0].problem.as_deref().unwrap_or_default();
     assert!(problem.starts_with("UDP port 4789 is in use"), "{devices:?}");
-    assert!(web.pings("10.0.0.3", 56), "the programs need no device");
+    assert!(web.pings("10.0.0.3", 56), "eBPF forwards without the device");
     drop(socket);
-    eventually("the device comes when the port is free", || device(&a).is_some());
+    eventually("the device is created once the port is free", || device(&a).is_some());
 }
 
 #[test]
-fn the_self_test_passes_and_names_what_does_not_work() {
-    if !privileged("the_self_test_passes_and_names_what_does_not_work") {
+fn self_test_passes_and_reports_failures() {
+    if !privileged("self_test_passes_and_reports_failures") {
         return;
     }
     let (a, _b) = two_hosts(true, true);
@@ -114,28 +114,28 @@ fn the_self_test_passes_and_names_what_does_not_work() {
             .filter(|test| test.done)
             .map(|test| test.problems)
     };
-    eventually("all works", || verdict() == Some(Vec::new()));
+    eventually("the self-test passes", || verdict() == Some(Vec::new()));
     assert!(
         !a.drops().iter().any(|line| line.reason.starts_with("probe")),
         "{:?}",
         a.drops()
     );
 
-    // Another device is tested anew.
+    // Recreating the device triggers another self-test.
     a.namespace.must("ip link set lo down");
     let name = device(&a).expect("a device");
     a.namespace.must(&format!("ip link del {name}"));
-    eventually("what does not work is named for both addresses", || {
+    eventually("a problem is reported for both addresses", || {
         verdict().is_some_and(|problems| problems.len() == 2)
     });
     a.namespace.must("ip link set lo up");
-    eventually("all works again", || verdict() == Some(Vec::new()));
+    eventually("the self-test passes again", || verdict() == Some(Vec::new()));
 }
 
 #[test]
 #[ignore = "needs a kernel with Geneve: tests/kernels/run.sh runs it"]
-fn the_self_test_asks_geneves_device_too() {
-    if !privileged("the_self_test_asks_geneves_device_too") {
+fn self_test_covers_geneve_device() {
+    if !privileged("self_test_covers_geneve_device") {
         return;
     }
     let (a, b) = two_hosts(true, true);
@@ -154,15 +154,15 @@ fn the_self_test_asks_geneves_device_too() {
     let geneve = devices.iter().find(|device| device.encapsulation == "geneve");
     let name = &geneve.expect("a device").name;
     a.namespace.must(&format!("ip link del {name}"));
-    eventually("the other device is asked anew, with both addresses", || {
+    eventually("the Geneve device is retested with both addresses", || {
         problems().is_some_and(|problems| problems.iter().filter(|problem| problem.contains("6081")).count() == 2)
     });
 }
 
-/// A virtual machine that takes nothing: its queue runs over.
+/// The test never reads from the tap, so its queue overflows.
 #[test]
-fn what_the_kernel_drops_on_an_interface_is_counted_for_its_endpoint() {
-    if !privileged("what_the_kernel_drops_on_an_interface_is_counted_for_its_endpoint") {
+fn kernel_drops_on_interface_are_counted_per_endpoint() {
+    if !privileged("kernel_drops_on_interface_are_counted_per_endpoint") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -183,16 +183,16 @@ fn what_the_kernel_drops_on_an_interface_is_counted_for_its_endpoint() {
     };
     assert_eq!(lost(), 0, "{:?}", a.drops());
     let sender = web.thread(async || {
-        let socket = UdpSocket::bind("10.0.0.2:0").expect("the address is there");
+        let socket = UdpSocket::bind("10.0.0.2:0").expect("bind");
         for _ in 0..100 {
-            socket.send_to(b"x", "10.0.0.1:9").expect("there is a way");
+            socket.send_to(b"x", "10.0.0.1:9").expect("send");
         }
     });
-    sender.join().expect("the thread");
-    eventually("what did not fit the queue is counted", || lost() >= 90);
-    // What the programs drop, the kernel does not count again.
-    tap.write_all(&[0xff; 64]).expect("the tap takes it");
-    eventually("the programs dropped it", || {
+    sender.join().expect("thread panicked");
+    eventually("the queue overflow is counted", || lost() >= 90);
+    // A packet that eBPF drops is not also counted as a kernel drop.
+    tap.write_all(&[0xff; 64]).expect("write to the tap");
+    eventually("eBPF drops the frame", || {
         a.drops().iter().any(|line| line.reason == "source_mac")
     });
     assert!(

@@ -1,5 +1,5 @@
-//! Functions that stand in the packets' way between workloads: loaded, swapped and removed under traffic, refused, found
-//! again by the next daemon.
+//! eBPF functions on the path between workloads: loading, swapping and removal under traffic, validation, and recovery
+//! after a daemon restart.
 
 use std::net::UdpSocket;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use crate::lab::{Host, dropped, two_hosts};
 use crate::namespace::{DEADLINE, Namespace, eventually, privileged};
 use crate::wanted::{Workload, domain, label};
 
-/// An object file of a function; it goes with its value.
+/// A temporary copy of a function's object file, deleted on drop.
 pub(crate) struct Object(PathBuf);
 
 impl Object {
@@ -39,7 +39,7 @@ impl Drop for Object {
     }
 }
 
-/// Loads a function for red; what went wrong, with its causes.
+/// Loads a function into the domain `red`. Returns its position in the chain, or the error message.
 pub(crate) fn load(host: &Host, name: &'static str, hook: FunctionHook, object: &Object) -> Result<u32, String> {
     let path = object.0.clone();
     host.with(move |datapath| {
@@ -61,7 +61,7 @@ pub(crate) fn functions(host: &Host) -> Vec<LoadedFunction> {
     host.with(|datapath| datapath.functions().expect("they can be read"))
 }
 
-/// Names of the functions in the order in which they are asked.
+/// The functions' names, in call order.
 fn names(host: &Host) -> Vec<String> {
     functions(host)
         .iter()
@@ -83,7 +83,7 @@ pub(crate) fn red() -> (Host, Host, Namespace, Namespace) {
     (a, b, web, db)
 }
 
-/// Numbered datagrams from one workload to another, one at a time: each has to come.
+/// Sends numbered datagrams between two workloads, one at a time, and stops at the first loss.
 struct Stream {
     stop: Arc<AtomicBool>,
     sent: Arc<AtomicU64>,
@@ -100,15 +100,15 @@ impl Stream {
                 socket
             })
             .join()
-            .expect("the thread");
+            .expect("thread panicked");
         let (stops, count) = (stop.clone(), sent.clone());
         let thread = from.thread(async move || {
             let sender = UdpSocket::bind(("0.0.0.0", 0)).expect("a socket");
-            sender.connect((address, 7000)).expect("a way");
+            sender.connect((address, 7000)).expect("connect");
             let (mut lost, mut number) = (0, 0_u64);
             while !stops.load(Ordering::Relaxed) {
                 number += 1;
-                sender.send(&number.to_be_bytes()).expect("it leaves");
+                sender.send(&number.to_be_bytes()).expect("send");
                 let mut bytes = [0; 8];
                 match receiver.recv(&mut bytes) {
                     Ok(8) if u64::from_be_bytes(bytes) == number => {}
@@ -125,22 +125,22 @@ impl Stream {
         Self { stop, sent, thread }
     }
 
-    /// Waits until more have passed.
+    /// Waits until 20 more datagrams have arrived.
     fn goes_on(&self) {
         let before = self.sent.load(Ordering::Relaxed);
         eventually("datagrams pass", || self.sent.load(Ordering::Relaxed) > before + 20);
     }
 
-    /// How many were lost.
+    /// Stops the stream and returns the number of lost datagrams.
     fn end(self) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().expect("the thread")
+        self.thread.join().expect("thread panicked")
     }
 }
 
 #[test]
-fn functions_are_swapped_and_removed_under_traffic_without_a_loss() {
-    if !privileged("functions_are_swapped_and_removed_under_traffic_without_a_loss") {
+fn functions_are_swapped_and_removed_without_packet_loss() {
+    if !privileged("functions_are_swapped_and_removed_without_packet_loss") {
         return;
     }
     let (a, b, web, db) = red();
@@ -154,32 +154,32 @@ fn functions_are_swapped_and_removed_under_traffic_without_a_loss() {
             }
             for round in 0..20 {
                 let object = &objects[round % objects.len()];
-                assert_eq!(load(host, "two", hook, object), Ok(1), "it stays where it stands");
+                assert_eq!(load(host, "two", hook, object), Ok(1), "a swap keeps the position");
             }
             stream.goes_on();
             assert_eq!(names(host), ["one", "two", "three"]);
             for (gone, left) in [("one", &["two", "three"][..]), ("three", &["two"]), ("two", &[])] {
-                remove(host, gone).expect("it is there");
+                remove(host, gone).expect("exists");
                 assert_eq!(names(host), left);
                 stream.goes_on();
             }
         }
     }
-    assert_eq!(stream.end(), 0, "none is lost");
+    assert_eq!(stream.end(), 0, "datagrams were lost");
     for host in [&a, &b] {
         assert_eq!((dropped(host, "function"), dropped(host, "function_failed")), (0, 0));
     }
 }
 
 #[test]
-fn functions_outlive_their_daemon_and_their_domains_changes_and_go_with_a_purge() {
-    if !privileged("functions_outlive_their_daemon_and_their_domains_changes_and_go_with_a_purge") {
+fn functions_survive_restart_and_domain_removal_but_not_purge() {
+    if !privileged("functions_survive_restart_and_domain_removal_but_not_purge") {
         return;
     }
     let (mut a, b, web, db) = red();
     let (pass, drop) = (Object::new("pass.o"), Object::new("drop"));
-    load(&a, "first", FunctionHook::Flow, &pass).expect("it is one");
-    load(&a, "second", FunctionHook::Packet, &drop).expect("it is one");
+    load(&a, "first", FunctionHook::Flow, &pass).expect("valid function");
+    load(&a, "second", FunctionHook::Packet, &drop).expect("valid function");
     let before = functions(&a);
     let is_refused = |host: &Host| {
         let count = dropped(host, "function");
@@ -188,7 +188,7 @@ fn functions_outlive_their_daemon_and_their_domains_changes_and_go_with_a_purge(
     };
     is_refused(&a);
     a.kill();
-    assert!(!web.pings("10.0.0.2", 56), "no daemon is needed");
+    assert!(!web.pings("10.0.0.2", 56), "the function runs without a daemon");
     a.open();
     assert_eq!(functions(&a), before);
     let workloads = [
@@ -198,33 +198,33 @@ fn functions_outlive_their_daemon_and_their_domains_changes_and_go_with_a_purge(
     let wanted = domain("red", 100, &workloads.each_ref(), &a, &[&b]);
     a.program(&wanted);
     is_refused(&a);
-    // The domain goes from this host and comes back.
+    // Remove the domain from this host and apply it again.
     a.remove("red");
     assert_eq!(functions(&a), before);
     a.program(&wanted);
     is_refused(&a);
-    remove(&a, "second").expect("it is there");
-    eventually("it is gone", || web.pings("10.0.0.2", 56));
-    load(&a, "second", FunctionHook::Packet, &drop).expect("it is one");
+    remove(&a, "second").expect("exists");
+    eventually("traffic passes after the removal", || web.pings("10.0.0.2", 56));
+    load(&a, "second", FunctionHook::Packet, &drop).expect("valid function");
     a.kill();
     a.purge();
     assert!(!a.pins().exists());
     a.open();
     assert_eq!(functions(&a), []);
     a.program(&wanted);
-    eventually("nothing is left of it", || web.pings("10.0.0.2", 56));
+    eventually("traffic passes after the purge", || web.pings("10.0.0.2", 56));
 }
 
 #[test]
-fn functions_do_not_skip_a_policy_between_workloads() {
-    if !privileged("functions_do_not_skip_a_policy_between_workloads") {
+fn functions_do_not_bypass_policy() {
+    if !privileged("functions_do_not_bypass_policy") {
         return;
     }
     let (a, b, web, db) = red();
     let pass = Object::new("pass");
     for host in [&a, &b] {
-        load(host, "all", FunctionHook::Flow, &pass).expect("it is one");
-        load(host, "each", FunctionHook::Packet, &pass).expect("it is one");
+        load(host, "all", FunctionHook::Flow, &pass).expect("valid function");
+        load(host, "each", FunctionHook::Packet, &pass).expect("valid function");
     }
     assert!(web.pings("10.0.0.2", 56));
     let workloads = [
@@ -239,8 +239,8 @@ fn functions_do_not_skip_a_policy_between_workloads() {
 }
 
 #[test]
-fn functions_that_could_do_harm_are_refused_with_a_word_for_why() {
-    if !privileged("functions_that_could_do_harm_are_refused_with_a_word_for_why") {
+fn invalid_functions_are_rejected_with_a_reason() {
+    if !privileged("invalid_functions_are_rejected_with_a_reason") {
         return;
     }
     let (a, _b, web, _db) = red();
@@ -276,15 +276,15 @@ fn functions_that_could_do_harm_are_refused_with_a_word_for_why() {
     let pass = Object::new("pass.o");
     assert!(
         remove(&a, "spoof")
-            .expect_err("it is not there")
+            .expect_err("no such function")
             .contains("has no function spoof")
     );
     for name in ["a", "b", "c", "d", "e", "f", "g", "h"] {
-        load(&a, name, FunctionHook::Packet, &pass).expect("there is room");
+        load(&a, name, FunctionHook::Packet, &pass).expect("not full");
     }
-    let full = load(&a, "i", FunctionHook::Packet, &pass).expect_err("there is none");
+    let full = load(&a, "i", FunctionHook::Packet, &pass).expect_err("the hook is full");
     assert!(full.contains("eight functions"), "{full}");
-    let other = load(&a, "a", FunctionHook::Flow, &pass).expect_err("it stands elsewhere");
+    let other = load(&a, "a", FunctionHook::Flow, &pass).expect_err("the name is in use at the other hook");
     assert!(other.contains("at the other hook"), "{other}");
     let unknown = a.with(move |datapath| {
         let path = pass.0.clone();
@@ -293,16 +293,16 @@ fn functions_that_could_do_harm_are_refused_with_a_word_for_why() {
     });
     assert!(
         unknown
-            .expect_err("it has nothing here")
+            .expect_err("the domain is not on this host")
             .contains("nothing of the domain blue")
     );
     assert_eq!(names(&a), ["a", "b", "c", "d", "e", "f", "g", "h"]);
-    assert!(web.pings("10.0.0.2", 56), "eight are asked for each packet");
+    assert!(web.pings("10.0.0.2", 56), "traffic passes eight functions");
 }
 
 #[test]
-fn functions_are_refused_however_their_files_are_damaged() {
-    if !privileged("functions_are_refused_however_their_files_are_damaged") {
+fn loader_survives_corrupt_object_files() {
+    if !privileged("loader_survives_corrupt_object_files") {
         return;
     }
     let (a, _b, web, _db) = red();
@@ -318,12 +318,12 @@ fn functions_are_refused_however_their_files_are_damaged() {
                 let at = usize::try_from(state >> 8).unwrap_or(0) % bytes.len();
                 bytes[at] = state.to_be_bytes()[0];
             }
-            // It may be one all the same; what counts is that it ends.
+            // A corrupted file may still be valid. The test only requires that loading returns.
             let _ = load(&a, "damaged", FunctionHook::Packet, &Object::of("damaged", &bytes));
         }
     }
     if names(&a).contains(&"damaged".to_owned()) {
-        remove(&a, "damaged").expect("it is there");
+        remove(&a, "damaged").expect("exists");
     }
     assert!(web.pings("10.0.0.2", 56));
 }

@@ -1,4 +1,4 @@
-//! Which interfaces are taken, which are refused, and when a port stops waiting.
+//! Which workload interfaces are attached or rejected, and when a waiting port attaches.
 
 use datapath::PortState;
 use overlay::fact::Binding;
@@ -7,7 +7,7 @@ use crate::lab::{dropped, two_hosts};
 use crate::namespace::{Namespace, eventually, privileged};
 use crate::wanted::{Workload, domain, label};
 
-/// The words with which a port waits.
+/// The reason why a port is waiting. Panics if it is programmed.
 fn waits(state: &PortState) -> &str {
     match state {
         PortState::Waiting(words) => words,
@@ -15,10 +15,10 @@ fn waits(state: &PortState) -> &str {
     }
 }
 
-/// No tunnel carries a burst of SCTP that is still one packet: the kernel cuts it up before it leaves a veth of ours.
+/// Tunnels cannot carry SCTP GSO packets, so the kernel must segment them before they leave a Fabric veth.
 #[test]
-fn veths_do_not_pass_super_packets_of_sctp() {
-    if !privileged("veths_do_not_pass_super_packets_of_sctp") {
+fn sctp_gso_is_disabled_on_veths() {
+    if !privileged("sctp_gso_is_disabled_on_veths") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -41,13 +41,13 @@ fn veths_do_not_pass_super_packets_of_sctp() {
     let shown = web.must("ethtool -k eth0");
     assert!(
         shown.contains("tx-sctp-segmentation: off"),
-        "made by a former run: {shown}"
+        "veth from before the restart: {shown}"
     );
 }
 
 #[test]
-fn interfaces_of_others_are_refused_and_the_rest_is_programmed() {
-    if !privileged("interfaces_of_others_are_refused_and_the_rest_is_programmed") {
+fn unusable_interfaces_are_rejected_and_other_ports_programmed() {
+    if !privileged("unusable_interfaces_are_rejected_and_other_ports_programmed") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -122,13 +122,13 @@ fn interfaces_of_others_are_refused_and_the_rest_is_programmed() {
     }
     assert!(
         here.must("ip link show port0").contains("master br0"),
-        "what is refused is left alone"
+        "a rejected interface is not modified"
     );
 }
 
 #[test]
-fn the_host_side_is_quiet() {
-    if !privileged("the_host_side_is_quiet") {
+fn host_side_veth_has_no_arp_or_addresses() {
+    if !privileged("host_side_veth_has_no_arp_or_addresses") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -161,8 +161,8 @@ fn the_host_side_is_quiet() {
 }
 
 #[test]
-fn a_waiting_port_attaches_when_its_interface_comes() {
-    if !privileged("a_waiting_port_attaches_when_its_interface_comes") {
+fn waiting_port_attaches_when_interface_appears() {
+    if !privileged("waiting_port_attaches_when_interface_appears") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -171,25 +171,25 @@ fn a_waiting_port_attaches_when_its_interface_comes() {
     assert!(waits(&a.apply(&wanted).ports[&label("vm")]).contains("there is no interface tap0"));
     let before = a.changes();
     a.namespace.must("ip tuntap add dev tap0 mode tap");
-    eventually("the interface is told", || a.changes() > before);
+    eventually("the new interface is reported", || a.changes() > before);
     let first = a.program(&wanted);
 
-    // As a virtual machine's monitor does that starts again.
+    // Recreate the tap, as a restarting hypervisor does.
     let before = a.changes();
     a.namespace.must("ip link del tap0");
-    eventually("its loss is told", || a.changes() > before);
+    eventually("the deletion is reported", || a.changes() > before);
     assert!(waits(&a.apply(&wanted).ports[&label("vm")]).contains("there is no interface tap0"));
     let before = a.changes();
     a.namespace.must("ip tuntap add dev tap0 mode tap");
-    eventually("its return is told", || a.changes() > before);
+    eventually("the recreation is reported", || a.changes() > before);
     let second = a.program(&wanted);
-    assert_ne!(first.ports, second.ports, "it has another index");
+    assert_ne!(first.ports, second.ports, "the new tap has another ifindex");
     assert_eq!(a.programs("tap0"), ["stub_from_endpo", "stub_to_endpoin"]);
 }
 
 #[test]
-fn a_waiting_port_attaches_when_its_namespace_comes() {
-    if !privileged("a_waiting_port_attaches_when_its_namespace_comes") {
+fn waiting_port_attaches_when_namespace_appears() {
+    if !privileged("waiting_port_attaches_when_namespace_appears") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -204,14 +204,14 @@ fn a_waiting_port_attaches_when_its_namespace_comes() {
     assert!(waits(&a.apply(&wanted).ports[&label("web")]).contains("there is no network namespace"));
     let before = a.changes();
     let web = Namespace::named(name);
-    eventually("the namespace is told", || a.changes() > before);
+    eventually("the new namespace is reported", || a.changes() > before);
     a.program(&wanted);
     assert!(web.pings("10.0.0.2", 56));
 
     let before = a.changes();
     let name = web.name.clone();
     drop(web);
-    eventually("its loss is told", || a.changes() > before);
+    eventually("the deletion is reported", || a.changes() > before);
     let web = Namespace::named(name);
     a.program(&wanted);
     assert!(
@@ -224,8 +224,8 @@ fn a_waiting_port_attaches_when_its_namespace_comes() {
 }
 
 #[test]
-fn a_detached_tap_is_left_down_and_free_for_another_domain() {
-    if !privileged("a_detached_tap_is_left_down_and_free_for_another_domain") {
+fn detached_tap_is_left_down_and_free_for_another_domain() {
+    if !privileged("detached_tap_is_left_down_and_free_for_another_domain") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -240,15 +240,15 @@ fn a_detached_tap_is_left_down_and_free_for_another_domain() {
     assert!(a.namespace.must("ip link show tap0").contains("state DOWN"));
     assert!(
         a.status().hooks.iter().any(|h| h.interface == "tap0"),
-        "it denies for whoever sets it up"
+        "the hook stays, to drop packets if the tap is set up again"
     );
-    eventually("blue is told that it may try again", || a.changes() > before);
+    eventually("a change is reported so that blue retries", || a.changes() > before);
     a.program(&blue);
 }
 
 #[test]
-fn interfaces_change_hands_within_a_domain() {
-    if !privileged("interfaces_change_hands_within_a_domain") {
+fn endpoints_can_swap_interfaces() {
+    if !privileged("endpoints_can_swap_interfaces") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -268,7 +268,7 @@ fn interfaces_change_hands_within_a_domain() {
         PortState::Waiting(words) => panic!("{endpoint}: {words}"),
     };
     assert_eq!([name("one"), name("two")], ["tap1", "tap0"]);
-    eventually("nothing is left to do", || {
+    eventually("apply is a no-op", || {
         a.program(&wanted("tap1", "tap0")).operations == 0
     });
     for tap in ["tap0", "tap1"] {
@@ -280,8 +280,8 @@ fn interfaces_change_hands_within_a_domain() {
 }
 
 #[test]
-fn the_stack_of_the_host_and_a_workload_never_meet() {
-    if !privileged("the_stack_of_the_host_and_a_workload_never_meet") {
+fn host_stack_and_workload_are_isolated() {
+    if !privileged("host_stack_and_workload_are_isolated") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -291,7 +291,7 @@ fn the_stack_of_the_host_and_a_workload_never_meet() {
     let PortState::Programmed { name, .. } = &applied.ports[&label("web")] else {
         panic!("{applied:?}")
     };
-    // As far as an administrator can undo what makes the host side quiet.
+    // Re-enable ARP and IPv6 on the host side and add addresses, as an administrator could.
     let here = &a.namespace;
     here.must("sysctl -q -w net.ipv6.conf.all.disable_ipv6=0");
     here.must(&format!("ip link set {name} arp on addrgenmode eui64"));

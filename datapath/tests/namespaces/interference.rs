@@ -1,4 +1,4 @@
-//! What others do to our pins, stubs and interfaces, and what happens where a map has no room left.
+//! Recovery from outside changes to pins, stubs and interfaces, and behaviour when a map is full.
 
 use aya::maps::{HashMap, Map, MapData};
 use datapath::{Error, PortState};
@@ -17,8 +17,8 @@ fn name(state: &PortState) -> &str {
 }
 
 #[test]
-fn stubs_that_somebody_took_off_are_attached_again() {
-    if !privileged("stubs_that_somebody_took_off_are_attached_again") {
+fn detached_stubs_are_reattached() {
+    if !privileged("detached_stubs_are_reattached") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -42,8 +42,8 @@ fn stubs_that_somebody_took_off_are_attached_again() {
 }
 
 #[test]
-fn what_somebody_wrote_into_tables_is_found_and_mended() {
-    if !privileged("what_somebody_wrote_into_tables_is_found_and_mended") {
+fn deleted_map_entry_is_detected_and_repaired() {
+    if !privileged("deleted_map_entry_is_detected_and_repaired") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -57,21 +57,21 @@ fn what_somebody_wrote_into_tables_is_found_and_mended() {
     assert!(web.pings("10.0.0.2", 56));
     assert_eq!(a.verify(), Vec::<&str>::new());
     let map = MapData::from_pin(a.pins().join(a.tables()).join("SEGMENTS")).and_then(Map::from_map_data);
-    let map = map.expect("it is pinned");
+    let map = map.expect("pinned map");
     let mut segments = HashMap::<MapData, u32, datapath_common::Segment>::try_from(map).expect("segments");
-    segments.remove(&100).expect("it is there");
+    segments.remove(&100).expect("exists");
     assert!(!web.pings("10.0.0.2", 56));
     let before = a.changes();
     assert_eq!(a.verify(), ["SEGMENTS"]);
-    eventually("it is told", || a.changes() > before);
+    eventually("a change is reported", || a.changes() > before);
     a.program(&wanted);
     eventually("web reaches db again", || web.pings("10.0.0.2", 56));
     assert_eq!(a.verify(), Vec::<&str>::new());
 }
 
 #[test]
-fn stubs_over_maps_that_somebody_removed_do_not_stay_in_force() {
-    if !privileged("stubs_over_maps_that_somebody_removed_do_not_stay_in_force") {
+fn stubs_stop_using_maps_whose_pins_were_removed() {
+    if !privileged("stubs_stop_using_maps_whose_pins_were_removed") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -90,7 +90,7 @@ fn stubs_over_maps_that_somebody_removed_do_not_stay_in_force() {
     let mut without = wanted.clone();
     without.stations.retain(|_, station| station.endpoint == label("web"));
     let applied = a.apply(&without);
-    assert!(!web.pings("10.0.0.2", 56), "what the former maps said is in force");
+    assert!(!web.pings("10.0.0.2", 56), "the old maps are still in use");
     let applied = [applied, a.program(&wanted)];
     eventually("web reaches db again", || web.pings("10.0.0.2", 56));
     assert_eq!(applied[0].ports, applied[1].ports);
@@ -98,15 +98,15 @@ fn stubs_over_maps_that_somebody_removed_do_not_stay_in_force() {
         assert_eq!(
             a.programs(name(state)),
             ["stub_from_endpo", "stub_to_endpoin"],
-            "each once"
+            "each stub is attached once"
         );
     }
     assert_eq!(a.programs("up0"), ["stub_from_under"]);
 }
 
 #[test]
-fn what_has_no_name_is_removed() {
-    if !privileged("what_has_no_name_is_removed") {
+fn entries_with_unknown_local_ids_are_removed() {
+    if !privileged("entries_with_unknown_local_ids_are_removed") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -120,7 +120,7 @@ fn what_has_no_name_is_removed() {
     a.kill();
     std::fs::remove_file(a.pins().join("state/NUMBERS")).expect("pins can be removed");
     a.open();
-    assert!(!web.pings("10.0.0.2", 56), "in force for a domain that nobody knows");
+    assert!(!web.pings("10.0.0.2", 56), "a domain without a local ID still forwards");
     a.program(&domain("blue", 200, &[], &a, &[&b]));
     a.program(&wanted);
     eventually("web reaches db again", || web.pings("10.0.0.2", 56));
@@ -128,8 +128,8 @@ fn what_has_no_name_is_removed() {
 }
 
 #[test]
-fn a_full_map_is_told_and_all_else_is_programmed() {
-    if !privileged("a_full_map_is_told_and_all_else_is_programmed") {
+fn full_map_is_reported_and_the_rest_is_programmed() {
+    if !privileged("full_map_is_reported_and_the_rest_is_programmed") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -163,8 +163,8 @@ fn a_full_map_is_told_and_all_else_is_programmed() {
 }
 
 #[test]
-fn rules_that_have_no_room_leave_those_in_force() {
-    if !privileged("rules_that_have_no_room_leave_those_in_force") {
+fn oversized_rule_set_keeps_the_previous_rules() {
+    if !privileged("oversized_rule_set_keeps_the_previous_rules") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -179,26 +179,26 @@ fn rules_that_have_no_room_leave_those_in_force() {
     denies.rules = vec![of(Action::Deny)];
     a.program(&denies);
     let mut allows = domain("red", 100, &workloads, &a, &[&b]);
-    // More than the map holds.
+    // Enough rules to overflow the map.
     allows.rules = vec![of(Action::Audit); 262_144];
     for _ in 0..2 {
         let refused = a.try_apply(&allows);
         assert!(matches!(refused, Err(Error::Full { table: "RULES" })), "{refused:?}");
         let before = dropped(&a, "policy");
-        assert!(!web.pings("10.0.0.2", 56), "rules that are not all there are in force");
+        assert!(!web.pings("10.0.0.2", 56), "an incomplete rule set is active");
         assert!(dropped(&a, "policy") > before, "{:?}", a.drops());
-        assert!(!more.pings("10.0.0.1", 56), "it came without its rules");
+        assert!(!more.pings("10.0.0.1", 56), "the new endpoint bypasses the rules");
     }
     allows.rules.truncate(10);
     a.program(&allows);
     eventually("web reaches db", || web.pings("10.0.0.2", 56));
-    eventually("so does the one that came", || more.pings("10.0.0.1", 56));
+    eventually("the new endpoint reaches web", || more.pings("10.0.0.1", 56));
     assert_eq!(a.program(&allows).operations, 0);
 }
 
 #[test]
-fn numbers_that_run_out_are_told_and_found_again() {
-    if !privileged("numbers_that_run_out_are_told_and_found_again") {
+fn local_id_exhaustion_is_reported_and_recoverable() {
+    if !privileged("local_id_exhaustion_is_reported_and_recoverable") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -230,12 +230,12 @@ fn numbers_that_run_out_are_told_and_found_again() {
     a.kill();
     a.open();
     assert_eq!(a.domains(), ["blue", "red"]);
-    assert_eq!(a.program(&red).operations, 0, "red keeps its numbers");
+    assert_eq!(a.program(&red).operations, 0, "red keeps its local IDs");
 }
 
 #[test]
-fn an_interface_that_got_the_index_of_another_is_left_alone() {
-    if !privileged("an_interface_that_got_the_index_of_another_is_left_alone") {
+fn interface_that_reuses_an_ifindex_is_left_alone() {
+    if !privileged("interface_that_reuses_an_ifindex_is_left_alone") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -255,7 +255,10 @@ fn an_interface_that_got_the_index_of_another_is_left_alone() {
         matches!(&applied.ports[&label("vm")], PortState::Waiting(_)),
         "{applied:?}"
     );
-    assert!(a.namespace.must("ip link show other0").contains(",UP"), "set down");
+    assert!(
+        a.namespace.must("ip link show other0").contains(",UP"),
+        "the other interface was set down"
+    );
     assert_eq!(a.programs("other0"), Vec::<String>::new());
     a.namespace.must("ip link add vm0 type veth peer name vm1");
     a.program(&wanted);
@@ -263,8 +266,8 @@ fn an_interface_that_got_the_index_of_another_is_left_alone() {
 }
 
 #[test]
-fn an_interface_that_is_renamed_moved_or_enslaved_is_closed() {
-    if !privileged("an_interface_that_is_renamed_moved_or_enslaved_is_closed") {
+fn renamed_moved_or_enslaved_interface_is_set_down() {
+    if !privileged("renamed_moved_or_enslaved_interface_is_set_down") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -292,7 +295,7 @@ fn an_interface_that_is_renamed_moved_or_enslaved_is_closed() {
         a.program(&wanted);
         let before = a.changes();
         here.must(&done);
-        eventually("it is told", || a.changes() > before);
+        eventually("a change is reported", || a.changes() > before);
         let applied = a.apply(&wanted);
         assert!(
             matches!(&applied.ports[&label("vm")], PortState::Waiting(_)),
@@ -301,7 +304,11 @@ fn an_interface_that_is_renamed_moved_or_enslaved_is_closed() {
         for left in ["vm0", "vm9"] {
             if here.has_link(left) {
                 assert!(!here.must(&format!("ip link show {left}")).contains(",UP"), "{done}");
-                assert_eq!(a.programs(left), ["stub_from_endpo", "stub_to_endpoin"], "it denies");
+                assert_eq!(
+                    a.programs(left),
+                    ["stub_from_endpo", "stub_to_endpoin"],
+                    "the stubs stay, to drop packets"
+                );
             }
         }
         if elsewhere.has_link("vm0") {
@@ -310,12 +317,16 @@ fn an_interface_that_is_renamed_moved_or_enslaved_is_closed() {
         here.must(&undone);
     }
     a.program(&wanted);
-    assert_eq!(a.programs("vm0"), ["stub_from_endpo", "stub_to_endpoin"], "each once");
+    assert_eq!(
+        a.programs("vm0"),
+        ["stub_from_endpo", "stub_to_endpoin"],
+        "each stub is attached once"
+    );
 }
 
 #[test]
-fn our_own_veth_is_no_interface_to_attach() {
-    if !privileged("our_own_veth_is_no_interface_to_attach") {
+fn fabric_veth_is_rejected_as_workload_interface() {
+    if !privileged("fabric_veth_is_rejected_as_workload_interface") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -323,7 +334,7 @@ fn our_own_veth_is_no_interface_to_attach() {
     let web = Workload::in_namespace("web", 1, &a, &web);
     let applied = a.program(&domain("red", 100, &[&web], &a, &[&b]));
     let other = Workload::on_interface("other", 2, &a, name(&applied.ports[&label("web")]));
-    // The first one waits: its namespace is gone by name, its veth is not.
+    // The first endpoint is waiting: its namespace path does not exist, but its veth does.
     let gone = Workload {
         binding: Binding::Namespace {
             path: "/run/netns/absent".into(),
@@ -339,8 +350,8 @@ fn our_own_veth_is_no_interface_to_attach() {
 }
 
 #[test]
-fn a_workload_that_switches_ipv6_off_keeps_ipv4() {
-    if !privileged("a_workload_that_switches_ipv6_off_keeps_ipv4") {
+fn workload_that_disables_ipv6_keeps_ipv4() {
+    if !privileged("workload_that_disables_ipv6_keeps_ipv4") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -354,14 +365,14 @@ fn a_workload_that_switches_ipv6_off_keeps_ipv4() {
     let script = std::env::temp_dir().join(format!("{}.sh", web.name));
     std::fs::write(&script, "echo 1 >/proc/sys/net/ipv6/conf/all/disable_ipv6\n").expect("a script");
     web.must(&format!("sh {}", script.display()));
-    std::fs::remove_file(&script).expect("it is there");
+    std::fs::remove_file(&script).expect("exists");
     a.program(&wanted);
     assert!(web.pings("10.0.0.2", 56));
 }
 
 #[test]
-fn two_nodes_in_one_namespace_do_not_hurt_each_other() {
-    if !privileged("two_nodes_in_one_namespace_do_not_hurt_each_other") {
+fn two_nodes_coexist_in_one_namespace() {
+    if !privileged("two_nodes_coexist_in_one_namespace") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -380,7 +391,7 @@ fn two_nodes_in_one_namespace_do_not_hurt_each_other() {
     assert!(web.pings("10.0.0.3", 56), "with the other node");
     second.kill();
     second.purge();
-    eventually("the kernel lets the other node's link go", || {
+    eventually("the kernel releases the other node's link", || {
         a.programs("up0") == ["stub_from_under"]
     });
     assert!(web.pings("10.0.0.3", 56), "without the other node");

@@ -1,4 +1,4 @@
-//! SIGKILL at any moment of an apply.
+//! Crash safety: SIGKILL at arbitrary points of an apply.
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::lab::{Host, two_hosts};
 use crate::namespace::{Namespace, eventually, privileged};
 use crate::wanted::{Workload, domain, rule};
 
-/// Where a child process finds what to do: namespaces of the hosts and workloads, node ids of the hosts.
+/// The environment variable that passes the namespace names and node IDs to the child process.
 const TASK: &str = "FABRIC_TEST_APPLY";
 const KILLS: u64 = 30;
 
@@ -24,14 +24,14 @@ fn workloads(a: &Host, b: &Host, [web, db, far]: [&Namespace; 3]) -> [Workload; 
     ]
 }
 
-/// The process that is killed: it opens and applies for ever. Without a task, in an ordinary run, it has nothing to do.
+/// The child process to be killed: opens the datapath and applies in a loop. Does nothing unless `TASK` is set.
 #[test]
-fn process_that_applies_for_ever() {
+fn child_process_applies_in_a_loop() {
     let Ok(task) = std::env::var(TASK) else {
         return;
     };
     let mut words = task.split(' ');
-    let mut word = || words.next().expect("a word");
+    let mut word = || words.next().expect("an argument");
     let mut host = |number| {
         let (namespace, node) = (word(), word());
         Host::beside(namespace, node.parse::<NodeId>().expect("a node id"), number)
@@ -62,16 +62,16 @@ fn start(a: &Host, b: &Host, namespaces: [&Namespace; 3]) -> Child {
         a.namespace.name, a.node, b.namespace.name, b.node
     );
     Command::new(std::env::current_exe().expect("this program"))
-        .args(["--exact", "kills::process_that_applies_for_ever", "--nocapture"])
+        .args(["--exact", "kills::child_process_applies_in_a_loop", "--nocapture"])
         .env(TASK, task)
         .stdout(Stdio::null())
         .spawn()
-        .expect("it starts")
+        .expect("spawn")
 }
 
 #[test]
-fn an_apply_that_is_killed_at_any_moment_leaves_nothing_wrong() {
-    if !privileged("an_apply_that_is_killed_at_any_moment_leaves_nothing_wrong") {
+fn sigkill_during_apply_leaves_consistent_state() {
+    if !privileged("sigkill_during_apply_leaves_consistent_state") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -84,13 +84,16 @@ fn an_apply_that_is_killed_at_any_moment_leaves_nothing_wrong() {
     a.kill();
     for round in 0..KILLS {
         let mut process = start(&a, &b, [&web, &db, &far]);
-        // From before it opened to after some rounds of applying.
+        // The delays range from before the datapath opens to after several applies.
         std::thread::park_timeout(Duration::from_millis(20 + 37 * round));
-        process.kill().expect("it runs");
-        let status = process.wait().expect("it ended");
-        assert_eq!(status.code(), None, "it ended by itself");
+        process.kill().expect("kill");
+        let status = process.wait().expect("wait");
+        assert_eq!(status.code(), None, "the child exited before it was killed");
         assert_eq!(a.programs("up0"), ["stub_from_under"], "round {round}");
-        assert!(web.pings("10.0.0.3", 56), "round {round}: web was always wanted");
+        assert!(
+            web.pings("10.0.0.3", 56),
+            "round {round}: web is in every applied configuration"
+        );
     }
     a.open();
     let applied = a.program(&all);
@@ -106,9 +109,13 @@ fn an_apply_that_is_killed_at_any_moment_leaves_nothing_wrong() {
         let PortState::Programmed { name, .. } = state else {
             panic!("{applied:?}")
         };
-        assert_eq!(a.programs(name), ["stub_from_endpo", "stub_to_endpoin"], "each once");
+        assert_eq!(
+            a.programs(name),
+            ["stub_from_endpo", "stub_to_endpoin"],
+            "each stub is attached once"
+        );
     }
-    eventually("nothing is left to do", || a.program(&all).operations == 0);
+    eventually("apply is a no-op", || a.program(&all).operations == 0);
     a.kill();
     a.purge();
     let links = a.namespace.must("ip -o link show");

@@ -1,4 +1,4 @@
-//! Hosts to test with: a namespace and a datapath in it.
+//! Test hosts: each is a network namespace with a datapath running in it.
 
 use std::net::Ipv6Addr;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ pub(crate) const BPFFS: &str = "/sys/fs/bpf";
 const VXLAN: u16 = 4789;
 const GENEVE: u16 = 6081;
 
-/// What a daemon is told.
+/// A request to the daemon thread.
 enum Order {
     Apply(Box<Forwarding>, mpsc::Sender<Result<Applied, Error>>),
     Change(Box<Change>, mpsc::Sender<Result<Applied, Error>>),
@@ -31,13 +31,13 @@ enum Order {
     Audits(mpsc::Sender<Vec<AuditCount>>),
     Check(DomainName, EndpointName, Binding, mpsc::Sender<Option<String>>),
     Domains(mpsc::Sender<Vec<DomainName>>),
-    /// How often `changed` resolved.
+    /// Asks how many changes the datapath has reported.
     Changes(mpsc::Sender<usize>),
-    /// Anything else.
+    /// Runs a closure on the daemon thread.
     With(Box<dyn FnOnce(&mut Datapath) + Send>),
 }
 
-/// A host: its namespace and, while it is open, its datapath on a thread of its own.
+/// A test host. While it is open, its datapath runs on a dedicated thread, which stands in for the daemon.
 pub(crate) struct Host {
     pub(crate) namespace: Namespace,
     pub(crate) node: NodeId,
@@ -49,7 +49,7 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    /// A host with tunnel addresses, on no underlay yet, its datapath not open.
+    /// Creates a host with tunnel addresses. It has no underlay yet, and its datapath is not open.
     pub(crate) fn new(number: u8, ipv4: bool, ipv6: bool) -> Self {
         let namespace = Namespace::new(&format!("h{number}"));
         namespace.must("ip link set lo up");
@@ -68,7 +68,7 @@ impl Host {
         }
     }
 
-    /// A host of another process, or another node in the namespace of a host.
+    /// Creates a host in an existing namespace: that of a parent process's host, or one shared with another node.
     pub(crate) fn beside(namespace: &str, node: NodeId, number: u8) -> Self {
         Self {
             namespace: Namespace::of_another(namespace),
@@ -110,9 +110,9 @@ impl Host {
         let thread = self.namespace.thread(async move || {
             let mut datapath = match Datapath::open(config).await {
                 Ok(datapath) => datapath,
-                Err(e) => return opened.send(Err(e)).expect("the test waits"),
+                Err(e) => return opened.send(Err(e)).expect("the test is listening"),
             };
-            opened.send(Ok(())).expect("the test waits");
+            opened.send(Ok(())).expect("the test is listening");
             let mut changes = 0;
             loop {
                 let order = tokio::select! {
@@ -134,7 +134,7 @@ impl Host {
                     Some(Order::Audits(reply)) => drop(reply.send(datapath.audits().expect("the counters"))),
                     Some(Order::Check(domain, endpoint, binding, reply)) => {
                         let told = datapath.check(&domain, &endpoint, &binding).await;
-                        drop(reply.send(told.expect("the kernel tells")));
+                        drop(reply.send(told.expect("check the binding")));
                     }
                     Some(Order::Domains(reply)) => drop(reply.send(datapath.domains())),
                     Some(Order::Changes(reply)) => drop(reply.send(changes)),
@@ -156,7 +156,7 @@ impl Host {
         answer.recv().expect("the daemon answers")
     }
 
-    /// Has the daemon do something with its datapath.
+    /// Runs `work` on the daemon thread.
     pub(crate) fn with<T: Send + 'static>(&self, work: impl FnOnce(&mut Datapath) -> T + Send + 'static) -> T {
         let work = |reply: mpsc::Sender<T>| Order::With(Box::new(move |datapath| drop(reply.send(work(datapath)))));
         self.ask(work)
@@ -170,7 +170,7 @@ impl Host {
         self.ask(|reply| Order::Apply(Box::new(wanted.clone()), reply))
     }
 
-    /// Applies what is not needed behind it.
+    /// Like `apply`, but consumes the configuration instead of cloning it.
     pub(crate) fn apply_once(&self, wanted: Forwarding) -> Applied {
         let applied = self.ask(|reply| Order::Apply(Box::new(wanted), reply));
         applied.unwrap_or_else(|e| panic!("apply: {e}"))
@@ -181,7 +181,7 @@ impl Host {
         changed.unwrap_or_else(|e| panic!("change: {e}"))
     }
 
-    /// Applies, and every port has to be programmed.
+    /// Applies the configuration and asserts that every port is programmed.
     pub(crate) fn program(&self, wanted: &Forwarding) -> Applied {
         let applied = self.apply(wanted);
         for (endpoint, state) in &applied.ports {
@@ -202,12 +202,12 @@ impl Host {
         self.ask(Order::Status)
     }
 
-    /// Tables in which somebody else wrote.
+    /// Returns the names of the maps that were modified externally.
     pub(crate) fn verify(&self) -> Vec<&'static str> {
         self.ask(Order::Verify)
     }
 
-    /// Every domain was applied.
+    /// Performs the upgrade cutover. Call it after all domains are applied.
     pub(crate) fn take_over(&self) {
         self.ask(Order::TakeOver).unwrap_or_else(|e| panic!("take over: {e}"));
     }
@@ -228,7 +228,7 @@ impl Host {
         self.ask(Order::Changes)
     }
 
-    /// Ends the daemon as a kill would: nothing is told to the kernel.
+    /// Stops the daemon as SIGKILL would, without cleaning up kernel state.
     pub(crate) fn kill(&mut self) {
         if let Some((orders, thread)) = self.daemon.take() {
             drop(orders);
@@ -243,23 +243,23 @@ impl Host {
             .thread(async move || datapath::purge(BPFFS.as_ref(), node).await);
         purged
             .join()
-            .expect("the thread")
+            .expect("thread panicked")
             .unwrap_or_else(|e| panic!("purge: {e}: {e:?}"))
     }
 
-    /// Names of the programs on an interface, as the kernel shortens them: ingress, then egress. Of tcx, then of clsact.
+    /// Names of the programs on an interface, truncated by the kernel: tcx before clsact, ingress before egress.
     pub(crate) fn programs(&self, interface: &str) -> Vec<String> {
         let name = interface.to_owned();
         let directions = [TcAttachType::Ingress, TcAttachType::Egress];
         let listed = self.namespace.thread(async move || {
-            // A kernel without tcx has nothing to list.
+            // The query fails on kernels without tcx.
             let lists = directions.map(|direction| SchedClassifier::query_tcx(&name, direction).ok());
             let programs = lists.into_iter().flatten().flat_map(|(_, programs)| programs);
             programs
                 .filter_map(|program| program.name_as_str().map(str::to_owned))
                 .collect()
         });
-        let mut listed: Vec<String> = listed.join().expect("the thread");
+        let mut listed: Vec<String> = listed.join().expect("thread panicked");
         let shown = ["ingress", "egress"].map(|direction| {
             self.namespace
                 .must(&format!("tc filter show dev {interface} {direction}"))
@@ -270,13 +270,13 @@ impl Host {
         listed
     }
 
-    /// Takes our stubs off an interface behind the daemon's back.
+    /// Detaches stubs without the daemon's knowledge: deletes the interface's clsact qdisc and all hook pins.
     pub(crate) fn strip(&self, interface: &str) {
         self.namespace.run(&format!("tc qdisc del dev {interface} clsact"));
         std::fs::remove_dir_all(self.pins().join("hooks")).expect("pins can be removed");
     }
 
-    /// Names of the folders of its pins.
+    /// The sorted names of the host's pin folders.
     pub(crate) fn folders(&self) -> Vec<String> {
         let folders = std::fs::read_dir(self.pins()).expect("pins");
         let mut names: Vec<_> = folders
@@ -286,13 +286,13 @@ impl Host {
         names
     }
 
-    /// The name of the folder of its tables.
+    /// The name of the versioned folder (`v…`) that holds the host's maps.
     pub(crate) fn tables(&self) -> String {
         let found = self.folders().into_iter().rfind(|name| name.starts_with('v'));
         found.expect("there are tables")
     }
 
-    /// Makes its tables those of another build, as if that had ended.
+    /// Renames the map folder to `v0`, as if a build with another map layout had left it.
     pub(crate) fn to_another_build(&self) {
         let tables = self.pins().join(self.tables());
         std::fs::rename(tables, self.pins().join("v0")).expect("pins can be renamed");
@@ -318,7 +318,7 @@ impl Drop for Host {
     }
 }
 
-/// Two hosts on one underlay of MTU 1500, open.
+/// Two open hosts, connected by an underlay with MTU 1500.
 pub(crate) fn two_hosts(ipv4: bool, ipv6: bool) -> (Host, Host) {
     let (mut a, mut b) = (Host::new(1, ipv4, ipv6), Host::new(2, ipv4, ipv6));
     let (first, second) = (&a.namespace.name, &b.namespace.name);
@@ -336,8 +336,8 @@ pub(crate) fn two_hosts(ipv4: bool, ipv6: bool) -> (Host, Host) {
         host.namespace.must("ip link set up0 up");
     }
     for host in [&mut a, &mut b] {
-        // The kernel may take a second until it sends by a link that came up, and more until it has an address with which
-        // to ask for neighbours.
+        // A link may take a second to start transmitting after it comes up, and longer to get the address that
+        // neighbour discovery needs.
         let is_up = || {
             let shown = host.namespace.must("ip addr show up0");
             shown.contains("state UP") && !shown.contains("tentative")
@@ -348,7 +348,7 @@ pub(crate) fn two_hosts(ipv4: bool, ipv6: bool) -> (Host, Host) {
     (a, b)
 }
 
-/// Packets counted under a reason.
+/// The number of packets dropped for `reason`.
 pub(crate) fn dropped(host: &Host, reason: &str) -> u64 {
     host.drops()
         .iter()

@@ -1,4 +1,4 @@
-//! Kill, start, detach, purge.
+//! The datapath's lifecycle: kill, restart, detach and purge.
 
 use std::process::{Command, Stdio};
 
@@ -13,8 +13,8 @@ use crate::namespace::{Namespace, eventually, privileged};
 use crate::wanted::{Workload, domain, label};
 
 #[test]
-fn a_kill_and_a_start_lose_no_packet() {
-    if !privileged("a_kill_and_a_start_lose_no_packet") {
+fn kill_and_restart_lose_no_packets() {
+    if !privileged("kill_and_restart_lose_no_packets") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -27,7 +27,7 @@ fn a_kill_and_a_start_lose_no_packet() {
     a.program(&wanted);
     b.program(&domain("red", 100, &workloads, &b, &[&a]));
     assert!(web.pings("10.0.0.3", 56));
-    eventually("the tunnel's next hop is resolved and nothing is left to do", || {
+    eventually("the next hop is resolved and apply is a no-op", || {
         a.program(&wanted).operations == 0
     });
     let hooks = a.status().hooks;
@@ -43,7 +43,7 @@ fn a_kill_and_a_start_lose_no_packet() {
     assert!(web.pings("10.0.0.3", 56), "forwarding goes on without a daemon");
     a.open();
     assert_eq!(a.domains(), ["red"], "read back before anything was applied");
-    assert_eq!(a.program(&wanted).operations, 0, "all was still installed");
+    assert_eq!(a.program(&wanted).operations, 0, "everything is still installed");
     assert_eq!(a.status().hooks, hooks);
     let output = ping.wait_with_output().expect("ping ends");
     let text = String::from_utf8_lossy(&output.stdout);
@@ -51,8 +51,8 @@ fn a_kill_and_a_start_lose_no_packet() {
 }
 
 #[test]
-fn a_detached_workload_is_denied_and_its_veth_is_gone() {
-    if !privileged("a_detached_workload_is_denied_and_its_veth_is_gone") {
+fn detached_workload_is_unreachable_and_its_veth_deleted() {
+    if !privileged("detached_workload_is_unreachable_and_its_veth_deleted") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -71,9 +71,9 @@ fn a_detached_workload_is_denied_and_its_veth_is_gone() {
     assert!(a.namespace.has_link(name));
 
     a.program(&domain("red", 100, &all[1..], &a, &[&b]));
-    assert!(!far.pings("10.0.0.1", 56), "far still reaches what is detached");
+    assert!(!far.pings("10.0.0.1", 56), "far still reaches the detached workload");
     assert!(!a.namespace.has_link(name) && !web.has_link("eth0"));
-    assert!(db.pings("10.0.0.3", 56), "the rest goes on");
+    assert!(db.pings("10.0.0.3", 56), "the other workloads still communicate");
 
     a.remove("red");
     assert_eq!(a.domains(), Vec::<String>::new());
@@ -81,8 +81,8 @@ fn a_detached_workload_is_denied_and_its_veth_is_gone() {
 }
 
 #[test]
-fn purge_leaves_nothing_also_when_half_is_gone() {
-    if !privileged("purge_leaves_nothing_also_when_half_is_gone") {
+fn purge_removes_everything_after_partial_deletion() {
+    if !privileged("purge_removes_everything_after_partial_deletion") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -98,7 +98,7 @@ fn purge_leaves_nothing_also_when_half_is_gone() {
     assert!(web.pings("10.0.0.2", 56));
     assert_eq!(a.programs("up0"), ["stub_from_under"]);
     a.kill();
-    drop(db); // Its veth goes along, and the pins of its hooks stay.
+    drop(db); // This deletes its veth, but leaves the hook pins.
 
     let lines = a.purge();
     assert!(lines.iter().any(|line| line.contains("red/web")), "{lines:?}");
@@ -116,8 +116,8 @@ fn purge_leaves_nothing_also_when_half_is_gone() {
 }
 
 #[test]
-fn a_datapath_without_its_address_opens_and_follows() {
-    if !privileged("a_datapath_without_its_address_opens_and_follows") {
+fn datapath_opens_without_tunnel_address_and_tracks_it() {
+    if !privileged("datapath_opens_without_tunnel_address_and_tracks_it") {
         return;
     }
     let mut host = Host::new(1, true, false);
@@ -136,16 +136,18 @@ fn a_datapath_without_its_address_opens_and_follows() {
     );
     host.namespace.must("ip link del up0");
     let programs = || -> Vec<_> { host.status().hooks.iter().map(|hook| hook.program).collect() };
-    eventually("its hook goes with it", || programs() == ["from_device", "to_device"]);
+    eventually("the hook is removed with the interface", || {
+        programs() == ["from_device", "to_device"]
+    });
     let pins = host.pins().join("hooks");
-    eventually("and its pin", || {
+    eventually("the hook's pin is removed", || {
         std::fs::read_dir(&pins).expect("a folder").count() == 2
     });
 }
 
 #[test]
-fn pins_that_somebody_removed_are_made_again() {
-    if !privileged("pins_that_somebody_removed_are_made_again") {
+fn removed_pins_are_recreated() {
+    if !privileged("removed_pins_are_recreated") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -161,13 +163,13 @@ fn pins_that_somebody_removed_are_made_again() {
     a.kill();
     std::fs::remove_dir_all(a.pins()).expect("pins can be removed");
     a.open();
-    assert_eq!(a.program(&wanted).ports, first.ports, "the veth is taken over");
+    assert_eq!(a.program(&wanted).ports, first.ports, "the veth is reused");
     eventually("web reaches far again", || web.pings("10.0.0.3", 56));
 }
 
 #[test]
-fn killed_and_stripped_of_everything_in_the_kernel_all_is_as_before() {
-    if !privileged("killed_and_stripped_of_everything_in_the_kernel_all_is_as_before") {
+fn restart_recovers_from_loss_of_all_kernel_state() {
+    if !privileged("restart_recovers_from_loss_of_all_kernel_state") {
         return;
     }
     let (mut a, mut b) = two_hosts(true, true);
@@ -218,8 +220,8 @@ fn killed_and_stripped_of_everything_in_the_kernel_all_is_as_before() {
 }
 
 #[test]
-fn maps_of_another_shape_under_our_version_are_replaced() {
-    if !privileged("maps_of_another_shape_under_our_version_are_replaced") {
+fn maps_with_wrong_layout_are_replaced() {
+    if !privileged("maps_with_wrong_layout_are_replaced") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -237,10 +239,10 @@ fn maps_of_another_shape_under_our_version_are_replaced() {
     HashMap::<_, u32, u32>::create(1, 0)
         .expect("a map")
         .pin(&ports)
-        .expect("it can be pinned");
+        .expect("pin");
 
     a.open();
-    assert!(web.pings("10.0.0.2", 56), "what was in force goes on");
+    assert!(web.pings("10.0.0.2", 56), "the old maps keep forwarding");
     let applied = a.program(&wanted);
     a.take_over();
     assert!(web.pings("10.0.0.2", 56));
@@ -248,15 +250,19 @@ fn maps_of_another_shape_under_our_version_are_replaced() {
         let PortState::Programmed { name, .. } = state else {
             panic!("{applied:?}")
         };
-        assert_eq!(a.programs(name), ["stub_from_endpo", "stub_to_endpoin"], "each once");
+        assert_eq!(
+            a.programs(name),
+            ["stub_from_endpo", "stub_to_endpoin"],
+            "each stub is attached once"
+        );
     }
     assert_eq!(a.programs("up0"), ["stub_from_under"]);
     assert_eq!(a.folders(), ["hooks", "qdiscs", "stages", "state", &tables]);
 }
 
 #[test]
-fn connections_that_are_over_are_swept_and_those_of_nobody_are_forgotten() {
-    if !privileged("connections_that_are_over_are_swept_and_those_of_nobody_are_forgotten") {
+fn conntrack_gc_removes_expired_and_orphaned_connections() {
+    if !privileged("conntrack_gc_removes_expired_and_orphaned_connections") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -265,9 +271,7 @@ fn connections_that_are_over_are_swept_and_those_of_nobody_are_forgotten() {
     a.program(&domain("red", 100, &workloads, &a, &[&b]));
     a.kill();
     let pin = a.pins().join("state/CONNECTIONS");
-    let map = MapData::from_pin(pin)
-        .and_then(Map::from_map_data)
-        .expect("it is pinned");
+    let map = MapData::from_pin(pin).and_then(Map::from_map_data).expect("pinned map");
     let mut map = HashMap::<MapData, ConnectionKey, Connection>::try_from(map).expect("connections");
     let key = |domain, ports| ConnectionKey {
         domain,
@@ -277,30 +281,30 @@ fn connections_that_are_over_are_swept_and_those_of_nobody_are_forgotten() {
         destination: [2; 16],
     };
     let now = nix::time::clock_gettime(nix::time::ClockId::CLOCK_MONOTONIC_COARSE).expect("a clock");
-    let now = u32::try_from(now.tv_sec()).expect("a machine that is not up for a century");
+    let now = u32::try_from(now.tv_sec()).expect("uptime fits in 32 bits");
     let connection = |state: State, seen| Connection {
         seen,
         state: state as u32,
         endpoint: 0,
     };
-    // The only domain has the first number.
+    // The only domain has local ID 1.
     let over = connection(State::Closed, now.saturating_sub(State::Closed.timeout()));
     for ports in 0..1000 {
-        map.insert(key(1, ports), over, 0).expect("there is room");
+        map.insert(key(1, ports), over, 0).expect("not full");
     }
     let live = connection(State::Established, now);
-    map.insert(key(1, 2000), live, 0).expect("there is room");
-    map.insert(key(77, 1), live, 0).expect("there is room");
+    map.insert(key(1, 2000), live, 0).expect("not full");
+    map.insert(key(77, 1), live, 0).expect("not full");
 
     a.open();
     let left = || map.keys().map(|key| key.expect("a key")).collect::<Vec<_>>();
-    eventually("what is over is gone", || left() == [key(1, 2000)]);
+    eventually("only the live connection remains", || left() == [key(1, 2000)]);
     assert_eq!(a.status().counts.connections, 1);
 }
 
 #[test]
-fn what_was_being_made_when_a_daemon_died_is_removed() {
-    if !privileged("what_was_being_made_when_a_daemon_died_is_removed") {
+fn half_created_veths_are_removed_after_crash() {
+    if !privileged("half_created_veths_are_removed_after_crash") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -315,15 +319,15 @@ fn what_was_being_made_when_a_daemon_died_is_removed() {
     let group = shown.split_whitespace().skip_while(|word| *word != "group").nth(1);
     let group = group.expect("a group");
     assert_ne!(group, "default");
-    // As the request that makes an interface leaves it, before it is named; and somebody's of another group.
+    // `half0` is in Fabric's link group but has no alias yet, as after a crash. `other0` is not Fabric's.
     let half = format!("ip link add half0 group {group} type veth peer name half1");
     a.namespace.must(&half);
     a.namespace.must("ip link add other0 type veth peer name other1");
     a.kill();
     a.open();
     assert!(!a.namespace.has_link("half0") && a.namespace.has_link("other0"));
-    assert_eq!(a.program(&wanted).ports, applied.ports, "what is whole stays");
-    // Also without the name that it had when it came up.
+    assert_eq!(a.program(&wanted).ports, applied.ports, "the complete veth stays");
+    // A veth that is already up is kept even if it has lost its alias.
     let whole = a.namespace.must(&format!("ip link show {name}"));
     assert!(whole.contains("alias "), "{whole}");
     a.namespace
@@ -336,7 +340,7 @@ fn what_was_being_made_when_a_daemon_died_is_removed() {
     assert_eq!(
         a.namespace.must(&format!("ip link show {name}")),
         whole,
-        "the same one, with its name"
+        "the same veth, with its alias restored"
     );
     a.namespace.must(&half);
     a.kill();
@@ -346,8 +350,8 @@ fn what_was_being_made_when_a_daemon_died_is_removed() {
 }
 
 #[test]
-fn a_change_of_a_domain_without_local_networks_needs_no_full_apply() {
-    if !privileged("a_change_of_a_domain_without_local_networks_needs_no_full_apply") {
+fn change_to_domain_without_local_networks_needs_no_full_apply() {
+    if !privileged("change_to_domain_without_local_networks_needs_no_full_apply") {
         return;
     }
     let (a, _b) = two_hosts(true, false);
@@ -364,10 +368,10 @@ fn a_change_of_a_domain_without_local_networks_needs_no_full_apply() {
     assert!(a.domains().is_empty());
 }
 
-/// The next hops of routes are part of every change of their domain.
+/// This case is common, because every change of a domain includes the next hops of its routes.
 #[test]
-fn a_replaced_tap_is_attached_by_a_change_of_other_stations() {
-    if !privileged("a_replaced_tap_is_attached_by_a_change_of_other_stations") {
+fn replaced_tap_is_attached_by_change_to_other_stations() {
+    if !privileged("replaced_tap_is_attached_by_change_to_other_stations") {
         return;
     }
     let (a, b) = two_hosts(true, false);

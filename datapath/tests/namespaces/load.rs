@@ -1,5 +1,5 @@
-//! Ten thousand flows between two workloads, each of which goes on all the time: datagrams with sequence numbers and their
-//! echoes, datagrams that only who was asked once sends, and TCP connections that exchange a few bytes. What is lost is counted, not repeated.
+//! A traffic generator that keeps ten thousand flows active between two workloads: echoed UDP datagrams,
+//! server-to-client UDP streams, and TCP connections that exchange a few bytes. Lost datagrams are counted, not resent.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,30 +13,30 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 
 use crate::namespace::{Namespace, eventually};
 
-/// Datagrams: sockets of the client, each with a flow to every port of the server.
+/// UDP echo sockets of the client. Each has a flow to every server port.
 const SOCKETS: u16 = 90;
 const PORTS: u16 = 100;
 const FIRST_PORT: u16 = 9000;
 /// TCP connections.
 const CONNECTIONS: usize = 1000;
 const TCP_PORT: u16 = 8000;
-/// Flows in which only the server speaks, once it was asked: nothing but their connections lets them pass.
+/// Flows in which only the server sends after the first request. They pass only because of conntrack state.
 const ANSWERS: usize = 100;
 const ANSWERS_PORT: u16 = FIRST_PORT + PORTS;
-/// Flows in all.
+/// The total number of flows.
 pub(crate) const FLOWS: usize = SOCKETS as usize * PORTS as usize + ANSWERS + CONNECTIONS;
-/// Datagrams of a socket that are on their way at a time.
+/// Datagrams in flight per socket.
 const WINDOW: usize = 10;
-/// Between two rounds of a flow.
+/// The pause between two rounds of a flow.
 const REST: Duration = Duration::from_millis(50);
-/// When a datagram counts as lost, and a connection as stuck.
+/// The timeout after which a datagram counts as lost, and a connection as stuck.
 const LOST: Duration = Duration::from_secs(10);
 
-/// What became of the flows.
+/// Progress and failure counters, shared by all tasks.
 #[derive(Debug, Default)]
 struct Counts {
     over: AtomicBool,
-    /// Rounds made, of each task; a round is a packet and its answer on every flow of the task.
+    /// Completed rounds per task. A round is one request and reply on each of the task's flows.
     rounds: Vec<AtomicUsize>,
     /// Datagrams that were not echoed.
     lost: AtomicUsize,
@@ -44,14 +44,14 @@ struct Counts {
     broken: AtomicUsize,
 }
 
-/// Runs until it is dropped.
+/// The running traffic generator. Stops on drop.
 pub(crate) struct Load {
     counts: Arc<Counts>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Load {
-    /// Starts the flows; every one has had an answer when this returns.
+    /// Starts the flows and waits until each has received a reply.
     pub(crate) fn start(client: &Namespace, server: &Namespace, address: [u8; 4]) -> Self {
         allow_descriptors();
         let rounds = (0..usize::from(SOCKETS) + ANSWERS + CONNECTIONS).map(|_| AtomicUsize::new(0));
@@ -72,7 +72,7 @@ impl Load {
         load
     }
 
-    /// Waits until every flow made two rounds from here on: the second one began after the call.
+    /// Waits until every flow has completed two more rounds, so that at least one started after this call.
     pub(crate) fn goes_on(&self, what: &str) {
         let rounds = |at: &AtomicUsize| at.load(Ordering::Relaxed);
         let before: Vec<usize> = self.counts.rounds.iter().map(rounds).collect();
@@ -95,13 +95,13 @@ impl Drop for Load {
     fn drop(&mut self) {
         self.counts.over.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            // What it panicked of, it printed.
+            // A panicking thread has already printed its message.
             let _ = thread.join();
         }
     }
 }
 
-/// A soft limit may be small; the hard one may not.
+/// Raises the soft limit on open files to the hard limit.
 fn allow_descriptors() {
     let mut limit = libc::rlimit {
         rlim_cur: 0,
@@ -135,11 +135,11 @@ async fn serve(address: [u8; 4], counts: &Counts, ready: std::sync::mpsc::Sender
     listener.bind(SocketAddr::from((address, TCP_PORT))).expect("bind");
     let listener = listener.listen(2048).expect("listen");
     tokio::spawn(accept(listener));
-    ready.send(()).expect("the test waits");
+    ready.send(()).expect("the test is listening");
     until_over(counts).await;
 }
 
-/// Speaks for ever with whoever asks.
+/// Sends an endless stream of sequence numbers to each client that sends a request.
 async fn answer(socket: Arc<UdpSocket>) {
     let mut buffer = [0; 64];
     while let Ok((_, from)) = socket.recv_from(&mut buffer).await {
@@ -192,13 +192,13 @@ async fn until_over(counts: &Counts) {
     }
 }
 
-/// As large as it goes: this is no test of buffers.
+/// Enlarges the receive buffer, so that overflows do not count as packet loss.
 fn enlarge(socket: &UdpSocket) {
     let set = nix::sys::socket::setsockopt(socket, nix::sys::socket::sockopt::RcvBufForce, &(4 << 20));
-    set.expect("root may");
+    set.expect("SO_RCVBUFFORCE");
 }
 
-/// Rounds of a sequence number to every port.
+/// In each round, sends a sequence number to every server port and awaits the echoes.
 async fn datagrams(socket: UdpSocket, address: [u8; 4], task: usize, counts: Arc<Counts>) {
     let ports: Vec<u16> = (FIRST_PORT..FIRST_PORT + PORTS).collect();
     for sequence in 0_u64.. {
@@ -226,7 +226,7 @@ async fn datagrams(socket: UdpSocket, address: [u8; 4], task: usize, counts: Arc
     }
 }
 
-/// Every sequence number has to come.
+/// Receives the server's stream and counts any gap in the sequence numbers as a loss.
 async fn listen(socket: UdpSocket, task: usize, counts: Arc<Counts>) {
     let mut buffer = [0; 64];
     for sequence in 0_u64.. {

@@ -1,5 +1,5 @@
-//! The datapath in network namespaces: two hosts with a veth as underlay, workloads as further namespaces, real
-//! packets. Needs root; without it each test says SKIPPED, and fails where `CI` or `FABRIC_REQUIRE_PRIVILEGED` is set.
+//! Tests the datapath with real packets in network namespaces: two hosts joined by a veth, and a namespace per
+//! workload. Needs root. Without it each test prints SKIPPED, or fails if `CI` or `FABRIC_REQUIRE_PRIVILEGED` is set.
 
 mod bench;
 mod calls;

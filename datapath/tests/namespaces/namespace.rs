@@ -1,4 +1,4 @@
-//! Network namespaces with names of their own, which go with their `Namespace`, and what runs in them.
+//! Uniquely named network namespaces that are deleted on drop, and helpers to run commands in them.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, setns};
 
-/// How long a condition may take to come true.
+/// The timeout for waiting on a condition.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Whether the test can run; says so, or fails where it must.
+/// Returns whether the test runs as root. If not, prints SKIPPED, or panics if privileged tests are required.
 pub(crate) fn privileged(test: &str) -> bool {
     if nix::unistd::geteuid().is_root() {
         return true;
@@ -25,13 +25,13 @@ pub(crate) fn privileged(test: &str) -> bool {
     false
 }
 
-/// A number that no other test of this machine has at the same time.
+/// Returns an ID that is unique among the tests running on this machine.
 pub(crate) fn unique() -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     format!("{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Runs a program to its end.
+/// Runs a command to completion.
 pub(crate) fn run(line: &str) -> Output {
     let mut words = line.split_whitespace();
     let program = words.next().expect("a program");
@@ -41,7 +41,7 @@ pub(crate) fn run(line: &str) -> Output {
         .unwrap_or_else(|e| panic!("{line}: {e}"))
 }
 
-/// Runs a program that must succeed; what it printed.
+/// Runs a command, asserts that it succeeds and returns its stdout.
 pub(crate) fn must(line: &str) -> String {
     let output = run(line);
     assert!(
@@ -67,7 +67,7 @@ pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
 #[derive(Debug)]
 pub(crate) struct Namespace {
     pub(crate) name: String,
-    /// Somebody else removes it.
+    /// Another owner deletes the namespace, so `drop` does not.
     is_guest: bool,
 }
 
@@ -76,14 +76,14 @@ impl Namespace {
         Self::named(format!("host{}-{role}", unique()))
     }
 
-    /// One that takes the place of another that was.
+    /// Creates a namespace with a given name, e.g. to replace a deleted one.
     pub(crate) fn named(name: String) -> Self {
         let namespace = Self { name, is_guest: false };
         must(&format!("ip netns add {}", namespace.name));
         namespace
     }
 
-    /// One that somebody else made and removes.
+    /// Refers to an existing namespace without owning it.
     pub(crate) fn of_another(name: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -95,17 +95,17 @@ impl Namespace {
         PathBuf::from("/run/netns").join(&self.name)
     }
 
-    /// Runs a program inside.
+    /// Runs a command in the namespace.
     pub(crate) fn run(&self, line: &str) -> Output {
         run(&self.inside(line))
     }
 
-    /// Runs a program inside that must succeed.
+    /// Runs a command in the namespace, asserts that it succeeds and returns its stdout.
     pub(crate) fn must(&self, line: &str) -> String {
         must(&self.inside(line))
     }
 
-    /// Runs a program inside that must succeed with this for its input.
+    /// Runs a command in the namespace with `input` on stdin, and asserts that it succeeds.
     pub(crate) fn feeds(&self, line: &str, input: &str) {
         let line = self.inside(line);
         let mut words = line.split_whitespace();
@@ -114,8 +114,8 @@ impl Namespace {
             .stdin(Stdio::piped())
             .spawn();
         let mut child = child.unwrap_or_else(|e| panic!("{line}: {e}"));
-        let fed = child.stdin.take().expect("it is piped").write_all(input.as_bytes());
-        let status = child.wait().expect("it ends");
+        let fed = child.stdin.take().expect("piped").write_all(input.as_bytes());
+        let status = child.wait().expect("wait");
         assert!(status.success() && fed.is_ok(), "{line}: {status} {fed:?}");
     }
 
@@ -123,22 +123,22 @@ impl Namespace {
         format!("nsenter --net=/run/netns/{} {line}", self.name)
     }
 
-    /// One echo request to an address and its answer, of `size` bytes of payload.
+    /// Returns whether one ping with `size` bytes of payload is answered.
     pub(crate) fn pings(&self, to: &str, size: u16) -> bool {
         self.run(&format!("ping -n -c 1 -W 3 -s {size} {to}")).status.success()
     }
 
-    /// How often it sent a SYN again.
+    /// The number of SYN retransmissions.
     pub(crate) fn syns_sent_again(&self) -> u64 {
         self.counter("netstat", "TcpExt:", "TCPSynRetrans")
     }
 
-    /// How often it sent a TCP segment again.
+    /// The number of TCP segment retransmissions.
     pub(crate) fn segments_sent_again(&self) -> u64 {
         self.counter("snmp", "Tcp:", "RetransSegs")
     }
 
-    /// A counter of a file in `/proc/net`: a row of names and one of values, both with the same first word.
+    /// Reads a counter from a `/proc/net` file that has a row of names and a row of values, both starting with `row`.
     fn counter(&self, file: &str, row: &str, name: &str) -> u64 {
         let text = self.must(&format!("cat /proc/net/{file}"));
         let mut rows = text
@@ -155,7 +155,7 @@ impl Namespace {
         self.run(&format!("ip link show {name}")).status.success()
     }
 
-    /// A thread with a runtime in this namespace.
+    /// Spawns a thread with a Tokio runtime in this namespace.
     pub(crate) fn thread<T: Send + 'static>(&self, work: impl AsyncFnOnce() -> T + Send + 'static) -> JoinHandle<T> {
         let file = std::fs::File::open(self.path()).expect("the namespace is there");
         std::thread::spawn(move || {

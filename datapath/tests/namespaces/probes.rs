@@ -1,4 +1,4 @@
-//! Path probes: the other host's programs answer, whatever its daemon does.
+//! Path probes. The peer's eBPF programs reply to them, even while its daemon is down.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc;
@@ -13,7 +13,7 @@ use crate::lab::{BPFFS, Host, two_hosts};
 use crate::namespace::{Namespace, eventually, privileged};
 use crate::wanted::{Workload, domain};
 
-/// A prober on a thread of its own in a host's namespace, until it is dropped.
+/// Runs a prober on a dedicated thread in a host's namespace until dropped.
 pub(crate) struct Probing {
     states: mpsc::Receiver<BTreeMap<NodeId, PathState>>,
     last: BTreeMap<NodeId, PathState>,
@@ -25,7 +25,7 @@ impl Probing {
         Self::asking(host, others.iter().map(|other| (other.node, other.vtep())).collect())
     }
 
-    /// As `of`, of hosts that need not be there.
+    /// Like `of`, but the probed hosts need not exist.
     fn asking(host: &Host, wanted: BTreeMap<NodeId, Vtep>) -> Self {
         let config = Config {
             bpffs: BPFFS.into(),
@@ -40,7 +40,7 @@ impl Probing {
         let (sender, states) = mpsc::channel();
         let thread = host.namespace.thread(async move || {
             let mut prober = Prober::open(&config).expect("the map is pinned");
-            prober.want(&wanted).expect("the map takes them");
+            prober.want(&wanted).expect("set the probe targets");
             let mut ticks = tokio::time::interval(PROBE_INTERVAL);
             loop {
                 ticks.tick().await;
@@ -80,7 +80,7 @@ impl Probing {
     }
 }
 
-/// Both hosts know each other by a domain that both have a workload of.
+/// Makes the hosts peers by applying a domain that has a workload on each.
 fn acquaint(a: &Host, b: &Host, web: &Namespace, far: &Namespace) {
     let workloads = [
         &Workload::in_namespace("web", 1, a, web),
@@ -95,7 +95,7 @@ fn a_path_is_up_while_there_is_one(ipv4: bool, ipv6: bool) {
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
     acquaint(&a, &b, &web, &far);
     let mut probing = Probing::of(&a, &[&b]);
-    let state = probing.until(&b, "time, loss and size are known", |state| state.mtu.is_some());
+    let state = probing.until(&b, "RTT, loss and MTU are measured", |state| state.mtu.is_some());
     assert_eq!(
         (state.verdict, state.loss_percent, state.mtu),
         (PathVerdict::Up, Some(0), Some(1500))
@@ -109,64 +109,64 @@ fn a_path_is_up_while_there_is_one(ipv4: bool, ipv6: bool) {
 
     b.kill();
     for _ in 0..10 {
-        probing.last = probing.states.recv().expect("it goes on");
+        probing.last = probing.states.recv().expect("the prober is running");
         assert_eq!(
             probing.state(&b).verdict,
             PathVerdict::Up,
-            "its daemon is dead, the path is not"
+            "the path stays up while the peer's daemon is down"
         );
     }
     assert_eq!(probing.state(&b).loss_percent, Some(0));
-    assert!(far.pings("10.0.0.1", 56), "and its workloads forward");
+    assert!(far.pings("10.0.0.1", 56), "forwarding continues without the daemon");
 
     b.namespace.must("ip link set up0 down");
     let state = probing.until_verdict(&b, PathVerdict::Down);
     assert_eq!((state.rtt, state.mtu), (None, None));
     b.namespace.must("ip link set up0 up");
     if let Some(v6) = b.ipv6 {
-        // The kernel takes addresses from an IPv6 interface that goes down.
+        // The kernel removes IPv6 addresses from an interface that goes down.
         b.namespace.must(&format!("ip addr replace {v6}/64 dev up0 nodad"));
     }
     probing.until_verdict(&b, PathVerdict::Up);
 }
 
 #[test]
-fn a_path_is_up_while_there_is_one_over_ipv4() {
-    if privileged("a_path_is_up_while_there_is_one_over_ipv4") {
+fn path_state_follows_link_state_over_ipv4() {
+    if privileged("path_state_follows_link_state_over_ipv4") {
         a_path_is_up_while_there_is_one(true, false);
     }
 }
 
 #[test]
-fn a_path_is_up_while_there_is_one_over_ipv6() {
-    if privileged("a_path_is_up_while_there_is_one_over_ipv6") {
+fn path_state_follows_link_state_over_ipv6() {
+    if privileged("path_state_follows_link_state_over_ipv6") {
         a_path_is_up_while_there_is_one(false, true);
     }
 }
 
 #[test]
-fn the_size_that_a_path_carries_is_found() {
-    if !privileged("the_size_that_a_path_carries_is_found") {
+fn probes_discover_path_mtu() {
+    if !privileged("probes_discover_path_mtu") {
         return;
     }
     let (a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
     acquaint(&a, &b, &web, &far);
-    // A veth takes frames that are larger by a VLAN tag.
+    // A veth accepts 4 bytes above its MTU, the size of a VLAN tag.
     b.namespace.must("ip link set up0 mtu 1400");
     let mut probing = Probing::of(&a, &[&b]);
-    let state = probing.until(&b, "the size is known", |state| state.mtu.is_some());
+    let state = probing.until(&b, "the path MTU is measured", |state| state.mtu.is_some());
     assert_eq!((state.loss_percent, state.mtu), (Some(0), Some(1404)));
 
     a.namespace.must("ip link set up0 mtu 1350");
-    probing.until(&b, "what the own interface refuses is known", |state| {
+    probing.until(&b, "the local interface's MTU is detected", |state| {
         state.mtu == Some(1350)
     });
 }
 
 #[test]
-fn a_host_that_does_not_know_us_does_not_answer() {
-    if !privileged("a_host_that_does_not_know_us_does_not_answer") {
+fn probes_from_unknown_hosts_get_no_reply() {
+    if !privileged("probes_from_unknown_hosts_get_no_reply") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -177,7 +177,7 @@ fn a_host_that_does_not_know_us_does_not_answer() {
     probing.until_verdict(&b, PathVerdict::Up);
 }
 
-/// Packets that came in by the underlay.
+/// The number of packets received on the underlay interface.
 fn received(host: &Host) -> u64 {
     let table = host.namespace.must("cat /proc/net/dev");
     let row = table.lines().find_map(|line| line.trim().strip_prefix("up0:"));
@@ -186,15 +186,15 @@ fn received(host: &Host) -> u64 {
 }
 
 #[test]
-fn a_path_with_flows_is_asked_in_every_round() {
-    if !privileged("a_path_with_flows_is_asked_in_every_round") {
+fn path_with_flows_is_probed_every_round() {
+    if !privileged("path_with_flows_is_probed_every_round") {
         return;
     }
     const ROUNDS: u64 = 30;
     let (a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
     acquaint(&a, &b, &web, &far);
-    // There is no way to any of the others: of 16 rounds, one would be the other host's.
+    // Add 4,000 unreachable hosts. Without priority for its flow, `b` would be probed only once in 16 rounds.
     let mut hosts: BTreeMap<NodeId, Vtep> = [(b.node, b.vtep())].into();
     for number in 0..4000_u16 {
         let [high, low] = number.to_be_bytes();
@@ -212,7 +212,7 @@ fn a_path_with_flows_is_asked_in_every_round() {
     probing.until_verdict(&b, PathVerdict::Up);
     let before = received(&b);
     for _ in 0..ROUNDS {
-        probing.last = probing.states.recv().expect("it goes on");
+        probing.last = probing.states.recv().expect("the prober is running");
     }
     let asked = received(&b) - before;
     assert!(asked > ROUNDS / 2, "{asked} packets in {ROUNDS} rounds");

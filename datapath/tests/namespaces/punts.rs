@@ -1,4 +1,5 @@
-//! What a process asks the datapath for it gets, and answers in another's place; once it is gone, packets go their way.
+//! Punt rules: a process receives the matching packets and replies in a workload's place. After it exits, the packets
+//! are forwarded normally.
 
 use std::net::{Ipv4Addr, UdpSocket};
 
@@ -9,20 +10,20 @@ use crate::lab::two_hosts;
 use crate::namespace::{DEADLINE, Namespace, eventually, privileged};
 use crate::wanted::{Workload, domain};
 
-/// UDP, and the port of those who know names.
+/// The IP protocol number of UDP.
 const UDP: u32 = 17;
 const DNS: u16 = 53;
 const KIND: u32 = 7;
 
-/// A socket that waits no longer than a test may.
+/// Binds a socket whose read timeout is `DEADLINE`.
 fn socket(namespace: &Namespace, address: Ipv4Addr, port: u16) -> UdpSocket {
     let bound = namespace.thread(async move || UdpSocket::bind((address, port)));
-    let socket = bound.join().expect("the thread").expect("the address is there");
-    socket.set_read_timeout(Some(DEADLINE)).expect("not zero");
+    let socket = bound.join().expect("thread panicked").expect("bind");
+    socket.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
     socket
 }
 
-/// Port from which a frame was sent, and what it says.
+/// Returns a UDP frame's source port and payload.
 fn question(frame: &[u8]) -> (u16, Vec<u8>) {
     let sliced = SlicedPacket::from_ethernet(frame).expect("a whole frame");
     let Some(TransportSlice::Udp(udp)) = sliced.transport else {
@@ -32,8 +33,8 @@ fn question(frame: &[u8]) -> (u16, Vec<u8>) {
 }
 
 #[test]
-fn a_process_answers_in_the_place_of_a_workload_until_it_is_gone() {
-    if !privileged("a_process_answers_in_the_place_of_a_workload_until_it_is_gone") {
+fn punt_rule_diverts_packets_until_its_owner_exits() {
+    if !privileged("punt_rule_diverts_packets_until_its_owner_exits") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -46,9 +47,9 @@ fn a_process_answers_in_the_place_of_a_workload_until_it_is_gone() {
     b.program(&domain("red", 100, &workloads, &b, &[&a]));
     let (ours, theirs) = (Ipv4Addr::new(10, 0, 0, 1), Ipv4Addr::new(10, 0, 0, 3));
     let (asks, knows) = (socket(&web, ours, 0), socket(&far, theirs, DNS));
-    let from = asks.local_addr().expect("it is bound").port();
+    let from = asks.local_addr().expect("local address").port();
 
-    let mut punts = a.with(|datapath| datapath.punts()).expect("the way is open");
+    let mut punts = a.with(|datapath| datapath.punts()).expect("punt channel");
     let (key, rule) = (
         PuntKey {
             vni: 100,
@@ -60,14 +61,14 @@ fn a_process_answers_in_the_place_of_a_workload_until_it_is_gone() {
             action: PUNT_TAKE,
         },
     );
-    punts.ask(key, rule).expect("there is room");
-    asks.send_to(b"who?", (theirs, DNS)).expect("there is a way");
+    punts.ask(key, rule).expect("not full");
+    asks.send_to(b"who?", (theirs, DNS)).expect("send");
     let mut taken: Option<Punted> = None;
-    eventually("the question comes", || {
+    eventually("the query is punted", || {
         taken = punts.receive();
         taken.is_some()
     });
-    let taken = taken.expect("it came");
+    let taken = taken.expect("a punted packet");
     assert_eq!((taken.vni, taken.kind), (100, KIND));
     assert_eq!(taken.length as usize, taken.frame.len());
     assert_eq!(question(&taken.frame), (from, b"who?".to_vec()));
@@ -77,13 +78,13 @@ fn a_process_answers_in_the_place_of_a_workload_until_it_is_gone() {
         .ipv4(theirs.octets(), ours.octets(), 64)
         .udp(DNS, from)
         .write(&mut answer, b"me")
-        .expect("a vector takes it");
+        .expect("write to a Vec");
     let to = Receiver {
         domain: taken.domain,
         endpoint: taken.endpoint,
         vni: taken.vni,
     };
-    punts.deliver(to, &answer).expect("the way is open");
+    punts.deliver(to, &answer).expect("punt channel");
     let mut buffer = [0; 10];
     let (length, who) = asks
         .recv_from(&mut buffer)
@@ -91,7 +92,11 @@ fn a_process_answers_in_the_place_of_a_workload_until_it_is_gone() {
     assert_eq!((&buffer[..length], who), (&b"me"[..], (theirs, DNS).into()));
 
     a.with(move |_| drop(punts));
-    asks.send_to(b"still?", (theirs, DNS)).expect("there is a way");
-    let length = knows.recv(&mut buffer).expect("the workload itself is asked");
-    assert_eq!(&buffer[..length], b"still?", "the first question was taken");
+    asks.send_to(b"still?", (theirs, DNS)).expect("send");
+    let length = knows.recv(&mut buffer).expect("the query reaches the workload");
+    assert_eq!(
+        &buffer[..length],
+        b"still?",
+        "the first query must not reach the workload"
+    );
 }

@@ -1,4 +1,4 @@
-//! A virtual machine's monitor that ends and starts again: its tap goes with it and comes back as another interface.
+//! Restarting QEMU deletes its tap and recreates it with another ifindex.
 
 use std::process::{Child, Command, Stdio};
 
@@ -8,7 +8,7 @@ use crate::lab::{Host, two_hosts};
 use crate::namespace::{Namespace, eventually, privileged};
 use crate::wanted::{Workload, domain, label};
 
-/// A monitor with a tap of its own, whose machine does not run.
+/// A QEMU process that owns a tap. Its VM is never started.
 struct Monitor(Child);
 
 impl Monitor {
@@ -36,7 +36,7 @@ impl Monitor {
     }
 
     fn end(&mut self) {
-        // It may have ended.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -49,8 +49,8 @@ impl Drop for Monitor {
 }
 
 #[test]
-fn a_monitor_that_starts_again_has_its_machine_attached_again() {
-    if !privileged("a_monitor_that_starts_again_has_its_machine_attached_again") {
+fn tap_is_reattached_after_qemu_restart() {
+    if !privileged("tap_is_reattached_after_qemu_restart") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -67,23 +67,23 @@ fn a_monitor_that_starts_again_has_its_machine_attached_again() {
     for round in 0..3 {
         let changes = a.changes();
         let monitor = Monitor::start(&a, "tap0");
-        eventually("the interface is told", || {
+        eventually("the new tap is reported", || {
             a.changes() > changes && a.namespace.has_link("tap0")
         });
         let PortState::Programmed { ifindex, name } = state() else {
             panic!("round {round}: {:?}", state());
         };
         assert_eq!(name, "tap0");
-        assert!(!before.contains(&ifindex), "round {round}: it is another interface");
+        assert!(!before.contains(&ifindex), "round {round}: the tap has a new ifindex");
         before.push(ifindex);
         assert_eq!(a.programs("tap0"), ["stub_from_endpo", "stub_to_endpoin"]);
         assert!(a.namespace.must("ip link show tap0").contains(",UP"));
 
         let changes = a.changes();
         monitor.kill();
-        eventually("its loss is told", || a.changes() > changes);
+        eventually("the deletion is reported", || a.changes() > changes);
         assert!(is_waiting(), "round {round}");
-        // Of what is gone nothing is left: neither its port nor its hooks.
+        // The deleted tap leaves no hooks or pins behind.
         eventually("its pins are gone", || {
             a.status().hooks.iter().all(|hook| hook.interface != "tap0")
                 && !a

@@ -1,4 +1,4 @@
-//! Who reaches whom.
+//! Connectivity and isolation between workloads.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -30,7 +30,7 @@ fn workloads_reach_each_other(ipv4: bool, ipv6: bool) {
             b.drops()
         );
     }
-    // The largest packets of the network: 1430 bytes less the headers of IP and ICMP.
+    // The largest payloads: the MTU of 1430 minus the IP and ICMP headers.
     for (to, size) in [
         ("10.0.0.2", 1402),
         ("10.0.0.3", 1402),
@@ -45,8 +45,8 @@ fn workloads_reach_each_other(ipv4: bool, ipv6: bool) {
         );
     }
     assert!(far.pings("10.0.0.1", 56) && far.pings("fd00::1", 56));
-    assert!(!web.pings("10.0.0.9", 56), "nobody has this address");
-    eventually("the question for 10.0.0.9 is counted", || {
+    assert!(!web.pings("10.0.0.9", 56), "10.0.0.9 is unassigned");
+    eventually("the ARP request for 10.0.0.9 is counted", || {
         dropped(&a, "unknown_neighbour") > 0
     });
 }
@@ -66,8 +66,8 @@ fn workloads_reach_each_other_over_ipv6() {
 }
 
 #[test]
-fn domains_with_the_same_addresses_do_not_meet() {
-    if !privileged("domains_with_the_same_addresses_do_not_meet") {
+fn domains_with_overlapping_addresses_are_isolated() {
+    if !privileged("domains_with_overlapping_addresses_are_isolated") {
         return;
     }
     let (a, b) = two_hosts(true, true);
@@ -95,8 +95,8 @@ fn domains_with_the_same_addresses_do_not_meet() {
 }
 
 #[test]
-fn tunnels_are_resolved_and_follow_the_underlay() {
-    if !privileged("tunnels_are_resolved_and_follow_the_underlay") {
+fn next_hop_is_resolved_and_follows_mac_change() {
+    if !privileged("next_hop_is_resolved_and_follows_mac_change") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -122,8 +122,8 @@ fn tunnels_are_resolved_and_follow_the_underlay() {
 }
 
 #[test]
-fn tcp_flows_across_hosts_from_its_first_syn_on() {
-    if !privileged("tcp_flows_across_hosts_from_its_first_syn_on") {
+fn tcp_crosses_hosts_without_syn_retransmission() {
+    if !privileged("tcp_crosses_hosts_without_syn_retransmission") {
         return;
     }
     const BYTES: usize = 32 << 20;
@@ -137,7 +137,7 @@ fn tcp_flows_across_hosts_from_its_first_syn_on() {
     let listener = far
         .thread(async || TcpListener::bind("10.0.0.3:80").expect("bind"))
         .join()
-        .expect("the thread");
+        .expect("thread panicked");
     let server = std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().expect("accept");
         let mut received = Vec::new();
@@ -148,7 +148,7 @@ fn tcp_flows_across_hosts_from_its_first_syn_on() {
     let stream = web
         .thread(async || TcpStream::connect("10.0.0.3:80").expect("connect"))
         .join();
-    let mut stream = stream.expect("the thread");
+    let mut stream = stream.expect("thread panicked");
     stream.write_all(&vec![7; BYTES]).expect("send");
     drop(stream);
     assert_eq!(server.join().expect("the server"), BYTES);
@@ -156,8 +156,8 @@ fn tcp_flows_across_hosts_from_its_first_syn_on() {
 }
 
 #[test]
-fn a_domain_that_denies_is_silent_and_counts() {
-    if !privileged("a_domain_that_denies_is_silent_and_counts") {
+fn default_deny_drops_and_counts() {
+    if !privileged("default_deny_drops_and_counts") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -179,8 +179,8 @@ fn a_domain_that_denies_is_silent_and_counts() {
 }
 
 #[test]
-fn tunnels_follow_the_addresses_mtu_and_state_of_the_underlay() {
-    if !privileged("tunnels_follow_the_addresses_mtu_and_state_of_the_underlay") {
+fn tunnels_follow_underlay_address_and_mtu_changes() {
+    if !privileged("tunnels_follow_underlay_address_and_mtu_changes") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -194,21 +194,21 @@ fn tunnels_follow_the_addresses_mtu_and_state_of_the_underlay() {
     assert!(web.pings("10.0.0.3", 1402));
 
     a.namespace.must("ip link set up0 mtu 1400");
-    eventually("the smaller MTU is told", || {
+    eventually("the smaller MTU is reported", || {
         a.status().underlay == [("up0".to_owned(), 1400)]
     });
-    eventually("what fits flows, what does not is dropped", || {
+    eventually("small packets pass and oversized ones are dropped", || {
         let before = dropped(&a, "mtu");
         web.pings("10.0.0.3", 1200) && !web.pings("10.0.0.3", 1402) && dropped(&a, "mtu") > before
     });
     a.namespace.must("ip link set up0 mtu 1500");
-    eventually("all flows again", || web.pings("10.0.0.3", 1402));
+    eventually("large packets pass again", || web.pings("10.0.0.3", 1402));
 
     a.namespace.must("ip addr del 192.0.2.1/24 dev up0");
-    eventually("without its address it is no underlay", || {
+    eventually("an interface without the tunnel address is not an uplink", || {
         a.status().underlay.is_empty()
     });
-    eventually("there is no way", || {
+    eventually("packets are dropped as no_route", || {
         let before = dropped(&a, "no_route");
         !web.pings("10.0.0.3", 56) && dropped(&a, "no_route") > before
     });
@@ -217,6 +217,8 @@ fn tunnels_follow_the_addresses_mtu_and_state_of_the_underlay() {
     a.namespace.must("ip link set up0 master up1");
     a.namespace.must("ip addr add 192.0.2.1/24 dev up1");
     a.namespace.must("ip link set up1 up");
-    eventually("packets flow where the address went", || web.pings("10.0.0.3", 56));
+    eventually("packets flow through the interface that has the address", || {
+        web.pings("10.0.0.3", 56)
+    });
     assert_eq!(a.programs("up1"), ["stub_from_under"]);
 }

@@ -1,4 +1,4 @@
-//! A port that is said to be programmed is ready, also where the kernel is busy with other interfaces.
+//! A port reported as programmed forwards immediately, even while the kernel is busy with other interfaces.
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use crate::wanted::{Workload, domain};
 const ROUNDS: u8 = 50;
 const PAIRS: u32 = 150;
 
-/// Interfaces and namespaces that come and go until this is dropped: more of them at once than the kernel takes note of
-/// in one go (100 in Linux 6.18), so that the rest has to wait for up to a second.
+/// Creates and deletes namespaces full of interfaces until dropped. This causes more link events than the kernel
+/// handles in one batch (100 in Linux 6.18), which delays the rest by up to a second.
 struct Bustle {
     over: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -42,24 +42,24 @@ impl Bustle {
 impl Drop for Bustle {
     fn drop(&mut self) {
         self.over.store(true, Ordering::Relaxed);
-        // What it panicked of, it printed.
+        // A panicking thread has already printed its message.
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
 
-/// One connection that is opened at once.
+/// Opens one TCP connection.
 fn connects(from: &Namespace, to: &Namespace, address: &'static str) {
     let address: SocketAddr = address.parse().expect("an address");
     let listener = to.thread(async move || TcpListener::bind(address).expect("bind"));
-    let listener = listener.join().expect("the thread");
+    let listener = listener.join().expect("thread panicked");
     let stream = from.thread(async move || TcpStream::connect(address).expect("connect"));
-    drop(stream.join().expect("the thread"));
+    drop(stream.join().expect("thread panicked"));
     drop(listener);
 }
 
 #[test]
-fn the_first_syn_after_attach_is_answered() {
-    if !privileged("the_first_syn_after_attach_is_answered") {
+fn first_syn_after_attach_is_answered() {
+    if !privileged("first_syn_after_attach_is_answered") {
         return;
     }
     let (a, b) = two_hosts(true, false);

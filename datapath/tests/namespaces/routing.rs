@@ -1,4 +1,4 @@
-//! Routers, rules and what follows from them: default routes in namespaces, connections, audits, voided decisions.
+//! Routers and policy rules: default routes in namespaces, audit counters and flow cache invalidation.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -14,7 +14,7 @@ use crate::wanted::{Workload, domain, label, rule};
 const NEAR: u32 = 100;
 const FAR: u32 = 101;
 
-/// Where the addresses of the second network lie.
+/// Maps an address of the first network to its counterpart in the second.
 fn moved(ip: IpAddr) -> IpAddr {
     match ip {
         IpAddr::V4(v4) => {
@@ -26,8 +26,8 @@ fn moved(ip: IpAddr) -> IpAddr {
     }
 }
 
-/// A domain of two networks, 10.0.0.0/24 with fd00::/64 and 10.1.0.0/24 with fd01::/64, and a router between them with
-/// the last but one address of each.
+/// A domain with two networks (10.0.0.0/24 with fd00::/64, and 10.1.0.0/24 with fd01::/64) and a router between them at
+/// .254 and ::fe.
 fn routed(near: &[&Workload], far: &[&Workload], host: &Host, others: &[&Host]) -> Forwarding {
     let mut wanted = domain("red", NEAR, near, host, others);
     let second = domain("red", FAR, far, host, others);
@@ -83,8 +83,8 @@ fn add_router(wanted: &mut Forwarding) {
 }
 
 #[test]
-fn workloads_of_two_networks_reach_each_other_by_the_router() {
-    if !privileged("workloads_of_two_networks_reach_each_other_by_the_router") {
+fn router_connects_two_networks() {
+    if !privileged("router_connects_two_networks") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -105,13 +105,13 @@ fn workloads_of_two_networks_reach_each_other_by_the_router() {
     a.kill();
     assert!(web.pings("10.1.0.3", 56), "without a daemon");
     a.open();
-    assert!(web.pings("10.1.0.3", 56), "all decisions are made again");
-    assert_eq!(a.program(&wanted).operations, 0, "all was still installed");
+    assert!(web.pings("10.1.0.3", 56), "traffic passes after the restart");
+    assert_eq!(a.program(&wanted).operations, 0, "everything is still installed");
 }
 
 #[test]
-fn default_routes_come_stay_and_go_with_the_router() {
-    if !privileged("default_routes_come_stay_and_go_with_the_router") {
+fn default_routes_follow_the_router() {
+    if !privileged("default_routes_follow_the_router") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -139,12 +139,12 @@ fn default_routes_come_stay_and_go_with_the_router() {
     let (v4, v6) = defaults(&own);
     assert!(
         v4.contains("via 10.0.0.77") && !v4.contains("254"),
-        "the workload's own stays: {v4}"
+        "the workload's own route is kept: {v4}"
     );
     assert!(v6.contains("via fd00::fe"), "{v6}");
 
     web.must("ip route del default");
-    eventually("it is there again", || {
+    eventually("the default route is restored", || {
         a.program(&wanted);
         defaults(&web).0.contains("via 10.0.0.254")
     });
@@ -154,8 +154,8 @@ fn default_routes_come_stay_and_go_with_the_router() {
 }
 
 #[test]
-fn rules_are_in_force_at_once_and_count_what_they_audit() {
-    if !privileged("rules_are_in_force_at_once_and_count_what_they_audit") {
+fn rules_apply_immediately_and_count_audits() {
+    if !privileged("rules_apply_immediately_and_count_audits") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -186,13 +186,9 @@ fn rules_are_in_force_at_once_and_count_what_they_audit() {
     for _ in 0..2 {
         eventually("web reaches db", || web.pings("10.0.0.2", 56));
         a.program(&closed);
-        assert_eq!(
-            a.program(&closed).operations,
-            0,
-            "rules that are in force are not written again"
-        );
+        assert_eq!(a.program(&closed).operations, 0, "unchanged rules are not rewritten");
         let before = dropped(&a, "policy");
-        assert!(!web.pings("10.0.0.2", 56), "a decision made before is still in force");
+        assert!(!web.pings("10.0.0.2", 56), "a stale flow cache entry is still in use");
         assert!(dropped(&a, "policy") > before, "{:?}", a.drops());
         let audits = a.audits();
         assert_eq!(audits.len(), 1, "{audits:?}");
@@ -215,8 +211,8 @@ fn rules_are_in_force_at_once_and_count_what_they_audit() {
 }
 
 #[test]
-fn what_leaves_is_unreachable_at_once() {
-    if !privileged("what_leaves_is_unreachable_at_once") {
+fn removed_endpoints_are_unreachable_immediately() {
+    if !privileged("removed_endpoints_are_unreachable_immediately") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -233,7 +229,7 @@ fn what_leaves_is_unreachable_at_once() {
         eventually(to, || web.pings(to, 56));
     }
     let flows = a.status().counts.flows;
-    assert!(flows > 0, "nothing was remembered");
+    assert!(flows > 0, "no flow was cached");
     let alone = domain("red", NEAR, &workloads[..1], &a, &[&b]);
     a.program(&alone);
     for to in ["10.0.0.2", "10.0.0.3"] {
@@ -246,8 +242,8 @@ fn what_leaves_is_unreachable_at_once() {
 }
 
 #[test]
-fn a_check_tells_without_touching() {
-    if !privileged("a_check_tells_without_touching") {
+fn binding_check_reports_problems_without_side_effects() {
+    if !privileged("binding_check_reports_problems_without_side_effects") {
         return;
     }
     let (a, b) = two_hosts(true, false);

@@ -1,4 +1,4 @@
-//! What many endpoints and many ports cost: how many calls of the kernel, and, as one line of JSON, how much time.
+//! The cost of many endpoints and ports: system call counts, and timings printed as one line of JSON.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use crate::namespace::{Namespace, privileged};
 use crate::wanted::{Workload, domain, label, vni};
 
 const STATIONS: u32 = 100_000;
-/// Where nobody looks at times.
+/// For the test that counts calls instead of measuring time.
 const FEWER_STATIONS: u32 = 20_000;
 const HOSTS: u8 = 100;
 const CHANGES: u32 = 60;
@@ -39,7 +39,7 @@ fn station(number: u32) -> (Mac, Station) {
     (Mac::try_from([2, 1, 0, a, b, c]).expect("a unicast address"), station)
 }
 
-/// A domain of so many stations on many hosts, and one port here.
+/// A domain with `stations` remote FDB entries spread over `HOSTS` hosts, and one local port.
 fn many(stations: u32, a: &Host, b: &Host, web: &Namespace) -> Forwarding {
     let mut wanted = domain("red", 100, &[&Workload::in_namespace("web", 1, a, web)], a, &[b]);
     for number in 0..HOSTS {
@@ -53,11 +53,11 @@ fn many(stations: u32, a: &Host, b: &Host, web: &Namespace) -> Forwarding {
         wanted.stations.insert((vni(100), mac), station);
     }
     let hosts = (0..HOSTS).map(|number| host(number.into())).collect();
-    wanted.networks.get_mut(&label("net")).expect("it is there").members = hosts;
+    wanted.networks.get_mut(&label("net")).expect("exists").members = hosts;
     wanted
 }
 
-/// One station more, or less.
+/// A change that adds or removes one FDB entry.
 fn one(wanted: &Forwarding, number: u32, comes: bool) -> Change {
     let (mac, station) = station(number);
     Change {
@@ -71,7 +71,7 @@ fn one(wanted: &Forwarding, number: u32, comes: bool) -> Change {
     }
 }
 
-/// A domain of many ports.
+/// A domain with `PORTS` local ports.
 fn crowded(a: &Host, b: &Host, namespaces: &[Namespace]) -> Forwarding {
     let mut wanted = domain("blue", 200, &[], a, &[b]);
     for number in 0..PORTS {
@@ -113,19 +113,19 @@ fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
     (done, now().duration_since(start))
 }
 
-/// Bytes of this process that are in memory, without what is free in it.
+/// The process's resident memory in bytes, after returning free heap memory to the kernel.
 fn resident() -> usize {
     // SAFETY: it takes no pointer and may be called at any time.
     unsafe { libc::malloc_trim(0) };
-    let text = std::fs::read_to_string("/proc/self/statm").expect("it is there");
+    let text = std::fs::read_to_string("/proc/self/statm").expect("exists");
     let pages: usize = text.split(' ').nth(1).expect("a field").parse().expect("a number");
     pages * 4096
 }
 
-/// Without batches it would be a call for each element at least.
+/// Without batching, each map element would take at least one call.
 #[test]
-fn many_endpoints_take_few_calls_of_the_kernel() {
-    if !privileged("many_endpoints_take_few_calls_of_the_kernel") {
+fn map_operations_are_batched() {
+    if !privileged("map_operations_are_batched") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -139,7 +139,7 @@ fn many_endpoints_take_few_calls_of_the_kernel() {
         last - before
     };
     assert_eq!(a.verify(), Vec::<&str>::new());
-    // Of what there is whether there are endpoints or not.
+    // The baseline: calls that `verify` makes even without endpoints.
     let others = since();
     let operations = a.program(&wanted).operations;
     let written = since();
@@ -147,9 +147,9 @@ fn many_endpoints_take_few_calls_of_the_kernel() {
     let read = since().saturating_sub(others);
     a.remove("red");
     let removed = since();
-    // A station and its address.
+    // Each endpoint has an FDB entry and a neighbour entry.
     assert!(operations >= 2 * FEWER_STATIONS as usize, "{operations}");
-    assert!(written > 0, "the thread is not the one that writes");
+    assert!(written > 0, "the counter is not on the thread that writes");
     let most = operations / 10;
     for (what, calls) in [("written", written), ("read", read), ("removed", removed)] {
         assert!(calls < most, "{what}: {calls} calls for {operations} elements");

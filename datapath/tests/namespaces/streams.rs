@@ -1,4 +1,5 @@
-//! TCP super-packets in tunnels to other hosts: whether they arrive whole is known, and who asks is looked at closely.
+//! The segmentation offload self-test: checks that tunnelled TCP GSO packets reach peers intact, and validates incoming
+//! test packets.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
@@ -8,13 +9,13 @@ use crate::lab::{Host, dropped, two_hosts};
 use crate::namespace::{eventually, privileged};
 use crate::wanted::domain;
 
-/// Both addresses of frames of a test, and their segment.
+/// The source and destination MAC address of test frames. `VNI` is their VXLAN header.
 const NOBODY: [u8; 6] = [0x02, 0xfa, 0xb0, 0, 0, 0];
 const VNI: [u8; 8] = [8, 0, 0, 0, 0xff, 0xff, 0xfe, 0];
-/// Packets of a test where nobody cuts up the super-packet: that, and eight segments.
+/// Packets per test if the GSO packet stays unsegmented: that packet and eight single segments.
 const TEST: u64 = 9;
 
-/// Two hosts that know each other, and how the first one reaches the second.
+/// Two hosts that are peers, and the second one's tunnel address.
 fn acquainted(v6: bool) -> (Host, Host, IpAddr) {
     let (a, b) = two_hosts(!v6, v6);
     a.apply(&domain("red", 100, &[], &a, &[&b]));
@@ -27,7 +28,7 @@ fn problems(host: &Host) -> Vec<String> {
     host.status().self_test.problems
 }
 
-/// Nothing of the test itself counts as lost anywhere.
+/// Asserts that no test packet was counted as a drop.
 fn nothing_is_dropped(host: &Host) {
     let drops = host.drops();
     let odd = |reason: &str| {
@@ -39,7 +40,7 @@ fn nothing_is_dropped(host: &Host) {
 }
 
 fn whole_where_the_card_works(v6: bool) {
-    // As a veth comes; cut up by the kernel before the card; and put together again by the receiver's.
+    // Three setups: veth defaults, software segmentation before the NIC, and that plus GRO on the receiver.
     for (offloads, gro) in [
         ("", ""),
         ("tx-udp_tnl-segmentation off", ""),
@@ -51,31 +52,32 @@ fn whole_where_the_card_works(v6: bool) {
                 host.namespace.must(&format!("ethtool -K up0 {features}"));
             }
         }
-        eventually(&format!("super-packets arrive: {offloads}"), || {
+        eventually(&format!("GSO packets arrive: {offloads}"), || {
             a.status().self_test.reached == [remote]
         });
         assert_eq!(problems(&a), Vec::<String>::new(), "{offloads}");
-        eventually("and the other way", || b.status().self_test.reached.len() == 1);
+        eventually("the reverse test passes", || b.status().self_test.reached.len() == 1);
         nothing_is_dropped(&a);
         nothing_is_dropped(&b);
     }
 }
 
 #[test]
-fn super_packets_arrive_whole_over_ipv4() {
-    if privileged("super_packets_arrive_whole_over_ipv4") {
+fn gso_packets_arrive_intact_over_ipv4() {
+    if privileged("gso_packets_arrive_intact_over_ipv4") {
         whole_where_the_card_works(false);
     }
 }
 
 #[test]
-fn super_packets_arrive_whole_over_ipv6() {
-    if privileged("super_packets_arrive_whole_over_ipv6") {
+fn gso_packets_arrive_intact_over_ipv6() {
+    if privileged("gso_packets_arrive_intact_over_ipv6") {
         whole_where_the_card_works(true);
     }
 }
 
-/// A rule does to super-packets in tunnels what a broken card would.
+/// Simulates a faulty NIC with an nftables rule on tunnelled GSO packets. The fault must be reported, and cleared after
+/// the fix.
 fn named_and_then_mended(v6: bool, harm: &str, what: &str) {
     let (a, _b, remote) = acquainted(v6);
     a.namespace.feeds(
@@ -86,7 +88,7 @@ fn named_and_then_mended(v6: bool, harm: &str, what: &str) {
              add rule inet broken card udp dport 4789 udp length > 4000 {harm}"
         ),
     );
-    eventually("the card is named", || !problems(&a).is_empty());
+    eventually("the NIC is reported", || !problems(&a).is_empty());
     let [problem] = &problems(&a)[..] else {
         panic!("{:?}", problems(&a))
     };
@@ -96,26 +98,26 @@ fn named_and_then_mended(v6: bool, harm: &str, what: &str) {
     }
     a.namespace.must("ethtool -K up0 tx-udp_tnl-segmentation off");
     a.namespace.must("nft delete table inet broken");
-    eventually("it works again", || problems(&a).is_empty());
+    eventually("the problem clears", || problems(&a).is_empty());
     assert_eq!(a.status().self_test.reached, [remote]);
 }
 
 #[test]
-fn a_card_that_loses_super_packets_is_named() {
-    if privileged("a_card_that_loses_super_packets_is_named") {
+fn nic_that_drops_gso_packets_is_reported() {
+    if privileged("nic_that_drops_gso_packets_is_reported") {
         named_and_then_mended(false, "drop", "0 of 8 segments arrived, while");
     }
 }
 
-/// The sequence number stands behind the headers of UDP, VXLAN, Ethernet and IPv6, and 4 bytes of TCP's.
+/// The sequence number follows the UDP, VXLAN, Ethernet and IPv6 headers and 4 bytes of the TCP header.
 #[test]
-fn a_card_that_numbers_segments_wrongly_is_named() {
-    if privileged("a_card_that_numbers_segments_wrongly_is_named") {
+fn nic_that_corrupts_sequence_numbers_is_reported() {
+    if privileged("nic_that_corrupts_sequence_numbers_is_reported") {
         named_and_then_mended(true, "@th,592,32 set 77", "0 of 8 segments arrived, 1 were wrong");
     }
 }
 
-/// Packets that came out of tunnels by a device of a host.
+/// The number of packets received on a host's tunnel device.
 fn received(host: &Host, device: &str) -> u64 {
     let table = host.namespace.must("cat /proc/net/dev");
     let row = table
@@ -126,8 +128,8 @@ fn received(host: &Host, device: &str) -> u64 {
 }
 
 #[test]
-fn a_host_whose_daemon_is_gone_is_not_judged() {
-    if !privileged("a_host_whose_daemon_is_gone_is_not_judged") {
+fn peer_without_daemon_gives_no_test_result() {
+    if !privileged("peer_without_daemon_gives_no_test_result") {
         return;
     }
     let (a, mut b) = two_hosts(true, false);
@@ -135,40 +137,38 @@ fn a_host_whose_daemon_is_gone_is_not_judged() {
     b.apply(&domain("red", 100, &[], &b, &[&a]));
     let device = |host: &Host| host.status().devices[0].name.clone();
     let of_b = device(&b);
-    // Its own test of its device is over with the daemon, and nobody else knows it yet.
+    // After the kill the counter is stable: `b`'s device self-test has stopped, and `a` does not know `b` yet.
     b.kill();
     let before = received(&b, &of_b);
     a.apply(&domain("red", 100, &[], &a, &[&b]));
-    eventually("it is asked again, so the first test was judged", || {
+    eventually("a second test arrives, so the first was evaluated", || {
         received(&b, &of_b) >= before + 2 * TEST
     });
     let test = a.status().self_test;
     assert_eq!((test.problems.len(), test.reached.len()), (0, 0), "{test:?}");
     b.open();
     b.apply(&domain("red", 100, &[], &b, &[&a]));
-    // Who has another device asks soon, however long the other daemon took.
+    // A new device triggers an early retest, however long the peer's daemon took to start.
     a.namespace.must(&format!("ip link del {}", device(&a)));
-    eventually("it answers", || a.status().self_test.reached == [remote]);
+    eventually("the peer answers", || a.status().self_test.reached == [remote]);
     nothing_is_dropped(&b);
 }
 
-/// Has a host send frames in tunnels of the probes' segment, from one of its addresses.
+/// Sends frames on the probe VNI from one of a host's addresses.
 fn send(from: &Host, address: [u8; 4], to: &Host, frames: Vec<Vec<u8>>) {
     let to = SocketAddr::from((to.ipv4.expect("over IPv4"), 4789));
     let sent = from.namespace.thread(async move || {
-        let socket = UdpSocket::bind((IpAddr::from(address), 0)).expect("the address is there");
+        let socket = UdpSocket::bind((IpAddr::from(address), 0)).expect("bind");
         for frame in frames {
-            socket
-                .send_to(&[&VNI[..], &frame].concat(), to)
-                .expect("there is a way");
+            socket.send_to(&[&VNI[..], &frame].concat(), to).expect("send");
         }
     });
-    sent.join().expect("the thread");
+    sent.join().expect("thread panicked");
 }
 
 #[test]
-fn who_asks_is_a_host_that_says_its_own_name_and_not_too_often() {
-    if !privileged("who_asks_is_a_host_that_says_its_own_name_and_not_too_often") {
+fn test_packets_are_validated_and_rate_limited() {
+    if !privileged("test_packets_are_validated_and_rate_limited") {
         return;
     }
     let (a, b, remote) = acquainted(false);
@@ -179,16 +179,13 @@ fn who_asks_is_a_host_that_says_its_own_name_and_not_too_often() {
         let builder = PacketBuilder::ethernet2(NOBODY, NOBODY).ipv4(source, ours, 64);
         let mut frame = Vec::new();
         let written = builder.tcp(0x4650, 1, 0, 1000).write(&mut frame, &[7; 100]);
-        written.expect("a vector takes it");
+        written.expect("write to a Vec");
         frame
     };
     let udp = || {
         let builder = PacketBuilder::ethernet2(NOBODY, NOBODY).ipv4(theirs, ours, 64);
         let mut frame = Vec::new();
-        builder
-            .udp(1, 2)
-            .write(&mut frame, &[7; 100])
-            .expect("a vector takes it");
+        builder.udp(1, 2).write(&mut frame, &[7; 100]).expect("write to a Vec");
         frame
     };
     let mut to_somebody = tcp(theirs);
@@ -204,7 +201,7 @@ fn who_asks_is_a_host_that_says_its_own_name_and_not_too_often() {
         ("no whole Ethernet header", theirs, cut(10), malformed),
     ];
     for (what, address, frame, reason) in table {
-        // Newer kernels drop that one in the device already.
+        // Newer kernels drop this frame in the tunnel device.
         let by_device = || match what {
             "no whole IP header" => dropped(&a, "device_receive"),
             _ => 0,
@@ -214,10 +211,10 @@ fn who_asks_is_a_host_that_says_its_own_name_and_not_too_often() {
         send(&b, address, &a, vec![frame]);
         eventually(what, || refused() == before + 1);
     }
-    // What passes is nothing that the daemon stumbles over.
+    // Truncated frames that pass the eBPF checks must not upset the daemon.
     send(&b, theirs, &a, vec![cut(34), cut(40), cut(60), tcp(theirs)]);
     send(&b, theirs, &a, vec![tcp(theirs); 100]);
-    eventually("it is too much", || dropped(&a, "probe_rate") > 0);
+    eventually("the rate limit drops packets", || dropped(&a, "probe_rate") > 0);
     let changes = a.status().self_test;
     assert_eq!((changes.problems.len(), changes.reached), (0, vec![remote]));
 }

@@ -1,5 +1,5 @@
-//! While another build's tables are in force, all that its programs use stays; what is cut off at the turn is gone through
-//! again; functions outlive it.
+//! Hitless upgrade: the old build's resources stay until the cutover, an interrupted cutover is repeated, and functions
+//! survive it.
 
 use std::net::UdpSocket;
 use std::path::Path;
@@ -15,10 +15,10 @@ use crate::lab::{Host, dropped, two_hosts};
 use crate::namespace::{DEADLINE, Namespace, eventually, must, privileged};
 use crate::wanted::{Workload, domain, rule};
 
-/// Where the only one who may be asked listens.
+/// The only UDP port that the policy allows.
 const PORT: u16 = 9000;
 
-/// Its tunnel devices as the kernel shows them, those of Geneve where this kernel has them.
+/// The `ip link` output for the host's VXLAN and, if the kernel supports them, Geneve devices.
 fn devices(host: &Host) -> String {
     ["vxlan", "geneve"]
         .map(|kind| {
@@ -35,14 +35,14 @@ fn geneve(host: &Host, other: &Host) -> Forwarding {
     }
 }
 
-/// Next hops that the kernel keeps resolved.
+/// The number of managed neighbour entries: next hops that the kernel keeps resolved.
 fn managed(host: &Host) -> usize {
     host.namespace.must("ip neigh show").matches(" managed").count()
 }
 
 #[test]
-fn what_the_other_build_uses_stays_until_the_turn() {
-    if !privileged("what_the_other_build_uses_stays_until_the_turn") {
+fn old_build_resources_stay_until_cutover() {
+    if !privileged("old_build_resources_stay_until_cutover") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -51,7 +51,7 @@ fn what_the_other_build_uses_stays_until_the_turn() {
         &Workload::in_namespace("web", 1, &a, &web),
         &Workload::in_namespace("far", 3, &b, &far),
     ];
-    // Tunnels leave and arrive by a link that has not the tunnel address.
+    // Route the tunnels over a link that does not have the tunnel address.
     let (first, second) = (&a.namespace.name, &b.namespace.name);
     must(&format!(
         "ip link add up1 mtu 1500 netns {first} type veth peer name up1 mtu 1500 netns {second}"
@@ -79,43 +79,43 @@ fn what_the_other_build_uses_stays_until_the_turn() {
 
     a.kill();
     a.to_another_build();
-    // It has another port as well, for which there is room once nobody uses the device.
+    // The new build also uses another UDP port, which takes effect once the old device is unused.
     a.port = 4790;
     a.open();
     for round in ["opened", "applied", "told"] {
         assert_eq!((devices(&a), managed(&a)), (before.clone(), next_hops), "{round}");
         assert_eq!(a.programs("up1"), ["stub_from_under"], "{round}");
         assert!(web.pings("10.0.0.3", 56), "{round}: {:?}", a.drops());
-        // Another domain, and a change of links to follow.
+        // Apply another domain and trigger a link event.
         a.program(&domain("blue", 200, &[], &a, &[]));
         a.namespace.must(&format!("ip link add {round} type veth"));
-        eventually("it is followed", || {
+        eventually("the link event is handled", || {
             a.with(|datapath| datapath.status().waits.is_some())
         });
     }
 
-    // What only the other build needed goes with it.
+    // Resources that only the old build needs are removed at the cutover.
     a.remove("red");
     a.remove("green");
     assert_eq!(devices(&a), before);
     a.take_over();
     assert!(a.status().waits.is_none());
-    eventually("what nobody needs is gone", || {
+    eventually("unused resources are removed", || {
         a.programs("up1").is_empty() && managed(&a) == 0
     });
     eventually("the device has the other port", || devices(&a).contains("dstport 4790"));
     assert!(!devices(&a).contains("dstport 4789"));
 }
 
-/// The connections at a pin.
+/// Opens a pinned conntrack map.
 fn connections(path: &Path) -> HashMap<MapData, ConnectionKey, Connection> {
     let map = MapData::from_pin(path).and_then(Map::from_map_data);
-    HashMap::try_from(map.expect("it is pinned")).expect("connections")
+    HashMap::try_from(map.expect("pinned map")).expect("connections")
 }
 
 #[test]
-fn a_turn_that_was_cut_off_is_gone_through_again_and_forgets_nothing() {
-    if !privileged("a_turn_that_was_cut_off_is_gone_through_again_and_forgets_nothing") {
+fn interrupted_cutover_is_repeated_without_losing_connections() {
+    if !privileged("interrupted_cutover_is_repeated_without_losing_connections") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -147,7 +147,7 @@ fn a_turn_that_was_cut_off_is_gone_through_again_and_forgets_nothing() {
     let carried: Vec<_> = connections(&pin).iter().map(|entry| entry.expect("an entry")).collect();
     assert!(!carried.is_empty());
 
-    // As a daemon leaves it that dies behind the turn: what was in force before is still there, and is older.
+    // Simulate a crash just after the cutover: the old map is still pinned, and holds older entries.
     std::fs::create_dir(&former).expect("a folder");
     let mut left = left;
     for (key, connection) in &carried {
@@ -156,9 +156,9 @@ fn a_turn_that_was_cut_off_is_gone_through_again_and_forgets_nothing() {
             state: 99,
             ..*connection
         };
-        left.insert(key, older, 0).expect("there is room");
+        left.insert(key, older, 0).expect("not full");
     }
-    left.pin(former.join("HALF_OPEN")).expect("it can be pinned");
+    left.pin(former.join("HALF_OPEN")).expect("pin");
     a.open();
     let found: Vec<_> = connections(&pin).iter().map(|entry| entry.expect("an entry")).collect();
     assert!(found.iter().all(|(_, connection)| connection.state != 99));
@@ -169,23 +169,23 @@ fn a_turn_that_was_cut_off_is_gone_through_again_and_forgets_nothing() {
     assert!(web.pings("10.0.0.3", 56));
 }
 
-/// Puts a map with the same connections in the place of one: that of a build whose values have a word more.
+/// Replaces a pinned conntrack map with a copy whose values are one word longer, as another build's may be.
 fn lengthen(pin: &Path) -> Vec<ConnectionKey> {
     let left = connections(pin);
     let mut longer = HashMap::<_, ConnectionKey, [u32; 4]>::create(1000, 0).expect("a map");
     for entry in left.iter() {
         let (key, connection) = entry.expect("an entry");
         let more = [connection.seen, connection.state, connection.endpoint, 99];
-        longer.insert(key, more, 0).expect("there is room");
+        longer.insert(key, more, 0).expect("not full");
     }
     std::fs::remove_file(pin).expect("pins can be removed");
-    longer.pin(pin).expect("it can be pinned");
+    longer.pin(pin).expect("pin");
     left.keys().map(|key| key.expect("a key")).collect()
 }
 
 #[test]
-fn connections_of_a_build_that_told_more_of_them_are_followed() {
-    if !privileged("connections_of_a_build_that_told_more_of_them_are_followed") {
+fn connections_migrate_from_a_map_with_longer_values() {
+    if !privileged("connections_migrate_from_a_map_with_longer_values") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -204,20 +204,20 @@ fn connections_of_a_build_that_told_more_of_them_are_followed() {
     a.program(&wanted);
     b.program(&stateful(&b, &a));
     let socket = |namespace: &Namespace, address: &'static str| {
-        let bound = namespace.thread(async move || UdpSocket::bind(address).expect("the address is there"));
-        let socket = bound.join().expect("the thread");
-        socket.set_read_timeout(Some(DEADLINE)).expect("not zero");
+        let bound = namespace.thread(async move || UdpSocket::bind(address).expect("bind"));
+        let socket = bound.join().expect("thread panicked");
+        socket.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
         socket
     };
     let (asks, answers) = (socket(&web, "10.0.0.1:0"), socket(&far, "10.0.0.3:9000"));
-    asks.send_to(b"?", ("10.0.0.3", PORT)).expect("there is a way");
+    asks.send_to(b"?", ("10.0.0.3", PORT)).expect("send");
     let mut buffer = [0; 10];
-    let (_, asker) = answers.recv_from(&mut buffer).expect("the question arrives");
+    let (_, asker) = answers.recv_from(&mut buffer).expect("the request arrives");
 
     a.kill();
     let pin = a.pins().join("state/HALF_OPEN");
     let left = lengthen(&pin);
-    assert_eq!(left.len(), 1, "the one that nobody answered: {left:?}");
+    assert_eq!(left.len(), 1, "exactly one unanswered connection: {left:?}");
     a.open();
     assert_eq!(
         a.folders(),
@@ -227,21 +227,21 @@ fn connections_of_a_build_that_told_more_of_them_are_followed() {
     a.take_over();
     assert_eq!(a.folders(), ["hooks", "qdiscs", "stages", "state", &a.tables()]);
     let carried = connections(&pin);
-    assert!(carried.get(&left[0], 0).is_ok(), "it is in this build's map");
-    // Rules allow nothing to the port of who asked.
-    answers.send_to(b"!", asker).expect("there is a way");
+    assert!(carried.get(&left[0], 0).is_ok(), "the connection is in the new map");
+    // No rule allows the client's port, so the reply passes only with conntrack state.
+    answers.send_to(b"!", asker).expect("send");
     let answered = asks.recv(&mut buffer);
     assert!(answered.is_ok(), "{answered:?}: {:?}", a.drops());
 }
 
 #[test]
-fn functions_outlive_a_build_with_other_tables() {
-    if !privileged("functions_outlive_a_build_with_other_tables") {
+fn functions_survive_upgrade_to_another_map_layout() {
+    if !privileged("functions_survive_upgrade_to_another_map_layout") {
         return;
     }
     let (mut a, b, web, db) = red();
     let object = Object::new("drop");
-    load(&a, "deny", FunctionHook::Packet, &object).expect("it is one");
+    load(&a, "deny", FunctionHook::Packet, &object).expect("valid function");
     let before = functions(&a);
     let workloads = [
         Workload::in_namespace("web", 1, &a, &web),
@@ -270,7 +270,7 @@ fn functions_outlive_a_build_with_other_tables() {
             assert_eq!(
                 left.exists(),
                 had_them_among_its_tables,
-                "the other build may come back"
+                "the old build's maps stay for a rollback"
             );
         }
         let refused = load(&a, "more", FunctionHook::Packet, &object).expect_err("not yet");
@@ -283,6 +283,6 @@ fn functions_outlive_a_build_with_other_tables() {
         assert_eq!(functions(&a), before);
         assert!(!a.pins().join("v0").exists());
     }
-    remove(&a, "deny").expect("it is there");
+    remove(&a, "deny").expect("exists");
     eventually("it is gone", || web.pings("10.0.0.2", 56));
 }

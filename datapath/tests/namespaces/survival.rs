@@ -1,5 +1,5 @@
-//! Forwarding goes on while daemons die, start and are replaced, under ten thousand flows: no datagram is lost, no
-//! connection breaks, and nothing is sent again that is not without all that.
+//! Ten thousand flows keep running while the daemon is killed, restarted and upgraded. No datagram is lost, no
+//! connection breaks, and TCP retransmissions stay within the undisturbed baseline.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -13,14 +13,14 @@ use crate::load::{FLOWS, Load};
 use crate::namespace::{Namespace, eventually, privileged};
 use crate::wanted::{Workload, domain, rule};
 
-/// Where a child process finds what to do: namespaces of the hosts and workloads, node ids of the hosts.
+/// The environment variable that passes the namespace names and node IDs to the child process.
 const TASK: &str = "FABRIC_TEST_DAEMON";
-/// What it says when it is done.
+/// The line that the child prints after it has applied the domain.
 const IN_FORCE: &str = "all is in force";
-/// Maps of connections, whose layout a build may change.
+/// The conntrack maps, whose layout may differ between builds.
 const CONNECTIONS: [&str; 5] = ["CONNECTIONS", "HALF_OPEN", "CROWDED", "ESTABLISHED", "FRAGMENTS"];
 
-/// A domain in which only who is asked may answer: without its connections, an answer is refused.
+/// A default-deny domain in which replies pass only because of conntrack state.
 fn stateful(host: &Host, other: &Host, web: &Namespace, far: &Namespace) -> Forwarding {
     let (a, b) = if host.ipv4 < other.ipv4 {
         (host, other)
@@ -42,14 +42,14 @@ fn stateful(host: &Host, other: &Host, web: &Namespace, far: &Namespace) -> Forw
     }
 }
 
-/// The daemon that is killed: a process of its own. Without a task, in an ordinary run, it has nothing to do.
+/// The daemon to be killed, run as a child process. Does nothing unless `TASK` is set.
 #[test]
-fn process_that_brings_into_force_and_waits() {
+fn child_process_applies_and_waits() {
     let Ok(task) = std::env::var(TASK) else {
         return;
     };
     let mut words = task.split(' ');
-    let mut word = || words.next().expect("a word");
+    let mut word = || words.next().expect("an argument");
     let mut host = |number| {
         let (namespace, node) = (word(), word());
         Host::beside(namespace, node.parse::<NodeId>().expect("a node id"), number)
@@ -71,25 +71,21 @@ fn start(a: &Host, b: &Host, web: &Namespace, far: &Namespace) -> Child {
         a.namespace.name, a.node, b.namespace.name, b.node, web.name, far.name
     );
     let mut child = Command::new(std::env::current_exe().expect("this program"))
-        .args([
-            "--exact",
-            "survival::process_that_brings_into_force_and_waits",
-            "--nocapture",
-        ])
+        .args(["--exact", "survival::child_process_applies_and_waits", "--nocapture"])
         .env(TASK, task)
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("it starts");
-    let said = BufReader::new(child.stderr.take().expect("it is piped")).lines();
+        .expect("spawn");
+    let said = BufReader::new(child.stderr.take().expect("piped")).lines();
     let mut lines = said.map_while(Result::ok);
     assert!(lines.any(|line| line.contains(IN_FORCE)), "the daemon ended");
     child
 }
 
 #[test]
-fn ten_thousand_flows_outlive_kill_stop_start_and_upgrade() {
-    if !privileged("ten_thousand_flows_outlive_kill_stop_start_and_upgrade") {
+fn ten_thousand_flows_survive_kill_restart_and_upgrade() {
+    if !privileged("ten_thousand_flows_survive_kill_restart_and_upgrade") {
         return;
     }
     let (mut a, b) = two_hosts(true, false);
@@ -109,17 +105,22 @@ fn ten_thousand_flows_outlive_kill_stop_start_and_upgrade() {
         again
     };
     let baseline = (0..3).map(|_| since(&load, "undisturbed")).max().unwrap_or_default();
-    let most = |again: u64, what: &str| assert!(again <= baseline, "{what}: {again} sent again, {baseline} without");
+    let most = |again: u64, what: &str| {
+        assert!(
+            again <= baseline,
+            "{what}: {again} retransmissions, baseline {baseline}"
+        )
+    };
 
     a.kill();
     most(since(&load, "stopped"), "stopped");
     let mut daemon = start(&a, &b, &web, &far);
     most(since(&load, "started"), "started");
-    daemon.kill().expect("it runs");
-    daemon.wait().expect("it ended");
+    daemon.kill().expect("kill");
+    daemon.wait().expect("wait");
     most(since(&load, "killed"), "killed");
 
-    // As a build with other tables left it, and one with other connections as well.
+    // Upgrade from a build with other configuration maps, then from one whose conntrack maps differ too.
     let tables = a.tables();
     for carried in [&[][..], &CONNECTIONS] {
         let former = a.pins().join("former");
@@ -141,7 +142,7 @@ fn ten_thousand_flows_outlive_kill_stop_start_and_upgrade() {
         );
         assert_eq!(a.folders(), ["hooks", "qdiscs", "stages", "state", &tables]);
         eventually("all flows are established", || a.status().counts.connections >= FLOWS);
-        assert_eq!(a.program(&wanted).operations, 0, "all is in force");
+        assert_eq!(a.program(&wanted).operations, 0, "everything is already applied");
         a.kill();
     }
     assert_eq!(load.lost(), (0, 0));

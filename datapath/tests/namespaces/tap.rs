@@ -1,4 +1,4 @@
-//! A tap as a workload's interface: the test is the virtual machine.
+//! A tap as a workload's interface. The test plays the virtual machine.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -32,7 +32,7 @@ pub(crate) fn open_tap(name: &str) -> File {
     file
 }
 
-/// The first frame for which `wanted` is true, within a few seconds.
+/// Returns the first frame that matches `wanted`, or `None` after a few seconds of silence.
 fn receive(tap: &mut File, wanted: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
     let mut buffer = [0; 2048];
     for _ in 0..100 {
@@ -55,8 +55,8 @@ fn receive(tap: &mut File, wanted: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn a_virtual_machine_on_a_tap_reaches_a_workload_of_another_host() {
-    if !privileged("a_virtual_machine_on_a_tap_reaches_a_workload_of_another_host") {
+fn vm_on_tap_reaches_remote_workload() {
+    if !privileged("vm_on_tap_reaches_remote_workload") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -73,12 +73,12 @@ fn a_virtual_machine_on_a_tap_reaches_a_workload_of_another_host() {
     a.program(&domain("red", 100, &[&vm, &peer], &a, &[&b]));
     b.program(&domain("red", 100, &[&vm, &peer], &b, &[&a]));
 
-    // Who has 10.0.0.3? (RFC 826)
+    // An ARP request for 10.0.0.3 (RFC 826).
     let mut question = Vec::new();
     question.extend([[0xff; 6], ours].concat());
     question.extend([0x08, 0x06, 0, 1, 0x08, 0x00, 6, 4, 0, 1]);
     question.extend([&ours[..], &[10, 0, 0, 1], &[0; 6], &[10, 0, 0, 3]].concat());
-    tap.write_all(&question).expect("send the question");
+    tap.write_all(&question).expect("send the ARP request");
     let answer = receive(&mut tap, |frame| frame.get(12..14) == Some(&[0x08, 0x06])).expect("an ARP answer");
     assert_eq!(
         answer.get(20..28),

@@ -1,5 +1,5 @@
-//! Hosts with two uplinks: their tunnel addresses are on the loopback interface, and the routes to each other have two
-//! next hops.
+//! Hosts with two uplinks. Their tunnel addresses are on the loopback interface, and they reach each other by ECMP
+//! routes.
 
 use datapath::{PathVerdict, UnderlayMtu};
 
@@ -8,7 +8,7 @@ use crate::namespace::{Namespace, eventually, must, privileged};
 use crate::probes::Probing;
 use crate::wanted::{Workload, domain};
 
-/// Two hosts with the links up0 and up1 between them, open.
+/// Two open hosts, connected by the links up0 and up1.
 fn two_hosts(v6: bool) -> (Host, Host) {
     let (mut a, mut b) = (Host::new(1, !v6, v6), Host::new(2, !v6, v6));
     let (first, second) = (&a.namespace.name, &b.namespace.name);
@@ -42,7 +42,7 @@ fn two_hosts(v6: bool) -> (Host, Host) {
     (a, b)
 }
 
-/// Sets the route of a host to the other one over these interfaces.
+/// Routes the other host's tunnel address over the given interfaces.
 fn route(host: &Host, other: u8, over: &[&str]) {
     let v6 = host.ipv6.is_some();
     let number = 3 - other;
@@ -56,7 +56,7 @@ fn route(host: &Host, other: u8, over: &[&str]) {
     });
     let hops = hops.collect::<Vec<_>>().join(" ");
     if v6 {
-        // The kernel lets an address be used a moment after it was added, even without asking for another owner.
+        // A new IPv6 address is briefly tentative, even without duplicate address detection.
         eventually("the addresses can be used", || {
             !host.namespace.must("ip -6 addr show tentative").contains("2001:db8:")
         });
@@ -90,12 +90,12 @@ fn survive(v6: bool) {
     eventually("web reaches far", || web.pings("10.0.0.3", 56));
 
     for up in ["up0", "up1"] {
-        // `a` loses the carrier, `b` the interface.
+        // `b`'s interface goes down, and `a`'s loses its carrier.
         b.namespace.must(&format!("ip link set {up} down"));
         eventually("packets flow without one uplink", || web.pings("10.0.0.3", 1200));
         b.namespace.must(&format!("ip link set {up} up"));
         if v6 {
-            // The kernel forgets the addresses of an interface that goes down.
+            // The kernel removes IPv6 addresses from an interface that goes down.
             b.namespace
                 .must(&format!("ip addr replace 2001:db8:1{}::2/64 dev {up} nodad", &up[2..]));
         }
@@ -120,19 +120,19 @@ fn two_uplinks_over_ipv6_survive_the_loss_of_either() {
     }
 }
 
-/// What a host says of its underlay is the MTU of the links by which its tunnels leave, not of where its address is.
+/// A host advertises the MTU of its outgoing uplinks, not of the interface that has its tunnel address.
 #[test]
-fn the_underlays_mtu_is_that_of_the_uplinks() {
-    if !privileged("the_underlays_mtu_is_that_of_the_uplinks") {
+fn underlay_mtu_comes_from_the_uplinks() {
+    if !privileged("underlay_mtu_comes_from_the_uplinks") {
         return;
     }
     let (a, b) = two_hosts(false);
     let comes_to = |what: &str, mtu: UnderlayMtu| {
-        let told = || a.with(|datapath| datapath.underlay_mtu().expect("the address is there"));
+        let told = || a.with(|datapath| datapath.underlay_mtu().expect("bind"));
         eventually(&format!("{what}: {mtu:?}"), || told() == mtu);
     };
     let on_a = |line: &str| drop(a.namespace.must(line));
-    comes_to("no way leads anywhere", UnderlayMtu::Nowhere);
+    comes_to("no route", UnderlayMtu::Nowhere);
     on_a("ip link set up1 mtu 1400");
     on_a("ip route add default dev up1");
     comes_to("the default route", UnderlayMtu::Guessed(1400));
@@ -148,13 +148,13 @@ fn the_underlays_mtu_is_that_of_the_uplinks() {
     let before = a.changes();
     on_a("ip link set up1 mtu 1450");
     comes_to("an uplink changed", UnderlayMtu::Known(1450));
-    eventually("the daemon is told", || a.changes() > before);
+    eventually("a change is reported", || a.changes() > before);
 }
 
-/// Tunnels that arrive by an interface by which nothing leaves come out of the tunnel device.
+/// Tunnel packets that arrive on an interface that is not an uplink are received through the tunnel device.
 #[test]
-fn tunnels_may_arrive_by_an_interface_that_nobody_expects() {
-    if !privileged("tunnels_may_arrive_by_an_interface_that_nobody_expects") {
+fn tunnel_packets_are_accepted_on_non_uplink_interfaces() {
+    if !privileged("tunnel_packets_are_accepted_on_non_uplink_interfaces") {
         return;
     }
     let (a, b) = two_hosts(false);
@@ -167,7 +167,7 @@ fn tunnels_may_arrive_by_an_interface_that_nobody_expects() {
     ];
     a.program(&domain("red", 100, &workloads, &a, &[&b]));
     b.program(&domain("red", 100, &workloads, &b, &[&a]));
-    eventually("each leaves by its own", || {
+    eventually("each host uses only its outgoing uplink", || {
         a.programs("up0").is_empty() && b.programs("up1").is_empty()
     });
     eventually("web reaches far", || web.pings("10.0.0.3", 56));

@@ -1,4 +1,4 @@
-//! What somebody with the same rights writes into any map that only the daemon writes is found, and mended.
+//! Drift detection: outside changes to any map that only the daemon writes are found and repaired.
 
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::Path;
@@ -28,13 +28,13 @@ struct Element {
     flags: u64,
 }
 
-/// A command about an element of a map; whether it was done.
+/// Runs a bpf(2) command on one map element and returns whether it succeeded.
 fn element(map: &MapData, command: libc::c_long, key: &mut [u8], value: &mut [u8]) -> bool {
     let element = Element {
         map: map.fd().as_fd().as_raw_fd().cast_unsigned(),
         zero: 0,
         key: key.as_mut_ptr() as u64,
-        // There is none where one is removed.
+        // A delete takes no value.
         value: if command == DELETE {
             0
         } else {
@@ -47,10 +47,10 @@ fn element(map: &MapData, command: libc::c_long, key: &mut [u8], value: &mut [u8
     done == 0
 }
 
-/// Changes the first element of a map, or makes one of zeros where there is none. Of programs, one is taken out.
+/// Modifies a map's first element, or inserts a zeroed one if the map is empty. Deletes an entry of a program array.
 fn tamper(path: &Path) {
     let map = MapData::from_pin(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-    let info = map.info().expect("it tells");
+    let info = map.info().expect("map info");
     let is_programs = ["PROGRAMS", "CHAIN"].iter().any(|name| path.ends_with(name));
     let (mut key, mut next) = (vec![0; info.key_size() as usize], vec![0; info.key_size() as usize]);
     let mut value = vec![0; info.value_size() as usize];
@@ -65,13 +65,13 @@ fn tamper(path: &Path) {
         }
         found = element(&map, NEXT_KEY, &mut key, &mut next);
     }
-    assert!(!is_programs, "{}: nothing is in it", path.display());
+    assert!(!is_programs, "{}: the program array is empty", path.display());
     key.fill(0);
     value.fill(0);
     assert!(element(&map, UPDATE, &mut key, &mut value), "{}", path.display());
 }
 
-/// The first key of a map.
+/// Reads the map's first key into `next`. Returns false if the map is empty.
 fn first(map: &MapData, next: &mut [u8]) -> bool {
     let element = Element {
         map: map.fd().as_fd().as_raw_fd().cast_unsigned(),
@@ -80,14 +80,14 @@ fn first(map: &MapData, next: &mut [u8]) -> bool {
         value: next.as_mut_ptr() as u64,
         flags: 0,
     };
-    // SAFETY: there is no key to read, and room for one.
+    // SAFETY: the key is null, so none is read, and `next` has room for one key.
     let done = unsafe { libc::syscall(libc::SYS_bpf, NEXT_KEY, &raw const element, size_of::<Element>()) };
     done == 0
 }
 
 #[test]
-fn what_is_changed_in_any_map_of_ours_is_found_and_mended() {
-    if !privileged("what_is_changed_in_any_map_of_ours_is_found_and_mended") {
+fn verify_repairs_modified_maps() {
+    if !privileged("verify_repairs_modified_maps") {
         return;
     }
     let (a, b) = two_hosts(true, false);
@@ -104,11 +104,11 @@ fn what_is_changed_in_any_map_of_ours_is_found_and_mended() {
     a.program(&wanted);
     b.program(&domain("red", 100, &workloads, &b, &[&a]));
     let object = Object::new("pass");
-    load(&a, "all", FunctionHook::Packet, &object).expect("it is one");
+    load(&a, "all", FunctionHook::Packet, &object).expect("valid function");
     let mends = |map: &str| {
         assert_eq!(a.verify(), Vec::<&str>::new(), "before {map}");
         let folder = ["state", &a.tables()].map(|folder| a.pins().join(folder).join(map));
-        tamper(folder.iter().find(|path| path.exists()).expect("it is pinned"));
+        tamper(folder.iter().find(|path| path.exists()).expect("pinned map"));
         assert_eq!(a.verify(), [map]);
         a.program(&wanted);
     };
@@ -135,10 +135,10 @@ fn what_is_changed_in_any_map_of_ours_is_found_and_mended() {
         mends(map);
     }
     eventually("web reaches far", || web.pings("10.0.0.3", 56));
-    // A program that nobody has any more does not come back by itself.
+    // A deleted function program cannot be restored until it is loaded again.
     mends("CHAIN");
     assert_eq!(a.verify(), ["CHAIN"]);
-    load(&a, "all", FunctionHook::Packet, &object).expect("it is one");
+    load(&a, "all", FunctionHook::Packet, &object).expect("valid function");
     assert_eq!(a.verify(), Vec::<&str>::new());
     eventually("web reaches far again", || web.pings("10.0.0.3", 56));
 }

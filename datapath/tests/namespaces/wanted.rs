@@ -1,4 +1,4 @@
-//! Domains to apply: workloads, networks, rules.
+//! Builders for the desired state that tests apply: domains, workloads and rules.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -62,7 +62,7 @@ impl Workload {
     }
 }
 
-/// A domain of one network with these workloads, as `host` sees it.
+/// The forwarding state of `host` for a domain with one network and these workloads.
 pub(crate) fn domain(name: &str, number: u32, workloads: &[&Workload], host: &Host, others: &[&Host]) -> Forwarding {
     let mut wanted = Forwarding {
         domain: label(name),
@@ -124,12 +124,12 @@ pub(crate) fn domain(name: &str, number: u32, workloads: &[&Workload], host: &Ho
     wanted
 }
 
-/// RFC 4291 appendix A.
+/// The EUI-64 link-local address of a MAC address (RFC 4291 appendix A).
 fn link_local([a, b, c, d, e, f]: [u8; 6]) -> IpAddr {
     Ipv6Addr::from([0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f]).into()
 }
 
-/// A rule for every endpoint and whoever it speaks with.
+/// A rule that applies to all endpoints and any peer.
 pub(crate) fn rule(policy: &str, direction: Direction, protocol: Protocol, action: Action) -> Rule {
     Rule {
         policy: label(policy),

@@ -1,4 +1,4 @@
-//! The programs in the kernel with the address book in their maps.
+//! The packet test harness: the eBPF programs loaded into the kernel, with maps filled from the fixtures in `book.rs`.
 
 use std::cell::RefCell;
 use std::io;
@@ -23,22 +23,22 @@ use crate::book::{self, Workload};
 use crate::devices::Devices;
 use crate::fate::Drops;
 
-/// The programs and their maps.
+/// The loaded programs and their maps.
 pub(crate) struct Bench {
-    /// There until it is dropped.
+    /// Always `Some` until drop.
     ebpf: Option<Ebpf>,
     trace: Option<RefCell<TraceMap>>,
-    /// Its maps have other sizes: it is no other test's.
+    /// The maps have non-default sizes, so other tests cannot reuse them.
     small: bool,
-    /// Interfaces by which tables of packets run, too.
+    /// Real interfaces over which the packet tables are also run.
     pub(crate) devices: Option<Devices>,
 }
 
 type TraceMap = PerCpuArray<MapData, Trace>;
 
-/// Peers that tests use are numbered below this.
+/// The exclusive upper bound of the peer IDs that tests use.
 pub(crate) const PEERS_USED: u32 = 8;
-/// As the map has it before a packet.
+/// The `TRACE` map's value before a packet has run.
 pub(crate) const NO_TRACE: Trace = Trace {
     verdict: 0,
     reason: 0,
@@ -63,24 +63,24 @@ const NO_PEER: Peer = Peer {
     next_hop_mac: [0; 6],
 };
 
-/// Loaded programs whose maps are empty: loading takes longer than all packets of a test.
+/// A pool of loaded programs with empty maps. Loading takes longer than running all packets of a test.
 static IDLE: Mutex<Vec<(Ebpf, TraceMap)>> = Mutex::new(Vec::new());
 
-/// A packet's context: mark and payload per segment of a super-packet.
+/// A packet's `__sk_buff` inputs: the mark and the GSO segment size.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Context {
     pub(crate) mark: u32,
     pub(crate) segment: u32,
 }
 
-/// `struct __sk_buff`: its size and the fields used here.
+/// The size of `struct __sk_buff`, followed by the offsets of the fields used here.
 pub(crate) const CONTEXT: usize = 192;
 pub(crate) const CONTEXT_MARK: usize = 8;
 const CONTEXT_SEGMENT: usize = 176;
 
 static CAN_LOAD: LazyLock<bool> = LazyLock::new(|| can_load().is_ok());
 
-/// Whether packet tests can run; says so, and insists where they must.
+/// Returns whether packet tests can run. If not, prints SKIPPED, or panics if privileged tests are required.
 pub(crate) fn privileged() -> bool {
     let root = nix::unistd::geteuid().is_root();
     let must = ["CI", "FABRIC_REQUIRE_PRIVILEGED"]
@@ -94,7 +94,7 @@ pub(crate) fn privileged() -> bool {
     able
 }
 
-/// Loads the smallest program, to see whether it can be done.
+/// Checks that BPF is available by loading the smallest program.
 fn can_load() -> Result<(), Box<dyn std::error::Error>> {
     let mut ebpf = EbpfLoader::new().load(OBJECT)?;
     let program: &mut SchedClassifier = ebpf
@@ -104,7 +104,7 @@ fn can_load() -> Result<(), Box<dyn std::error::Error>> {
     Ok(object::load(program)?)
 }
 
-/// `BPF_F_ADJ_ROOM_DECAP_L3_*` are there from Linux 6.3.
+/// `BPF_F_ADJ_ROOM_DECAP_L3_*` exist from Linux 6.3 on.
 pub(crate) fn knows_decap_l3() -> bool {
     let name = nix::sys::utsname::uname().expect("uname cannot fail");
     let release = name.release().to_string_lossy().into_owned();
@@ -112,7 +112,7 @@ pub(crate) fn knows_decap_l3() -> bool {
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) >= (6, 3)
 }
 
-/// Tables that are walked often, with as much room as few flows need: a walk takes as long as a table is large.
+/// Reduced sizes for maps that tests iterate often, since iteration time grows with a map's capacity.
 const SMALL: [(&str, u32); 21] = [
     ("TRANSLATIONS", 4096),
     ("NAT_HALF_OPEN", 4096),
@@ -137,7 +137,7 @@ const SMALL: [(&str, u32); 21] = [
     ("DROPS", 4096),
 ];
 
-/// All programs, loaded; some tables have another size.
+/// Loads all programs, overriding the given maps' sizes.
 fn loaded(sizes: &[(&'static str, u32)]) -> (Ebpf, TraceMap) {
     let mut loader = EbpfLoader::new();
     for (map, size) in sizes {
@@ -155,7 +155,7 @@ fn loaded(sizes: &[(&'static str, u32)]) -> (Ebpf, TraceMap) {
 
 impl Drop for Bench {
     fn drop(&mut self) {
-        // Whoever takes the programs next has none.
+        // Detach the interfaces before the programs return to the pool.
         self.devices = None;
         if self.small || thread::panicking() {
             return;
@@ -165,22 +165,20 @@ impl Drop for Bench {
             PerCpuHashMap::<&mut MapData, MemberKey, Count>::try_from(self.map("AUDITS")).expect("counters");
         let keys: Vec<MemberKey> = audits.keys().map(|key| key.expect("the map can be read")).collect();
         for key in keys {
-            audits.remove(&key).expect("it was there");
+            audits.remove(&key).expect("remove the entry");
         }
         let mut drops = PerCpuHashMap::<&mut MapData, DropKey, Count>::try_from(self.map("DROPS")).expect("counters");
         let keys: Vec<DropKey> = drops.keys().map(|key| key.expect("the map can be read")).collect();
         for key in keys {
-            drops.remove(&key).expect("it was there");
+            drops.remove(&key).expect("remove the entry");
         }
         for (slot, _) in SLOT_PROGRAMS {
             let mut programs = ProgramArray::try_from(self.map(program_array(slot))).expect("a program array");
-            // An empty slot is an error, and what is wanted.
+            // Clearing an empty slot fails, which is harmless.
             let _ = programs.clear_index(&slot);
         }
         let trace = self.trace.take().map(RefCell::into_inner);
-        IDLE.lock()
-            .expect("nobody panics with the lock")
-            .extend(self.ebpf.take().zip(trace));
+        IDLE.lock().expect("lock poisoned").extend(self.ebpf.take().zip(trace));
     }
 }
 
@@ -211,12 +209,12 @@ impl Bench {
         }
     }
 
-    /// All programs loaded, all slots and maps filled.
+    /// Returns a harness with all programs loaded and the fixtures in its maps, or `None` without privileges.
     pub(crate) fn new() -> Option<Self> {
         if !privileged() {
             return None;
         }
-        let idle = IDLE.lock().expect("nobody panics with the lock").pop();
+        let idle = IDLE.lock().expect("lock poisoned").pop();
         let (ebpf, trace) = idle.unwrap_or_else(|| loaded(&[]));
         let mut bench = Self {
             ebpf: Some(ebpf),
@@ -228,7 +226,7 @@ impl Bench {
         Some(bench)
     }
 
-    /// As [`Bench::new`], of tables with other sizes.
+    /// Like [`Bench::new`], with the given map sizes.
     pub(crate) fn sized(sizes: &[(&'static str, u32)]) -> Option<Self> {
         if !privileged() {
             return None;
@@ -244,8 +242,8 @@ impl Bench {
         Some(bench)
     }
 
-    /// As [`Bench::new`], with interfaces by which every table of packets runs once more, unless `FABRIC_NO_DEVICES` is
-    /// set: in an emulated guest they take longer than all else.
+    /// Like [`Bench::new`], but also runs every packet table over real interfaces. `FABRIC_NO_DEVICES` disables those,
+    /// because they dominate the run time in an emulated guest.
     pub(crate) fn on_devices() -> Option<Self> {
         let mut bench = Self::new()?;
         if std::env::var_os("FABRIC_NO_DEVICES").is_some() {
@@ -257,7 +255,7 @@ impl Bench {
         Some(bench)
     }
 
-    /// All programs loaded, all slots filled, all maps empty and some of them small.
+    /// Returns a harness with all programs in their slots and empty maps, some of reduced size.
     pub(crate) fn small() -> Option<Self> {
         if !privileged() {
             return None;
@@ -275,7 +273,7 @@ impl Bench {
         Some(bench)
     }
 
-    /// `KERNEL_*` of this kernel, and that the programs are to say what they do.
+    /// The `KERNEL_*` flags for the running kernel, with tracing enabled.
     pub(crate) fn kernel(&self) -> u32 {
         KERNEL_TRACE | if knows_decap_l3() { KERNEL_DECAP_L3 } else { 0 }
     }
@@ -336,22 +334,22 @@ impl Bench {
     }
 
     pub(crate) fn loaded(&self) -> &Ebpf {
-        self.ebpf.as_ref().expect("there until it is dropped")
+        self.ebpf.as_ref().expect("present until drop")
     }
 
     pub(crate) fn ebpf_mut(&mut self) -> &mut Ebpf {
-        self.ebpf.as_mut().expect("there until it is dropped")
+        self.ebpf.as_mut().expect("present until drop")
     }
 
     pub(crate) fn map(&mut self, name: &str) -> &mut Map {
-        let ebpf = self.ebpf.as_mut().expect("there until it is dropped");
+        let ebpf = self.ebpf.as_mut().expect("present until drop");
         ebpf.map_mut(name).expect("the map exists")
     }
 
     pub(crate) fn program(&self, name: &str) -> &SchedClassifier {
         self.loaded()
             .program(name)
-            .expect("it exists")
+            .expect("exists")
             .try_into()
             .expect("a classifier")
     }
@@ -360,7 +358,7 @@ impl Bench {
         let mut map = HashMap::<&mut MapData, K, V>::try_from(self.map(map)).expect("a hash of these types");
         let keys: Vec<K> = map.keys().map(|key| key.expect("the map can be read")).collect();
         for key in keys {
-            map.remove(&key).expect("it was there");
+            map.remove(&key).expect("remove the entry");
         }
     }
 
@@ -368,14 +366,14 @@ impl Bench {
         let mut map = LpmTrie::<&mut MapData, K, V>::try_from(self.map(map)).expect("a trie of these types");
         let keys: Vec<_> = map.keys().map(|key| key.expect("the map can be read")).collect();
         for key in keys {
-            map.remove(&key).expect("it was there");
+            map.remove(&key).expect("remove the entry");
         }
     }
 
-    /// What the programs say of the last packet.
+    /// The trace record of the last packet.
     pub(crate) fn trace(&self) -> Trace {
-        let map = self.trace.as_ref().expect("there until it is dropped").borrow();
-        let values = map.get(&0, 0).expect("it is there");
+        let map = self.trace.as_ref().expect("present until drop").borrow();
+        let values = map.get(&0, 0).expect("exists");
         values
             .iter()
             .copied()
@@ -384,10 +382,10 @@ impl Bench {
     }
 
     pub(crate) fn forget_trace(&self) {
-        let mut map = self.trace.as_ref().expect("there until it is dropped").borrow_mut();
-        let cpus = map.get(&0, 0).expect("it is there").len();
-        let values = PerCpuValues::try_from(vec![NO_TRACE; cpus]).expect("as many as there are");
-        map.set(0, values, 0).expect("the map takes it");
+        let mut map = self.trace.as_ref().expect("present until drop").borrow_mut();
+        let cpus = map.get(&0, 0).expect("exists").len();
+        let values = PerCpuValues::try_from(vec![NO_TRACE; cpus]).expect("one value per CPU");
+        map.set(0, values, 0).expect("map update");
     }
 
     /// Puts a program into its slot.
@@ -397,18 +395,18 @@ impl Bench {
             .fd()
             .expect("it is loaded")
             .try_clone()
-            .expect("descriptors are left");
+            .expect("duplicate the descriptor");
         let map = self.map(program_array(slot));
         ProgramArray::try_from(map)
             .expect("a program array")
             .set(slot, &fd, 0)
-            .expect("the map takes it");
+            .expect("map update");
     }
 
-    /// Takes the program out of a slot.
+    /// Removes the program from a slot.
     pub(crate) fn clear_slot(&mut self, slot: u32) {
         let mut map = ProgramArray::try_from(self.map(program_array(slot))).expect("a program array");
-        map.clear_index(&slot).expect("it was there");
+        map.clear_index(&slot).expect("remove the entry");
     }
 
     /// All drop counters, summed over CPUs.
@@ -425,7 +423,7 @@ impl Bench {
             .collect()
     }
 
-    /// Runs a program on a frame; the kernel's refusal to take such a frame at all is an error.
+    /// Runs a program on a frame and returns the verdict, output frame and mark. Fails if the kernel rejects the input.
     pub(crate) fn run(&self, program: &str, frame: &[u8], context: Context) -> Result<(u32, Vec<u8>, u32), io::Error> {
         let mut ctx_in = [0; CONTEXT];
         ctx_in[CONTEXT_MARK..][..4].copy_from_slice(&context.mark.to_ne_bytes());
@@ -449,7 +447,7 @@ impl Bench {
     }
 }
 
-/// A domain that denies what no rule allows, and has no rules.
+/// A default-deny domain without rules.
 pub(crate) fn domain_without_rules(number: u32) -> Domain {
     Domain {
         flags: 0,
@@ -463,7 +461,7 @@ pub(crate) fn domain_without_rules(number: u32) -> Domain {
     }
 }
 
-/// Host B over IPv4, its next hop resolved.
+/// Host B as an IPv4 peer with a resolved next hop.
 pub(crate) fn peer_b4() -> Peer {
     Peer {
         local: mapped(book::HERE_V4),
@@ -477,7 +475,7 @@ pub(crate) fn peer_b4() -> Peer {
     }
 }
 
-/// Host B over IPv6, its next hop resolved.
+/// Host B as an IPv6 peer with a resolved next hop.
 pub(crate) fn peer_b6() -> Peer {
     Peer {
         local: book::HERE_V6,

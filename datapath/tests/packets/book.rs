@@ -1,20 +1,20 @@
-//! The address book: who the packets of the tests are from and to. Red and blue use the same addresses.
+//! Test fixtures: the hosts, networks and workloads that packets are sent between. The domains red and blue use the
+//! same addresses.
 
 use datapath_common::{
     Address, FLOOD_PEER, FLOOD_PORT, FloodTarget, HERE, KERNEL_TRACE, PORT_NAMESPACE, Port, Segment, Settings, mapped,
     slot,
 };
 
-/// A workload.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Workload {
     pub(crate) endpoint: u32,
     pub(crate) mac: [u8; 6],
     pub(crate) v4: [u8; 4],
     pub(crate) v6: [u8; 16],
-    /// Number of the host it lives on.
+    /// The peer ID of its host.
     pub(crate) host: u32,
-    /// Host side of its interface, if it lives here.
+    /// The host side of its interface, for a local workload.
     pub(crate) ifindex: u32,
     pub(crate) flags: u32,
 }
@@ -46,10 +46,10 @@ pub(crate) const fn link_local(mac: [u8; 6]) -> [u8; 16] {
     ]
 }
 
-/// The interface of the test facility: the loopback, whatever its namespace.
+/// The ifindex that `BPF_PROG_TEST_RUN` gives packets: the loopback, in any namespace.
 pub(crate) const LOOPBACK: u32 = 1;
 
-/// This host and its peers, as numbers and tunnel addresses.
+/// Peer IDs and tunnel addresses of this host and its peers.
 pub(crate) const HOST_B: u32 = 2;
 pub(crate) const HOST_C: u32 = 3;
 pub(crate) const HERE_V4: [u8; 4] = [192, 0, 2, 1];
@@ -68,7 +68,7 @@ pub(crate) const MARK: u32 = 0xfab;
 
 pub(crate) const RED: u32 = 100;
 pub(crate) const BLUE: u32 = 200;
-/// A segment whose domain denies what no policy allows.
+/// The VNI of a segment in a default-deny domain.
 pub(crate) const DENIED: u32 = 300;
 pub(crate) const UNUSED_VNI: u32 = 400;
 pub(crate) const RED_DOMAIN: u32 = 1;
@@ -76,7 +76,7 @@ pub(crate) const BLUE_DOMAIN: u32 = 2;
 pub(crate) const DENIED_DOMAIN: u32 = 3;
 pub(crate) const MTU: u32 = 1450;
 
-/// Red's workload whose interface the packets of `from_endpoint` come in by; it is a namespace here.
+/// The red workload that sends the `from_endpoint` packets. It is a local namespace.
 pub(crate) const WEB: Workload = Workload {
     endpoint: 11,
     mac: [0x02, 0xaa, 0, 0, 0, 0x11],
@@ -86,7 +86,7 @@ pub(crate) const WEB: Workload = Workload {
     ifindex: LOOPBACK,
     flags: PORT_NAMESPACE,
 };
-/// Red's other namespace here.
+/// A second local namespace in red.
 pub(crate) const API: Workload = Workload {
     endpoint: 12,
     mac: [0x02, 0xaa, 0, 0, 0, 0x12],
@@ -96,7 +96,7 @@ pub(crate) const API: Workload = Workload {
     ifindex: 3,
     flags: PORT_NAMESPACE,
 };
-/// Red's virtual machine here, behind a tap.
+/// A local VM in red, behind a tap.
 pub(crate) const VM: Workload = Workload {
     endpoint: 13,
     mac: [0x02, 0xaa, 0, 0, 0, 0x13],
@@ -106,7 +106,7 @@ pub(crate) const VM: Workload = Workload {
     ifindex: 4,
     flags: 0,
 };
-/// Red's workload on host B, which is reached over IPv4.
+/// A red workload on host B, which is reached over IPv4.
 pub(crate) const DB: Workload = Workload {
     endpoint: 0,
     mac: [0x02, 0xaa, 0, 0, 0, 0x21],
@@ -116,7 +116,7 @@ pub(crate) const DB: Workload = Workload {
     ifindex: 0,
     flags: 0,
 };
-/// Red's workload on host C, to which there is no route.
+/// A red workload on host C, to which there is no route.
 pub(crate) const LOST: Workload = Workload {
     mac: [0x02, 0xaa, 0, 0, 0, 0x31],
     v4: [10, 0, 0, 31],
@@ -124,7 +124,7 @@ pub(crate) const LOST: Workload = Workload {
     host: HOST_C,
     ..DB
 };
-/// A MAC and addresses that only blue has.
+/// A workload whose MAC and IP addresses exist only in blue.
 pub(crate) const BLUE_ONLY: Workload = Workload {
     mac: [0x02, 0xbb, 0, 0, 0, 0x77],
     v4: [10, 0, 0, 77],
@@ -132,7 +132,7 @@ pub(crate) const BLUE_ONLY: Workload = Workload {
     host: HOST_B,
     ..DB
 };
-/// Nobody's MAC and addresses.
+/// Unassigned MAC and IP addresses.
 pub(crate) const NOBODY: Workload = Workload {
     mac: [0x02, 0xcc, 0, 0, 0, 0x99],
     v4: [10, 0, 0, 99],
@@ -148,7 +148,7 @@ pub(crate) const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
 pub(crate) const ALL_NODES: [u8; 16] = [0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
 pub(crate) const UNSPECIFIED: [u8; 16] = [0; 16];
 
-/// A group address's MAC and the address itself, for the neighbour solicitation of `target` (RFC 4291 section 2.7.1).
+/// The solicited-node multicast MAC and IPv6 address of `target` (RFC 4291 section 2.7.1).
 pub(crate) fn solicited(target: [u8; 16]) -> ([u8; 6], [u8; 16]) {
     let [a, b, c] = [target[13], target[14], target[15]];
     (
@@ -158,17 +158,17 @@ pub(crate) fn solicited(target: [u8; 16]) -> ([u8; 6], [u8; 16]) {
 }
 
 impl Workload {
-    /// All its addresses as they stand in the maps.
+    /// The workload's IP addresses in map format.
     pub(crate) fn addresses(self) -> [Address; 3] {
         [mapped(self.v4), self.v6, link_local(self.mac)]
     }
 }
 
-/// Red's other segment, behind its router, and one that the router does not know.
+/// The VNI of red's second segment, behind its router.
 pub(crate) const GREEN: u32 = 101;
 pub(crate) const ROUTER_MAC: [u8; 6] = [0x02, 0xdd, 0, 0, 0, 1];
 pub(crate) const ROUTER_NUMBER: u32 = 5;
-/// The router's addresses in red's first segment and in the other.
+/// The router's addresses in red's first segment. `FAR_GATEWAY` has those in the second.
 pub(crate) const GATEWAY: Workload = Workload {
     endpoint: 0,
     mac: ROUTER_MAC,
@@ -183,7 +183,7 @@ pub(crate) const FAR_GATEWAY: Workload = Workload {
     v6: v6(2, 1),
     ..GATEWAY
 };
-/// Red's workload in the other segment on this host.
+/// A local workload in red's second segment.
 pub(crate) const APP: Workload = Workload {
     endpoint: 14,
     mac: [0x02, 0xaa, 0, 0, 1, 0x14],
@@ -192,21 +192,21 @@ pub(crate) const APP: Workload = Workload {
     ifindex: 6,
     ..API
 };
-/// Red's workload in the other segment on host B.
+/// A workload on host B in red's second segment.
 pub(crate) const STORE: Workload = Workload {
     mac: [0x02, 0xaa, 0, 0, 1, 0x21],
     v4: [10, 0, 1, 21],
     v6: v6(2, 0x21),
     ..DB
 };
-/// A second one there: with `STORE`, two ways to the same prefix.
+/// Another workload on host B in that segment. With `STORE`, it gives a route two next hops.
 pub(crate) const SHOP: Workload = Workload {
     mac: [0x02, 0xaa, 0, 0, 1, 0x22],
     v4: [10, 0, 1, 22],
     v6: v6(2, 0x22),
     ..DB
 };
-/// Nobody's, in the other segment.
+/// Unassigned addresses in red's second segment.
 pub(crate) const VACANT: Workload = Workload {
     v4: [10, 0, 1, 99],
     v6: v6(2, 0x99),
@@ -214,7 +214,7 @@ pub(crate) const VACANT: Workload = Workload {
 };
 
 impl Workload {
-    /// As `self`, but reached through the router.
+    /// The same workload with the router's MAC address, for routed frames.
     pub(crate) fn routed(self) -> Self {
         Self {
             mac: ROUTER_MAC,
@@ -222,13 +222,13 @@ impl Workload {
         }
     }
 
-    /// As `self`, with other addresses.
+    /// The same workload with other IP addresses.
     pub(crate) fn with(self, v4: [u8; 4], v6: [u8; 16]) -> Self {
         Self { v4, v6, ..self }
     }
 }
 
-/// The port of `WEB`, on a segment.
+/// `WEB`'s port in the given segment.
 pub(crate) fn port(vni: u32, domain: u32) -> Port {
     Port {
         domain,
@@ -244,7 +244,7 @@ pub(crate) fn port(vni: u32, domain: u32) -> Port {
 /// The set of `FLOODS` that tests use.
 pub(crate) const FLOOD_SET: u32 = 7;
 
-/// A workload of this host that gets group frames. Copies really leave, by the loopback.
+/// A local workload as a flood target. Copies for it are really transmitted, on the loopback.
 pub(crate) const fn member(workload: &Workload) -> FloodTarget {
     FloodTarget {
         kind: FLOOD_PORT,
@@ -255,7 +255,7 @@ pub(crate) const fn member(workload: &Workload) -> FloodTarget {
     }
 }
 
-/// A host that has workloads that get group frames.
+/// A peer as a flood target.
 pub(crate) const fn member_host(host: u32) -> FloodTarget {
     FloodTarget {
         kind: FLOOD_PEER,
@@ -282,7 +282,7 @@ pub(crate) fn segment(domain: u32) -> Segment {
     }
 }
 
-/// This host's settings, on a kernel without anything special.
+/// This host's settings, without optional kernel features.
 pub(crate) fn settings() -> Settings {
     Settings {
         ipv4: mapped(HERE_V4),

@@ -1,4 +1,4 @@
-//! Third-party functions: whom they are asked about, in which order, and that nothing they answer skips anything.
+//! ABI 1 functions: which packets they see, in which order, and that no return value bypasses the datapath's checks.
 
 use aya::maps::{Array, HashMap, Map, MapData, ProgramArray};
 use aya::programs::SchedClassifier;
@@ -14,7 +14,7 @@ use crate::fate::{Fate, dropped, other_family, to_host_side, to_namespace, too_b
 use crate::frames::{Tunnel, echo4, ethernet, icmp_error, tcp4, tcp4_flags, udp4, udp4_ports, udp6};
 
 const IN: fn(u32) -> Tunnel = Tunnel::inbound;
-/// Words of the context, as datapath/sdk/README.md has them.
+/// Fields of the context words, as documented in `datapath/sdk/README.md`.
 pub(crate) const VERSION: u32 = 1 << 24;
 const FLOW: u32 = 1 << 16;
 pub(crate) const PACKET: u32 = 2 << 16;
@@ -22,7 +22,7 @@ pub(crate) const EGRESS: u32 = 1 << 8;
 pub(crate) const INGRESS: u32 = 2 << 8;
 const LOCAL: u32 = 3 << 8;
 
-/// What the function `count` keeps.
+/// The state that the `count` function records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(C)]
 pub(crate) struct Seen {
@@ -43,7 +43,7 @@ impl Loaded {
         Self::of(name, bytes)
     }
 
-    /// Of an object file.
+    /// Loads a function from an object file.
     pub(crate) fn of(name: &str, bytes: &[u8]) -> Self {
         let mut ebpf = EbpfLoader::new().load(bytes).unwrap();
         let (_, program) = ebpf.programs_mut().next().unwrap();
@@ -65,7 +65,7 @@ impl Loaded {
     }
 }
 
-/// The chain of a hook of a domain, from a slot on.
+/// Installs functions in consecutive slots from `first`, and returns the chain as `Domain` encodes it.
 pub(crate) fn stand(bench: &mut Bench, first: u32, functions: &[(&Loaded, u32)]) -> u32 {
     for (slot, (function, flags)) in (first..).zip(functions) {
         let (_, program) = function.0.programs().next().unwrap();
@@ -84,7 +84,7 @@ pub(crate) fn stand(bench: &mut Bench, first: u32, functions: &[(&Loaded, u32)])
     first << 8 | u32::try_from(functions.len()).unwrap()
 }
 
-/// Gives a domain its chains.
+/// Sets a domain's flow and packet chains.
 pub(crate) fn chains(bench: &mut Bench, number: u32, flags: u32, flow: u32, packet: u32) {
     let domain = Domain {
         flags,
@@ -102,12 +102,12 @@ fn failures(bench: &mut Bench, slot: u32) -> u64 {
     map.get(&slot, 0).unwrap().failures
 }
 
-/// Takes all functions away, for whoever gets the bench next.
+/// Removes all functions before the harness returns to the pool.
 pub(crate) fn end(mut bench: Bench) {
     bench.empty::<u32, Function>("FUNCTIONS");
     let mut chain = ProgramArray::<&mut MapData>::try_from(bench.map("CHAIN")).unwrap();
     for slot in 0..72 {
-        // An empty slot is an error, and what is wanted.
+        // Clearing an empty slot fails, which is harmless.
         let _ = chain.clear_index(&slot);
     }
 }
@@ -116,7 +116,7 @@ fn fate(bench: &Bench, program: &str, frame: &[u8]) -> Fate {
     bench.fate(program, "a packet", frame, Context::default())
 }
 
-/// As [`fate`], told by the trace alone: a machine that is emulated takes long to compare all counters.
+/// Like [`fate`], but reads only the trace, because comparing all counters is slow under emulation.
 fn reason(bench: &Bench, program: &str, frame: &[u8]) -> (Option<Reason>, u32, u32) {
     bench.forget_trace();
     let (verdict, ..) = bench.run(program, frame, Context::default()).unwrap();
@@ -127,9 +127,9 @@ fn reason(bench: &Bench, program: &str, frame: &[u8]) -> (Option<Reason>, u32, u
 }
 
 #[test]
-fn functions_see_what_they_are_asked_about_in_their_order() {
+fn functions_run_in_order_with_the_right_context() {
     let Some(mut bench) = Bench::new() else { return };
-    // In Rust and in C: the interface is the same.
+    // Rust and C functions share the same ABI.
     let names = ["count", "count.o", "count", "count.o"];
     let mut counts = names.map(Loaded::new);
     let pass = ["pass", "pass.o"].map(Loaded::new);
@@ -205,7 +205,7 @@ fn functions_see_what_they_are_asked_about_in_their_order() {
 }
 
 #[test]
-fn one_that_refuses_is_the_last_that_is_asked() {
+fn drop_verdict_ends_the_chain() {
     let Some(mut bench) = Bench::new() else { return };
     let (mut before, refuse, mut behind) = (Loaded::new("count"), Loaded::new("drop"), Loaded::new("count.o"));
     let chain = stand(&mut bench, 0, &[(&before, 0), (&refuse, FUNCTION_OPEN), (&behind, 0)]);
@@ -220,20 +220,20 @@ fn one_that_refuses_is_the_last_that_is_asked() {
             asked += 2;
         }
         assert_eq!((before.seen().packets, behind.seen().packets), (asked, 0));
-        assert_eq!(bench.flows(), 0, "a no is not remembered");
+        assert_eq!(bench.flows(), 0, "dropped flows are not cached");
     }
-    // The same flow, remembered before the function stood there.
+    // A flow that was cached before the function was installed is dropped too.
     chains(&mut bench, RED_DOMAIN, datapath_common::DOMAIN_ALLOW, 0, 0);
     bench.remembered(
         "from_endpoint",
-        vec![("without it", frame.clone(), to_namespace(&frame))],
+        vec![("without the function", frame.clone(), to_namespace(&frame))],
     );
     chains(&mut bench, RED_DOMAIN, datapath_common::DOMAIN_ALLOW, 0, chain);
     assert_eq!(fate(&bench, "from_endpoint", &frame), dropped(Reason::Function));
     end(bench);
 }
 
-/// Everything that a function may return, with what it means.
+/// A sample of return values, each with the 32 bits that the datapath reads.
 fn answers() -> Vec<(u64, u32)> {
     let mut all: Vec<(u64, u32)> = (0..=255).map(|answer| (answer, answer as u32)).collect();
     for negative in [-1_i64, -2, -7, -16, i64::MIN, i32::MIN.into()] {
@@ -244,10 +244,10 @@ fn answers() -> Vec<(u64, u32)> {
 }
 
 #[test]
-fn whatever_it_returns_is_next_drop_or_a_failure() {
+fn any_return_value_means_next_drop_or_failure() {
     let Some(mut bench) = Bench::new() else { return };
     let (mut garbage, mut behind) = (Loaded::new("garbage"), Loaded::new("count"));
-    // To a tap: the mark that lets it out of the host side is ours, not the one that the function set.
+    // Delivery to a tap checks that the packet leaves with Fabric's mark, not the one that the function set.
     let (frame, arrives) = (udp4(&WEB, &VM), IN(RED).by_b(&udp4(&DB, &VM)));
     for flags in [0, FUNCTION_OPEN] {
         let chain = stand(&mut bench, 0, &[(&garbage, flags), (&behind, 0)]);
@@ -255,7 +255,7 @@ fn whatever_it_returns_is_next_drop_or_a_failure() {
             chains(&mut bench, RED_DOMAIN, datapath_common::DOMAIN_ALLOW, flow, packet);
             for (answer, word) in answers() {
                 garbage.answers(answer);
-                // What was decided before the answer changed stays.
+                // Invalidate the flows cached with the previous return value.
                 bench.bump(slot::domain(RED_DOMAIN));
                 let before = (failures(&mut bench, 0), behind.seen().packets);
                 let goes = match (word, flags) {
@@ -282,7 +282,7 @@ fn whatever_it_returns_is_next_drop_or_a_failure() {
                 let passed = if goes.is_ok() { 2 } else { 0 };
                 let after = (failures(&mut bench, 0), behind.seen().packets);
                 assert_eq!(after, (before.0 + failed, before.1 + passed), "{answer:#x}");
-                // What it wrote into its words is nobody else's.
+                // The function's writes to its context must not reach the next function.
                 let words = behind.seen().words;
                 assert!(passed == 0 || (words[1], words[4]) == (RED_DOMAIN, 50), "{words:?}");
             }
@@ -292,7 +292,7 @@ fn whatever_it_returns_is_next_drop_or_a_failure() {
 }
 
 #[test]
-fn nothing_that_a_function_returns_skips_policy() {
+fn no_return_value_bypasses_policy() {
     let Some(mut bench) = Bench::new() else { return };
     let (mut garbage, mut count) = (Loaded::new("garbage"), Loaded::new("count"));
     let chain = stand(&mut bench, 0, &[(&count, FUNCTION_OPEN), (&garbage, FUNCTION_OPEN)]);
@@ -313,8 +313,8 @@ fn nothing_that_a_function_returns_skips_policy() {
         let denied = (Some(Reason::Policy), DENIED_DOMAIN, API.endpoint);
         assert_eq!(reason(&bench, "from_underlay", &arrives), denied, "{answer:#x}");
     }
-    assert_eq!(count.seen().packets, 0, "a denied packet is nobody's");
-    // A flow that was allowed, and is not any more.
+    assert_eq!(count.seen().packets, 0, "denied packets reach no function");
+    // A cached flow is denied after a policy change.
     garbage.answers(0);
     bench.port(Some(book::port(RED, RED_DOMAIN)));
     chains(&mut bench, RED_DOMAIN, datapath_common::DOMAIN_ALLOW, chain, chain);
@@ -328,7 +328,7 @@ fn nothing_that_a_function_returns_skips_policy() {
 }
 
 #[test]
-fn where_a_function_is_missing_its_fail_mode_decides() {
+fn missing_function_follows_its_fail_mode() {
     let Some(mut bench) = Bench::new() else { return };
     let pass = Loaded::new("pass");
     let frame = udp4(&WEB, &API);
@@ -347,14 +347,14 @@ fn where_a_function_is_missing_its_fail_mode_decides() {
             assert_eq!((bench.trace().fast, failures(&mut bench, slot)), (flags, 1));
         }
     }
-    // One of which nothing is known fails closed.
+    // A slot without a `FUNCTIONS` entry fails closed.
     bench.empty::<u32, Function>("FUNCTIONS");
     assert_eq!(fate(&bench, "from_endpoint", &frame), dropped(Reason::FunctionFailed));
     end(bench);
 }
 
 #[test]
-fn without_its_domain_nothing_is_passed_by_functions() {
+fn missing_domain_entry_fails_closed() {
     let Some(mut bench) = Bench::new() else { return };
     let about = udp4(&DB, &WEB);
     bench.table(
@@ -372,7 +372,7 @@ fn without_its_domain_nothing_is_passed_by_functions() {
 }
 
 #[test]
-fn another_domain_and_what_is_no_packet_of_a_flow_are_not_asked_about() {
+fn functions_do_not_see_other_domains_packets() {
     let Some(mut bench) = Bench::new() else { return };
     let mut count = Loaded::new("count");
     let chain = stand(&mut bench, 0, &[(&count, 0)]);
@@ -390,7 +390,7 @@ fn another_domain_and_what_is_no_packet_of_a_flow_are_not_asked_about() {
 }
 
 #[test]
-fn frames_for_many_are_asked_about_once() {
+fn flooded_frames_pass_each_hook_once() {
     let Some(mut bench) = Bench::new() else { return };
     let members = [&WEB, &API, &VM].map(book::member);
     bench.members(RED, book::segment(RED_DOMAIN), &members);
@@ -440,7 +440,7 @@ fn frames_for_many_are_asked_about_once() {
 }
 
 #[test]
-fn each_packet_counts_once_whatever_way_it_takes() {
+fn packet_hook_runs_once_on_fast_and_slow_path() {
     let Some(mut bench) = Bench::new() else { return };
     let (mut flows, mut packets) = (Loaded::new("count"), Loaded::new("count"));
     let chain = (
@@ -466,7 +466,7 @@ fn each_packet_counts_once_whatever_way_it_takes() {
             (3, 4),
         ),
         (
-            "it again",
+            "the SYN again",
             tcp4_flags(&WEB, &API, 2),
             to_namespace(&tcp4_flags(&WEB, &API, 2)),
             (4, 5),
@@ -475,7 +475,7 @@ fn each_packet_counts_once_whatever_way_it_takes() {
         let fate = bench.fate("from_endpoint", what, &frame, Context::default());
         assert_eq!((fate, counts()), (expected, counted), "{what}");
     }
-    // A tunnel that got narrower: the fast path leaves it to the slow one, which asks.
+    // After the tunnel MTU shrinks, the fast path defers to the slow path, which calls the functions.
     let long = udp4_ports(&WEB, &DB, (1, 2), &[7; 1000]);
     for _ in 0..2 {
         assert!(matches!(fate(&bench, "from_endpoint", &long), Fate::Redirected(..)));

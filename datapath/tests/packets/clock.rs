@@ -1,6 +1,6 @@
-//! Simulated time. The programs read the kernel's clock, which nobody can turn; what they wrote down becomes older instead,
-//! which is the same to them. A program of its own does that (`clock.c`), because user space could only replace the
-//! entries, and in an LRU map every replacement makes an entry the youngest or pushes another one out.
+//! Simulated time. Tests cannot advance the kernel's clock, so they age the timestamps in the maps instead. A separate
+//! program (`clock.c`) does this in place. User space could only replace entries, which in an LRU map refreshes the
+//! entry or evicts another.
 
 use std::mem::offset_of;
 
@@ -15,20 +15,20 @@ use crate::namespace::Bpffs;
 
 static PROGRAM: &[u8] = include_bytes_aligned!(concat!(env!("OUT_DIR"), "/clock.o"));
 const MAPS: [&str; 5] = ["CONNECTIONS", "HALF_OPEN", "CROWDED", "FLOWS", "LIMITS"];
-/// Where `struct __sk_buff` has it.
+/// The offset of `priority` in `struct __sk_buff`.
 const CONTEXT_PRIORITY: usize = 32;
 
-// What `clock.c` takes them for.
+// The layouts that `clock.c` assumes.
 const _: () = assert!(size_of::<ConnectionKey>() == 44 && size_of::<FlowKey>() == 44 && size_of::<LimitKey>() == 8);
 const _: () = assert!(offset_of!(Connection, seen) == 0 && size_of::<Connection>() == 12);
 const _: () = assert!(offset_of!(Flow, told) == 88 && size_of::<Flow>() == 168);
 const _: () = assert!(offset_of!(Bucket, filled) == 8 && size_of::<Bucket>() == 16);
 
-/// The clock of a bench's maps.
+/// Ages the entries in a harness's maps.
 pub(crate) struct Clock(Ebpf);
 
 impl Clock {
-    /// Of these maps.
+    /// Loads the ageing program with the harness's maps.
     pub(crate) fn of(bench: &Bench) -> Self {
         let bpffs = Bpffs::mount();
         let mut loader = EbpfLoader::new();
@@ -42,27 +42,27 @@ impl Clock {
         let mut ebpf = loaded.expect("the object loads");
         let program: &mut SchedClassifier = ebpf
             .program_mut("pass_time")
-            .expect("it exists")
+            .expect("exists")
             .try_into()
             .expect("a classifier");
-        object::load(program).expect("the verifier takes it");
+        object::load(program).expect("the verifier accepts the program");
         Self(ebpf)
     }
 
-    /// So much time passes, at once.
+    /// Advances the simulated time by `seconds`.
     pub(crate) fn pass(&self, seconds: u32) {
-        let resolution = clock_getres(ClockId::CLOCK_MONOTONIC_COARSE).expect("it is there");
-        // Of the coarse clock: what one of the kernel's ticks takes.
+        let resolution = clock_getres(ClockId::CLOCK_MONOTONIC_COARSE).expect("exists");
+        // The coarse clock's resolution is one jiffy.
         let jiffies =
             u64::from(seconds) * 1_000_000_000 / u64::try_from(resolution.tv_nsec()).expect("less than a second");
-        let ticks = u32::try_from(jiffies >> TICK_SHIFT).expect("a few");
+        let ticks = u32::try_from(jiffies >> TICK_SHIFT).expect("small count");
         let mut context = [0; CONTEXT];
         context[CONTEXT_MARK..][..4].copy_from_slice(&seconds.to_ne_bytes());
         context[CONTEXT_PRIORITY..][..4].copy_from_slice(&ticks.to_ne_bytes());
         let program: &SchedClassifier = self
             .0
             .program("pass_time")
-            .expect("it exists")
+            .expect("exists")
             .try_into()
             .expect("a classifier");
         let options = TestRunOptions {
@@ -70,7 +70,7 @@ impl Clock {
             ctx_in: Some(&context),
             ..TestRunOptions::default()
         };
-        let result = program.test_run(options).expect("it runs");
+        let result = program.test_run(options).expect("test run");
         assert_eq!(result.return_value, 0);
     }
 }

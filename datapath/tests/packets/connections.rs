@@ -1,4 +1,4 @@
-//! Connections: what opens them, what they let through, how they end.
+//! Connection tracking: how connections open, which packets they admit, and how they end.
 
 use datapath_common::connection::State;
 use datapath_common::{ConnectionKey, Reason, mapped};
@@ -15,7 +15,7 @@ const SYN: u8 = 0x02;
 const RST: u8 = 0x04;
 const ACK: u8 = 0x10;
 
-/// As a workload on host B sends it to `WEB`.
+/// Encapsulates a frame as host B sends it in red.
 fn tunnelled(inner: &[u8]) -> Vec<u8> {
     Tunnel::inbound(RED).by_b(inner)
 }
@@ -35,7 +35,7 @@ fn refused() -> Fate {
 }
 
 #[test]
-fn an_answer_needs_no_rule_and_an_unasked_one_does() {
+fn reply_passes_without_rule_only_after_request() {
     let Some(mut bench) = Bench::new() else { return };
     rules(&mut bench, &[ALLOW], &[]);
     let (question, answer) = (
@@ -45,7 +45,7 @@ fn an_answer_needs_no_rule_and_an_unasked_one_does() {
     let unasked = Fate::Dropped(Reason::Policy, RED_DOMAIN, WEB.endpoint);
     bench.table(
         "from_underlay",
-        vec![("an answer that nobody asked for", tunnelled(&answer), unasked.clone())],
+        vec![("an unsolicited reply", tunnelled(&answer), unasked.clone())],
     );
     assert!(leaves(&bench, "the question", &question));
     assert_eq!(
@@ -66,7 +66,7 @@ fn an_answer_needs_no_rule_and_an_unasked_one_does() {
 }
 
 #[test]
-fn a_change_of_rules_hits_what_is_open() {
+fn rule_changes_apply_to_open_connections() {
     let Some(mut bench) = Bench::on_devices() else { return };
     rules(&mut bench, &[ALLOW], &[ALLOW]);
     let frame = udp4(&WEB, &API);
@@ -77,7 +77,7 @@ fn a_change_of_rules_hits_what_is_open() {
     bench.table("from_endpoint", vec![("denied", frame.clone(), refused())]);
     assert!(
         bench.connection(tuple).is_some(),
-        "else its other end's packet would open one"
+        "the entry stays, so that a reply cannot open a reversed connection"
     );
     rules(&mut bench, &[ALLOW], &[DENY]);
     bench.table(
@@ -86,14 +86,18 @@ fn a_change_of_rules_hits_what_is_open() {
     );
     bench.table(
         "from_underlay",
-        vec![("as those of a tunnel", tunnelled(&udp4(&DB, &WEB)), refused())],
+        vec![(
+            "denied by the receiver's rules, from a tunnel",
+            tunnelled(&udp4(&DB, &WEB)),
+            refused(),
+        )],
     );
     rules(&mut bench, &[DENY], &[ALLOW]);
     let inward = udp4(&DB, &WEB);
     bench.remembered(
         "from_underlay",
         vec![(
-            "the sender's rules are its host's business",
+            "egress rules are enforced only on the sender's host",
             tunnelled(&inward),
             to_namespace(&inward),
         )],
@@ -108,7 +112,7 @@ fn a_change_of_rules_hits_what_is_open() {
 }
 
 #[test]
-fn the_life_of_a_tcp_connection() {
+fn tcp_state_follows_handshake_close_and_reset() {
     let Some(mut bench) = Bench::on_devices() else { return };
     rules(&mut bench, &[ALLOW], &[]);
     let tuple = key(6, &WEB, &DB, (40_001, 80));
@@ -124,7 +128,14 @@ fn the_life_of_a_tcp_connection() {
         ("the other FIN", false, FIN | ACK, State::Closed, false, 0),
         ("the last ACK", true, ACK, State::Closed, false, 1),
         ("SYN of another connection", false, SYN, State::Opening, false, 0),
-        ("an ACK that may mean more", true, ACK, State::Established, true, 0),
+        (
+            "an ACK that establishes the connection",
+            true,
+            ACK,
+            State::Established,
+            true,
+            0,
+        ),
         ("a reset", true, RST | ACK, State::Reset, false, 0),
     ] {
         let fate = if reply {
@@ -153,11 +164,11 @@ fn the_life_of_a_tcp_connection() {
     assert_eq!(fate, to_namespace(&tcp4_back(&DB, &WEB, SYN)));
     let own = key(6, &DB, &WEB, (80, 40_001));
     assert_eq!(bench.connection(own).unwrap().state, State::Opening as u32);
-    assert!(bench.connection(tuple).is_none(), "the old one has made room");
+    assert!(bench.connection(tuple).is_none(), "the old connection is replaced");
 }
 
 #[test]
-fn what_takes_the_place_of_a_connection_that_was_pushed_out_begins_anew() {
+fn evicted_connection_restarts_from_opening() {
     let Some(mut bench) = Bench::new() else { return };
     let tuple = key(6, &WEB, &DB, (40_001, 80));
     let back = |flags| tunnelled(&tcp4_back(&DB, &WEB, flags));
@@ -171,7 +182,7 @@ fn what_takes_the_place_of_a_connection_that_was_pushed_out_begins_anew() {
 }
 
 #[test]
-fn a_fin_of_what_stands_with_those_that_count_for_nobody_is_the_slow_paths() {
+fn fin_of_uncounted_half_open_entry_takes_slow_path() {
     let Some(mut bench) = Bench::new() else { return };
     let tuple = key(6, &WEB, &DB, (40_001, 80));
     bench.establish((mapped(WEB.v4), mapped(DB.v4)), (40_001, 80));
@@ -190,11 +201,11 @@ fn a_fin_of_what_stands_with_those_that_count_for_nobody_is_the_slow_paths() {
     assert!(leaves(&bench, "FIN", &tcp4_flags(&WEB, &DB, FIN | ACK)));
     assert_eq!(bench.trace().fast, 0);
     assert_eq!(bench.connection(tuple).unwrap().state, State::ClosingByInitiator as u32);
-    assert!(bench.permanent(tuple), "there is room");
+    assert!(bench.permanent(tuple), "the connection moves to CONNECTIONS");
 }
 
 #[test]
-fn a_fin_that_gets_nowhere_ends_nothing() {
+fn dropped_fin_does_not_close_connection() {
     let Some(mut bench) = with_router(Bench::on_devices()) else {
         return;
     };
@@ -210,7 +221,7 @@ fn a_fin_that_gets_nowhere_ends_nothing() {
     assert!(leaves(&bench, "ACK", &ack) && leaves(&bench, "ACK", &ack));
     assert_eq!(bench.trace().fast, 1);
     let fin = with_ttl(&tcp4_flags(&WEB, &app, FIN | ACK), 1);
-    let fate = bench.fate("from_endpoint", "a FIN whose time runs out", &fin, Context::default());
+    let fate = bench.fate("from_endpoint", "a FIN whose TTL expires", &fin, Context::default());
     assert!(matches!(fate, Fate::Answered(Reason::TtlExceeded, _)), "{fate:?}");
     assert_eq!(bench.connection(tuple).unwrap().state, State::Established as u32);
     assert!(leaves(&bench, "FIN", &tcp4_flags(&WEB, &app, FIN | ACK)));
@@ -219,14 +230,18 @@ fn a_fin_that_gets_nowhere_ends_nothing() {
 }
 
 #[test]
-fn an_early_ack_does_not_hold_a_handshake_up() {
+fn early_ack_does_not_block_handshake() {
     let Some(mut bench) = Bench::new() else { return };
     rules(&mut bench, &[ALLOW], &[]);
     let tuple = key(6, &WEB, &DB, (40_001, 80));
     let ack = tcp4_flags(&WEB, &DB, ACK);
     for frame in [&tcp4_flags(&WEB, &DB, SYN), &ack, &ack] {
         assert!(leaves(&bench, "opening", frame));
-        assert_eq!(bench.trace().fast, 0, "the next may mean more");
+        assert_eq!(
+            bench.trace().fast,
+            0,
+            "not cached, since a later ACK may change the state"
+        );
     }
     bench.fate(
         "from_underlay",
@@ -242,7 +257,7 @@ fn an_early_ack_does_not_hold_a_handshake_up() {
 }
 
 #[test]
-fn answers_that_nobody_asked_for() {
+fn unsolicited_resets_and_echo_replies_are_dropped() {
     let Some(bench) = Bench::on_devices() else { return };
     let unrelated = dropped(Reason::Unrelated);
     bench.table(
@@ -273,7 +288,7 @@ fn answers_that_nobody_asked_for() {
 }
 
 #[test]
-fn who_is_pinged_may_answer_but_not_ping_back() {
+fn echo_request_admits_reply_but_not_reverse_ping() {
     let Some(mut bench) = Bench::new() else { return };
     rules(&mut bench, &[ALLOW], &[]);
     assert!(leaves(&bench, "a ping", &echo4(&WEB, &DB, 8, 7)));
@@ -291,7 +306,7 @@ fn who_is_pinged_may_answer_but_not_ping_back() {
 }
 
 #[test]
-fn errors_about_what_is_open_pass_without_a_rule() {
+fn related_icmp_errors_pass_without_rule() {
     let Some(mut bench) = Bench::new() else { return };
     rules(&mut bench, &[ALLOW], &[]);
     let sent = udp4(&WEB, &DB);
@@ -301,7 +316,7 @@ fn errors_about_what_is_open_pass_without_a_rule() {
         "from_underlay",
         vec![("before it is open", tunnelled(&error), unrelated.clone())],
     );
-    assert!(leaves(&bench, "what it is about", &sent));
+    assert!(leaves(&bench, "the quoted packet", &sent));
     let mut elsewhere = icmp_error(&udp4_ports(&WEB, &DB, (1, 2), b""), None, (3, 3), 0);
     elsewhere[26..30].copy_from_slice(&DB.v4);
     let kind = |kind: u8| {
@@ -318,7 +333,7 @@ fn errors_about_what_is_open_pass_without_a_rule() {
             ("time exceeded", tunnelled(&kind(11)), to_namespace(&kind(11))),
             ("parameter problem", tunnelled(&kind(12)), to_namespace(&kind(12))),
             ("about something else", tunnelled(&elsewhere), unrelated.clone()),
-            ("a source quench is none", tunnelled(&kind(4)), refused()),
+            ("a source quench is not a related error", tunnelled(&kind(4)), refused()),
             (
                 "cut short",
                 tunnelled(&icmp_error(&sent, None, (3, 3), 0)[..14 + 20 + 8 + 20]),
@@ -328,7 +343,7 @@ fn errors_about_what_is_open_pass_without_a_rule() {
     );
     let fate = bench.fate(
         "from_endpoint",
-        "about the answers, to who sends them",
+        "an error about a reply, to the responder",
         &reversed,
         Context::default(),
     );
@@ -341,5 +356,5 @@ fn errors_about_what_is_open_pass_without_a_rule() {
         "from_underlay",
         vec![("port unreachable over IPv6", inward, to_namespace(&error6))],
     );
-    assert_eq!(bench.flows(), 2, "errors are not remembered");
+    assert_eq!(bench.flows(), 2, "ICMP errors are not cached");
 }

@@ -1,15 +1,15 @@
-//! Tables of packets once more, by real interfaces: a frame goes in by a veth, and by a tap that gives the kernel only its
-//! first 14, 50, 64 or 128 bytes in one piece. What comes out of which interface is compared byte by byte, and so are the
-//! counters. Each way begins without a remembered decision, so that both paths are taken.
+//! Runs the packet tables over real interfaces. Each frame enters through a veth, and through a tap with only its first
+//! 14, 50, 64 or 128 bytes in the linear part. The output interface, the output bytes and the counters are checked.
+//! Each variant starts with an empty flow cache, so that both the slow and the fast path run.
 //!
 //! ```text
-//!  outside: web   api  blue  vm   under          one veth each; only `vm` is no namespace's
+//!  outside: web   api  blue  vm   under          one veth each; all workloads but `vm` count as namespaces
 //!             │     │    │    │      │
 //!  host:     web   api  blue  vm   under   tap-web   tap-under
 //! ```
 //!
-//! Nobody has an address, so that nobody else says anything. An IEEE 802.1Q tag is taken off a frame by the kernel before
-//! any program sees it, and is in no count of bytes.
+//! No interface has an address, so there is no background traffic. The kernel strips an IEEE 802.1Q tag before any
+//! program runs, so byte counts exclude it.
 
 use std::cell::RefCell;
 use std::thread;
@@ -29,14 +29,14 @@ use crate::linear::Linear;
 use crate::namespace::{Namespace, ip};
 use crate::tap::Tap;
 
-/// Larger than any frame of a table: what is too large, the programs say.
+/// Larger than any test frame, so that only the eBPF programs enforce sizes.
 const MTU: &str = "9000";
-/// Until something becomes of a frame.
+/// The timeout for a frame to be forwarded or dropped.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How often a frame is sent that the kernel loses without a word, on a machine without a free page.
+/// Send attempts per frame, since the kernel may silently lose one when memory is short.
 const ATTEMPTS: usize = 5;
 const WAYS: [Way; 5] = [Way::Veth, Way::Tap(14), Way::Tap(50), Way::Tap(64), Way::Tap(128)];
-/// Interfaces with another end outside, each with its index in the address book and the MAC address that is behind it.
+/// The veths: name, ifindex in `book.rs`, and the MAC address of the workload behind it.
 const VETHS: [(&str, u32, [u8; 6]); 5] = [
     ("web", WEB.ifindex, WEB.mac),
     ("api", API.ifindex, API.mac),
@@ -48,15 +48,15 @@ const UNDERLAY: &str = "under";
 const TAPS: [&str; 2] = ["tap-web", "tap-under"];
 const ETHER_TYPES: [libc::c_int; 3] = [libc::ETH_P_IP, libc::ETH_P_IPV6, libc::ETH_P_ARP];
 
-/// How a frame comes in.
+/// How a frame enters the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Way {
     Veth,
-    /// With so many bytes in one piece.
+    /// A tap, with this many bytes in the linear part.
     Tap(usize),
 }
 
-/// Whose packets come in.
+/// The ingress hook that a frame enters by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Hook {
     Web,
@@ -70,7 +70,7 @@ enum Exit {
     Veth(usize),
     /// At one of `TAPS`.
     Tap(usize),
-    /// At nobody's program any more: the kernel's stack has it, of a veth or a tap.
+    /// Passed to the kernel's stack. The flag is true on a tap and false on a veth.
     Stack(Hook, bool),
 }
 
@@ -78,28 +78,28 @@ enum Exit {
 pub(crate) struct Devices {
     host: Namespace,
     _outside: Namespace,
-    /// Index of each of `VETHS` at the host, and its outer end.
+    /// For each of `VETHS`, the host-side ifindex and a capture on the outer end.
     veths: Vec<(u32, Capture)>,
-    /// Index of each of `TAPS`, and its machine's end.
+    /// For each of `TAPS`, the ifindex and the VM's end.
     taps: Vec<(u32, RefCell<Tap>)>,
-    /// What the underlay's programs passed, by interface and ethertype.
+    /// Captures of the frames that the underlay program passed, per interface and EtherType.
     stack: Vec<(bool, Capture)>,
     links: Vec<SchedClassifierLink>,
-    /// Before the stubs at the taps.
+    /// Measures the linear part. Runs before the stubs on the taps.
     linear: Linear,
     flows: RefCell<HashMap<MapData, FlowKey, Flow>>,
 }
 
 impl Drop for Devices {
     fn drop(&mut self) {
-        // A filter of clsact is taken off where its interface is.
+        // A clsact filter must be detached from within its interface's namespace.
         let links = std::mem::take(&mut self.links);
         self.host.run(move || drop(links));
     }
 }
 
 impl Devices {
-    /// Makes them, and attaches the stubs of a loaded object.
+    /// Creates the interfaces and attaches the loaded object's stubs.
     pub(crate) fn attached(ebpf: &mut Ebpf) -> Self {
         let (host, outside) = (Namespace::new("host"), Namespace::new("outside"));
         for (namespace, which) in [
@@ -135,7 +135,7 @@ impl Devices {
         }
         let taps = TAPS.map(|name| (name, host.run(|| Tap::open(name, true))));
         for name in TAPS {
-            // It would collect headers into one piece.
+            // GRO would pull the headers into the linear part.
             host.offload(name, &["gro", "off"]);
             host.ip(&["link", "set", name, "mtu", MTU, "up"]);
         }
@@ -149,7 +149,7 @@ impl Devices {
                 ETHER_TYPES.map(|protocol| {
                     (
                         tap,
-                        host.run(|| Capture::of(name, protocol as u16).expect("root may listen")),
+                        host.run(|| Capture::of(name, protocol as u16).expect("open a packet socket")),
                     )
                 })
             });
@@ -160,7 +160,7 @@ impl Devices {
             veths: VETHS
                 .iter()
                 .map(|(name, ..)| {
-                    let end = outside.run(|| Capture::start(name).expect("root may listen"));
+                    let end = outside.run(|| Capture::start(name).expect("open a packet socket"));
                     (host.ifindex(name), end)
                 })
                 .collect(),
@@ -177,7 +177,7 @@ impl Devices {
         }
     }
 
-    /// Sends a frame by each way, first without a remembered decision, then again.
+    /// Sends a frame twice through each of `WAYS`, the first time with an empty flow cache.
     fn check(&self, bench: &Bench, hook: Hook, what: &str, frame: &[u8], expected: &Fate) {
         for way in WAYS {
             self.forget_flows();
@@ -195,7 +195,7 @@ impl Devices {
     }
 
     fn row(&self, bench: &Bench, hook: Hook, way: Way, said: &str, frame: &[u8], expected: &Fate) {
-        assert_eq!(self.arrived(), [], "{said}: came out before it was sent");
+        assert_eq!(self.arrived(), [], "{said}: unexpected frames before sending");
         let before = bench.drops();
         let attempts = (0..ATTEMPTS).map(|_| self.sent(bench, hook, way, said, frame, expected));
         let mut lasting = attempts.skip_while(|arrived| {
@@ -205,18 +205,24 @@ impl Devices {
             }
             lost
         });
-        let arrived = lasting.next().unwrap_or_else(|| panic!("{said}: nothing became of it"));
+        let arrived = lasting
+            .next()
+            .unwrap_or_else(|| panic!("{said}: neither forwarded nor dropped"));
         if let Way::Tap(cut) = way
             && untagged(frame) == frame
         {
-            assert_eq!(self.linear.bytes(), cut.min(frame.len()), "{said}: bytes in one piece");
+            assert_eq!(
+                self.linear.bytes(),
+                cut.min(frame.len()),
+                "{said}: size of the linear part"
+            );
         }
         let trace = bench.trace();
         counted(said, &before, &bench.drops(), expected, untagged(frame).len());
         let (exit, out) = match (expected, arrived.as_slice()) {
             (Fate::Dropped(..), arrived) => return assert_eq!(arrived, [], "{said}: dropped; {trace:?}"),
             (_, [one]) => one,
-            (_, all) => panic!("{said}: not one came out: {all:02x?}; {trace:?}"),
+            (_, all) => panic!("{said}: expected exactly one frame: {all:02x?}; {trace:?}"),
         };
         let due = match expected {
             Fate::Redirected(due, _) | Fate::Answered(_, due) => due.clone(),
@@ -225,7 +231,7 @@ impl Devices {
         assert_eq!(*out, due, "{said}: by {exit:?}");
         let is_right = match expected {
             Fate::Redirected(_, mark) if *mark != 0 && *exit == own(hook, way) => true,
-            // An answer to a path probe, to whoever sent that.
+            // A path probe reply returns to the requester.
             Fate::Redirected(..) if hook == Hook::Underlay && out[..6] == frame[6..12] => *exit == own(hook, way),
             Fate::Redirected(_, mark) => self.is_way_out(*exit, *mark, out, &trace),
             Fate::Answered(..) => *exit == own(hook, way),
@@ -235,7 +241,7 @@ impl Devices {
         assert!(is_right, "{said}: came out by {exit:?}; {trace:?}");
     }
 
-    /// Sends it once; what came out until something became of it.
+    /// Sends the frame once, waits until it is forwarded or dropped, and returns the output frames.
     fn sent(
         &self,
         bench: &Bench,
@@ -253,7 +259,7 @@ impl Devices {
                 .send(frame),
             Way::Tap(cut) => self.taps[entry].1.borrow_mut().send(frame, &[cut]),
         };
-        taken.unwrap_or_else(|error| panic!("{said}: the interface does not take it: {error}"));
+        taken.unwrap_or_else(|error| panic!("{said}: cannot send: {error}"));
         let mut arrived = Vec::new();
         within(PATIENCE, || {
             arrived.extend(self.arrived());
@@ -266,7 +272,7 @@ impl Devices {
         arrived
     }
 
-    /// All frames that came out since it was asked last.
+    /// All frames that came out since the last call.
     fn arrived(&self) -> Vec<(Exit, Vec<u8>)> {
         let veths = self.veths.iter().enumerate();
         let veths = veths.flat_map(|(at, (_, end))| end.frames().into_iter().map(move |frame| (Exit::Veth(at), frame)));
@@ -282,11 +288,12 @@ impl Devices {
         veths.chain(taps).chain(stack).collect()
     }
 
-    /// Whether a frame that was redirected with a mark may come out there.
+    /// Whether `exit` is the right interface for a frame that was redirected with `mark`.
     fn is_way_out(&self, exit: Exit, mark: u32, out: &[u8], trace: &Trace) -> bool {
         let Exit::Veth(at) = exit else { return false };
         let (name, _, mac) = VETHS[at];
-        // The last program that says something is the one that redirects, or `to_endpoint` behind it, unless none may.
+        // The trace comes from the redirecting program, or from `to_endpoint` after it. There is none if tracing is
+        // off.
         let told = |verdict| *trace == NO_TRACE || trace.verdict == verdict;
         match (name, mark) {
             (UNDERLAY, 0) => told(REDIRECTED),
@@ -299,13 +306,13 @@ impl Devices {
         let mut flows = self.flows.borrow_mut();
         let keys: Vec<FlowKey> = flows.keys().map(|key| key.expect("the map can be read")).collect();
         for key in keys {
-            flows.remove(&key).expect("it was there");
+            flows.remove(&key).expect("remove the entry");
         }
     }
 }
 
 impl Bench {
-    /// A packet of a table by the devices, if there are any.
+    /// Checks a table row over the real interfaces, if the harness has them.
     pub(crate) fn by_devices(&self, program: &str, what: &str, frame: &[u8], expected: &Fate) {
         let Some(devices) = &self.devices else { return };
         let hook = match program {
@@ -316,7 +323,7 @@ impl Bench {
         devices.check(self, hook, what, frame, expected);
     }
 
-    /// The interface that the address book calls a workload's by this index.
+    /// Maps a workload's ifindex in `book.rs` to the real one.
     pub(crate) fn workload_interface(&self, ifindex: u32) -> u32 {
         let at = VETHS
             .iter()
@@ -327,7 +334,7 @@ impl Bench {
         }
     }
 
-    /// The same of the underlay.
+    /// Maps the underlay's ifindex in `book.rs` to the real one.
     pub(crate) fn underlay_interface(&self, ifindex: u32) -> u32 {
         match &self.devices {
             Some(devices) if ifindex == book::LOOPBACK => devices.veths[VETHS.len() - 1].0,
@@ -335,7 +342,7 @@ impl Bench {
         }
     }
 
-    /// Every interface by which packets of `WEB` come.
+    /// The ifindexes on which `WEB`'s packets can arrive.
     pub(crate) fn entries(&self) -> Vec<u32> {
         let devices = self.devices.iter();
         let others = devices.flat_map(|devices| [devices.veths[0].0, devices.taps[0].0]);
@@ -343,7 +350,7 @@ impl Bench {
     }
 }
 
-/// That the counters are what they were, but for the one packet.
+/// Asserts that the drop counters changed only as expected for this one packet.
 fn counted(said: &str, before: &Drops, after: &Drops, expected: &Fate, length: usize) {
     let changed: Vec<_> = after
         .iter()
@@ -367,7 +374,7 @@ fn counted(said: &str, before: &Drops, after: &Drops, expected: &Fate, length: u
     }
 }
 
-/// The other end of where a frame came in.
+/// The exit of a frame that is sent back out of its ingress interface.
 fn own(hook: Hook, way: Way) -> Exit {
     match (hook, way) {
         (_, Way::Tap(_)) => Exit::Tap(hook as usize),
@@ -384,7 +391,7 @@ fn untagged(frame: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Attaches every stub where its packets come by.
+/// Attaches each stub to its interfaces.
 fn links(ebpf: &mut Ebpf, host: &Namespace) -> Vec<SchedClassifierLink> {
     let workloads = VETHS
         .map(|(name, ..)| name)
@@ -402,11 +409,11 @@ fn links(ebpf: &mut Ebpf, host: &Namespace) -> Vec<SchedClassifierLink> {
     let mut attach = |(program, side, interface): (&str, TcAttachType, &str)| {
         let program: &mut SchedClassifier = ebpf
             .program_mut(program)
-            .expect("it exists")
+            .expect("exists")
             .try_into()
             .expect("a classifier");
         host.run(|| {
-            // Where a hook of the interface has it already, it is not added again.
+            // Fails harmlessly if the qdisc already exists.
             let _ = qdisc_add_clsact(interface);
             let link = program.attach(interface, side).and_then(|link| program.take_link(link));
             link.unwrap_or_else(|error| panic!("{interface}: {error:?}"))
@@ -415,13 +422,13 @@ fn links(ebpf: &mut Ebpf, host: &Namespace) -> Vec<SchedClassifierLink> {
     to_endpoint.chain(others).map(&mut attach).collect()
 }
 
-/// The decisions, by a descriptor of their own.
+/// Opens the flow cache with a separate descriptor.
 fn flows(ebpf: &Ebpf) -> HashMap<MapData, FlowKey, Flow> {
     let Some(Map::LruHashMap(map)) = ebpf.map("FLOWS") else {
         panic!("an LRU hash")
     };
-    let id = map.info().expect("it is there").id();
-    let own = MapData::from_id(id).expect("it is there");
+    let id = map.info().expect("exists").id();
+    let own = MapData::from_id(id).expect("exists");
     HashMap::try_from(Map::LruHashMap(own)).expect("flows")
 }
 

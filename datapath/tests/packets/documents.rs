@@ -1,4 +1,4 @@
-//! What is written down for operators is whole.
+//! Checks that `TABLES.md` documents every map.
 
 /// The names of the maps in the programs' source.
 fn maps() -> impl Iterator<Item = &'static str> {
@@ -9,7 +9,7 @@ fn maps() -> impl Iterator<Item = &'static str> {
 }
 
 #[test]
-fn every_map_is_in_the_tables() {
+fn every_map_is_documented() {
     let document = include_str!("../../TABLES.md");
     for map in maps() {
         let is_there = document
@@ -17,5 +17,5 @@ fn every_map_is_in_the_tables() {
             .any(|line| line.starts_with("| ") && line.contains(&format!("`{map}`")));
         assert!(is_there, "{map} is not in TABLES.md");
     }
-    assert!(maps().count() > 20, "the source is read");
+    assert!(maps().count() > 20, "too few maps were found in the source");
 }

@@ -1,4 +1,4 @@
-//! Listening to what really leaves: copies of frames do so in a packet test, too.
+//! Captures frames that are really transmitted. Flooded copies are, even under `BPF_PROG_TEST_RUN`.
 
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 
@@ -6,29 +6,29 @@ use nix::libc;
 
 use crate::book;
 
-/// A packet socket at the interface that copies go by.
+/// A packet socket on the loopback, where the copies are transmitted.
 pub(crate) struct Ear(OwnedFd);
 
-/// `AF_PACKET`'s notion of all ethertypes, in network order.
+/// `ETH_P_ALL` in network byte order.
 const ALL: u16 = (libc::ETH_P_ALL as u16).to_be();
 
 impl Ear {
     pub(crate) fn new() -> Self {
         // SAFETY: no pointers.
         let socket = unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_RAW | libc::SOCK_NONBLOCK, i32::from(ALL)) };
-        assert!(socket >= 0, "root may listen");
-        // SAFETY: it was opened above, and nobody else has it.
+        assert!(socket >= 0, "cannot open a packet socket");
+        // SAFETY: the descriptor was opened above and has no other owner.
         let socket = unsafe { OwnedFd::from_raw_fd(socket) };
         let mut address = nowhere();
         address.sll_ifindex = i32::try_from(book::LOOPBACK).expect("small");
         let size = u32::try_from(size_of_val(&address)).expect("small");
-        // SAFETY: the address is alive and as long as is said.
+        // SAFETY: the address outlives the call and has the given size.
         let bound = unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), size) };
-        assert_eq!(bound, 0, "the interface is there");
+        assert_eq!(bound, 0, "cannot bind to the loopback");
         Self(socket)
     }
 
-    /// Frames that left and contain these bytes; other tests' frames leave, too.
+    /// Returns the transmitted frames that contain `mark`, which tells them apart from other tests' frames.
     pub(crate) fn heard(&self, mark: &[u8]) -> Vec<Vec<u8>> {
         let mut frames = Vec::new();
         while let Some((frame, outgoing)) = self.next() {
@@ -39,13 +39,13 @@ impl Ear {
         frames
     }
 
-    /// The next frame, and whether it was on its way out.
+    /// The next frame, and whether it was outgoing.
     fn next(&self) -> Option<(Vec<u8>, bool)> {
         let (mut buffer, mut from) = (vec![0_u8; 4096], nowhere());
         let mut size = u32::try_from(size_of_val(&from)).expect("small");
         let source = (&raw mut from).cast();
         let (bytes, most) = (buffer.as_mut_ptr().cast(), buffer.len());
-        // SAFETY: the buffers are alive and as long as is said.
+        // SAFETY: the buffers outlive the call and have the given sizes.
         let length = unsafe { libc::recvfrom(self.0.as_raw_fd(), bytes, most, 0, source, &raw mut size) };
         buffer.truncate(usize::try_from(length).ok()?);
         Some((buffer, from.sll_pkttype == libc::PACKET_OUTGOING))

@@ -1,4 +1,4 @@
-//! What a workload sends to other hosts.
+//! Encapsulation of packets that a workload sends to other hosts.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::book::{DB, HERE_MAC, HERE_V4, HERE_V6, HOST_B, HOST_B_V4, HOST_B_V6, 
 use crate::fate::{Fate, dropped, too_big};
 use crate::frames::{CE, ECT_0, ECT_1, NOT_ECT, Tunnel, ip4, ip6, tcp4, udp4, udp4_ports, udp6, udp6_ports};
 
-/// The frame as it left, with the parts of it that spread flows.
+/// An encapsulated frame and its entropy fields.
 struct Sent {
     frame: Vec<u8>,
     port: u16,
@@ -20,7 +20,7 @@ fn sent(bench: &Bench, what: &str, frame: &[u8]) -> Sent {
     let Fate::Redirected(frame, mark) = bench.fate("from_endpoint", what, frame, Context::default()) else {
         panic!("{what}: not sent");
     };
-    assert_eq!(mark, 0, "{what}: the mark is for workloads");
+    assert_eq!(mark, 0, "{what}: only packets to workloads are marked");
     let v6 = frame[12..14] == [0x86, 0xdd];
     let udp = if v6 { 54 } else { 34 };
     let port = u16::from_be_bytes([frame[udp], frame[udp + 1]]);
@@ -68,13 +68,13 @@ fn over(bench: &Bench, outer: impl Fn(Tunnel, &[u8]) -> Vec<u8>) {
 }
 
 #[test]
-fn over_ipv4() {
+fn encapsulates_over_ipv4() {
     let Some(bench) = Bench::on_devices() else { return };
     over(&bench, |tunnel, inner| tunnel.over4(HERE_V4, HOST_B_V4, inner));
 }
 
 #[test]
-fn over_ipv6() {
+fn encapsulates_over_ipv6() {
     let Some(mut bench) = Bench::on_devices() else { return };
     bench.peer(HOST_B, peer_b6());
     over(&bench, |tunnel, inner| tunnel.over6(HERE_V6, HOST_B_V6, inner));
@@ -88,7 +88,7 @@ fn short_ipv4_frames_are_padded_in_ipv6() {
     assert_eq!(
         over4.frame,
         tunnel(0, &over4).over4(HERE_V4, HOST_B_V4, &short),
-        "as it is"
+        "not padded"
     );
     bench.peer(HOST_B, peer_b6());
     let over6 = sent(&bench, "over IPv6", &short);
@@ -101,7 +101,7 @@ fn short_ipv4_frames_are_padded_in_ipv6() {
 }
 
 #[test]
-fn the_kernel_resolves_what_is_not_resolved() {
+fn unresolved_next_hop_is_left_to_the_kernel() {
     let Some(mut bench) = Bench::new() else { return };
     let inner = udp6(&WEB, &DB);
     let link = ([0; 6], [0; 6]);
@@ -128,7 +128,7 @@ fn the_kernel_resolves_what_is_not_resolved() {
 }
 
 #[test]
-fn flows_spread_and_each_keeps_its_port() {
+fn source_port_and_flow_label_are_per_flow() {
     let Some(mut bench) = Bench::new() else { return };
     bench.peer(HOST_B, peer_b6());
     let flows = |of: &dyn Fn(u16) -> Vec<u8>| -> (BTreeSet<u16>, BTreeSet<u32>) {
@@ -149,7 +149,7 @@ fn flows_spread_and_each_keeps_its_port() {
 }
 
 #[test]
-fn fragments_of_a_packet_stay_together() {
+fn fragments_share_one_source_port() {
     let Some(bench) = Bench::new() else { return };
     let whole = udp4_ports(&WEB, &DB, (4000, 53), &[7; 64]);
     let mut first = whole.clone();
@@ -161,7 +161,7 @@ fn fragments_of_a_packet_stay_together() {
 }
 
 #[test]
-fn the_path_has_a_size() {
+fn path_mtu_is_enforced() {
     let Some(mut bench) = Bench::new() else { return };
     let inner = |length: u32| udp4_ports(&WEB, &DB, (1, 2), &vec![7; length as usize - 28]);
     for (what, peer, overhead) in [("over IPv4", peer_b4(), 50), ("over IPv6", peer_b6(), 70)] {
@@ -195,16 +195,16 @@ fn the_path_has_a_size() {
 }
 
 #[test]
-fn the_kernel_refuses() {
+fn kernel_encapsulation_failure_is_counted() {
     let Some(bench) = Bench::new() else { return };
-    // The facility makes super-packets of no protocol, which no tunnel takes.
+    // `BPF_PROG_TEST_RUN` creates GSO packets without a GSO type, which the kernel refuses to encapsulate.
     let context = Context {
         segment: 1000,
         ..Context::default()
     };
     let fate = bench.fate(
         "from_endpoint",
-        "a super-packet of no protocol",
+        "a GSO packet without a GSO type",
         &tcp4(&WEB, &DB, &[7; 3000]),
         context,
     );

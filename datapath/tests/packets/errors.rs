@@ -1,4 +1,4 @@
-//! ICMP errors of workloads: who may report about which connection, and how often.
+//! ICMP errors from workloads: who may send one about which connection, and at what rate.
 
 use datapath_common::{LIMIT_RELATED, Neighbour, Reason, mapped};
 
@@ -8,12 +8,12 @@ use crate::fate::{Fate, dropped, other_family, to_namespace};
 use crate::frames::{Tunnel, icmp_error, udp4, udp6};
 use crate::rules::leaves;
 
-/// As host B sends it.
+/// Encapsulates a frame as host B sends it.
 fn inside(frame: &[u8]) -> Vec<u8> {
     Tunnel::inbound(RED).by_b(frame)
 }
 
-/// An error about a frame, sent by a workload from an address of its choice.
+/// Builds an ICMP error about a frame, with `speaker`'s MAC and IP address as its source.
 fn error_of(speaker: &Workload, about: &[u8]) -> Vec<u8> {
     let (address, kind) = if about[12..14] == [0x08, 0] {
         (mapped(speaker.v4), (3, 1))
@@ -25,7 +25,7 @@ fn error_of(speaker: &Workload, about: &[u8]) -> Vec<u8> {
     error
 }
 
-/// A connection that somebody of host B opens to a workload here, and one that `WEB` opens.
+/// Opens connections by sending these frames from host B.
 fn opened(bench: &Bench, frames: &[Vec<u8>]) {
     for frame in frames {
         let fate = bench.fate("from_underlay", "it is opened", &inside(frame), Context::default());
@@ -34,7 +34,7 @@ fn opened(bench: &Bench, frames: &[Vec<u8>]) {
 }
 
 #[test]
-fn a_workload_here_reports_about_its_own_connections() {
+fn local_workload_sends_errors_only_about_own_connections() {
     let Some(mut bench) = Bench::on_devices() else { return };
     let behind = WEB.with([172, 16, 1, 1], WEB.v6);
     let owner = Neighbour { mac: WEB.mac, flags: 0 };
@@ -68,7 +68,7 @@ fn a_workload_here_reports_about_its_own_connections() {
 }
 
 #[test]
-fn a_host_that_lies_cannot_report_about_the_connections_of_others() {
+fn peer_cannot_send_errors_about_other_connections() {
     let Some(mut bench) = Bench::on_devices() else { return };
     let outside = DB.with([192, 0, 2, 200], DB.v6);
     let near = [udp4(&WEB, &API), udp6(&WEB, &API), udp4(&WEB, &LOST)];
@@ -76,10 +76,10 @@ fn a_host_that_lies_cannot_report_about_the_connections_of_others() {
     let owner = Neighbour { mac: DB.mac, flags: 0 };
     bench.prefix(RED, 4, mapped([192, 0, 2, 0]), 96 + 24, owner);
     for frame in near.iter().chain(&far) {
-        // That there is no way to its host comes behind the connection.
+        // Conntrack runs before the route check, so a packet dropped as `no_route` still opens a connection.
         let _ = bench.fate("from_endpoint", "it is opened", frame, Context::default());
     }
-    assert!(leaves(&bench, "there is a way to most", &far[0]));
+    assert!(leaves(&bench, "host B is reachable", &far[0]));
     let unrelated = Fate::Dropped(Reason::Unrelated, RED_DOMAIN, WEB.endpoint);
     let forged = near.iter().map(|about| {
         let error = error_of(&DB, about);
@@ -89,7 +89,7 @@ fn a_host_that_lies_cannot_report_about_the_connections_of_others() {
     let honest = far.iter().map(|about| {
         let error = error_of(&DB, about);
         (
-            "about itself, or what is behind it",
+            "about its own address or a prefix that it routes",
             inside(&error),
             if about == &far[1] {
                 other_family(&error)
@@ -107,7 +107,7 @@ fn a_host_that_lies_cannot_report_about_the_connections_of_others() {
 }
 
 #[test]
-fn errors_are_limited_for_each_who_sends_them() {
+fn icmp_errors_are_rate_limited_per_sender() {
     let Some(mut bench) = Bench::on_devices() else { return };
     let (inward, outward) = (udp4(&DB, &WEB), udp4(&WEB, &DB));
     opened(&bench, std::slice::from_ref(&inward));
@@ -120,7 +120,7 @@ fn errors_are_limited_for_each_who_sends_them() {
     let theirs = error_of(&DB, &outward);
     bench.table(
         "from_underlay",
-        vec![("another's share", inside(&theirs), to_namespace(&theirs))],
+        vec![("another sender's quota", inside(&theirs), to_namespace(&theirs))],
     );
     let station = bench.remote_station(RED, DB.mac);
     bench.exhaust(station, LIMIT_RELATED);

@@ -1,4 +1,4 @@
-//! What becomes of a packet, and tables of packets with what is to become of them.
+//! Packet outcomes, and runners for tables of packets with their expected outcomes.
 
 use std::collections::BTreeMap;
 
@@ -13,24 +13,24 @@ pub(crate) const PASSED: u32 = u32::MAX;
 pub(crate) const DROPPED: u32 = 2;
 pub(crate) const REDIRECTED: u32 = 7;
 
-/// What becomes of a packet.
+/// The outcome of running a program on a packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// Goes on unchanged.
+    /// Passed on unchanged.
     Passed,
     /// Dropped and counted for this domain and endpoint.
     Dropped(Reason, u32, u32),
-    /// As dropped, and this frame goes back to the workload.
+    /// Dropped and counted, and this error frame is sent back to the workload.
     Answered(Reason, Vec<u8>),
-    /// Goes elsewhere as this frame, with this mark.
+    /// Redirected as this frame, with this mark.
     Redirected(Vec<u8>, u32),
 }
 
-/// Packets and bytes by domain, endpoint and number of the reason.
+/// Packets and bytes by domain, endpoint and drop reason.
 pub(crate) type Drops = BTreeMap<(u32, u32, u32), (u64, u64)>;
 
 impl Bench {
-    /// Runs a program on a frame and says what became of it, having compared all counters with what that must do to them.
+    /// Runs a program on a frame and returns the outcome. Asserts that the drop counters changed accordingly.
     pub(crate) fn fate(&self, program: &str, what: &str, frame: &[u8], context: Context) -> Fate {
         let before = self.drops();
         self.forget_trace();
@@ -63,7 +63,7 @@ impl Bench {
                     "{what}: the trace"
                 );
                 if verdict == REDIRECTED {
-                    assert_eq!(mark, book::MARK, "{what}: an answer goes by the host side");
+                    assert_eq!(mark, book::MARK, "{what}: an error to a workload must be marked");
                     return Fate::Answered(reason, out);
                 }
                 return Fate::Dropped(reason, key.0, key.1);
@@ -78,8 +78,8 @@ impl Bench {
         fate
     }
 
-    /// Runs a table of packets through a program, each twice: what was remembered of the first is not to make a
-    /// difference to the second. Of a bench with devices, then once more by each of those.
+    /// Runs each packet of a table twice, since a cached flow must not change the outcome. If the harness has real
+    /// interfaces, also runs the packet over those.
     pub(crate) fn table(&self, program: &str, rows: Vec<(&str, Vec<u8>, Fate)>) {
         for (what, frame, expected) in rows {
             assert_eq!(self.fate(program, what, &frame, Context::default()), expected, "{what}");
@@ -89,7 +89,7 @@ impl Bench {
         }
     }
 
-    /// Runs a table of packets through a program: each is decided by the slow path, and by the fast path the second time.
+    /// Runs each packet of a table twice, and asserts that it takes the slow path first and the fast path second.
     pub(crate) fn remembered(&self, program: &str, rows: Vec<(&str, Vec<u8>, Fate)>) {
         for (what, frame, expected) in rows {
             for fast in [0, 1] {
@@ -100,8 +100,8 @@ impl Bench {
     }
 }
 
-/// What becomes of a frame for a namespace whose family is not the tunnel's: a kernel that cannot be told the family takes
-/// it by the host side.
+/// The outcome of delivering a frame to a namespace when its IP version differs from the tunnel's. Kernels without
+/// `BPF_F_ADJ_ROOM_DECAP_L3_*` deliver it through the host side.
 pub(crate) fn other_family(frame: &[u8]) -> Fate {
     if knows_decap_l3() {
         to_namespace(frame)
@@ -110,22 +110,22 @@ pub(crate) fn other_family(frame: &[u8]) -> Fate {
     }
 }
 
-/// Dropped for red's workload at the interface.
+/// Dropped and counted for `WEB` in red.
 pub(crate) fn dropped(reason: Reason) -> Fate {
     Fate::Dropped(reason, book::RED_DOMAIN, book::WEB.endpoint)
 }
 
-/// Into a namespace by `bpf_redirect_peer`, which needs no mark.
+/// Delivered into a namespace by `bpf_redirect_peer`, which needs no mark.
 pub(crate) fn to_namespace(frame: &[u8]) -> Fate {
     Fate::Redirected(frame.to_vec(), 0)
 }
 
-/// Out of a host side, where `to_endpoint` asks for the mark.
+/// Sent out of the host side of a link, where `to_endpoint` requires the mark.
 pub(crate) fn to_host_side(frame: &[u8]) -> Fate {
     Fate::Redirected(frame.to_vec(), book::MARK)
 }
 
-/// Too large: the destination tells the workload that sent it what fits.
+/// Dropped as too large, with an ICMP error that reports `mtu` and comes from the destination's address.
 pub(crate) fn too_big(frame: &[u8], mtu: u32) -> Fate {
     let says = if frame[12..14] == [0x08, 0] { (3, 4) } else { (2, 0) };
     Fate::Answered(Reason::Mtu, icmp_error(frame, None, says, mtu))

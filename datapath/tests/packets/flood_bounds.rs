@@ -1,5 +1,4 @@
-//! Frames for many: what keeps copies few. Rules of both ends, the quota of who sends, and that no host sends on what came
-//! through a tunnel.
+//! Limits on flooding: egress and ingress policy, the sender's rate limit, and split horizon.
 
 use datapath_common::{LIMIT_BROADCAST, MemberKey, Reason, Rule};
 use etherparse::ArpOperation;
@@ -17,7 +16,7 @@ use crate::frames::{
 use crate::rules::{ALLOW, DENY, rules};
 
 #[test]
-fn both_ends_rules_are_asked() {
+fn flooding_applies_egress_and_ingress_rules() {
     let Some(mut bench) = bench() else { return };
     let group = |number: u16| {
         let mut groups = [0; 4];
@@ -35,7 +34,7 @@ fn both_ends_rules_are_asked() {
     ];
     bench.members(RED, book::segment(RED_DOMAIN), &set);
     rules(&mut bench, &[ALLOW], &[Rule { subject: 65, ..DENY }, ALLOW]);
-    let (outcome, _, drops) = send(&bench, "from_endpoint", "one is closed", &udp4(&WEB, &MDNS));
+    let (outcome, _, drops) = send(&bench, "from_endpoint", "one receiver denies", &udp4(&WEB, &MDNS));
     assert_eq!(
         (outcome, drops),
         (Outcome::Copies(ONLY_VM | ONLY_B), vec![(API.endpoint, Reason::Policy)])
@@ -70,18 +69,18 @@ fn both_ends_rules_are_asked() {
     rules(&mut bench, &[DENY], &[ALLOW]);
     expect(
         &bench,
-        "the sender may not",
+        "the sender's rules deny",
         &udp4(&WEB, &MDNS),
         Outcome::Dropped(Reason::Policy),
     );
     let (outcome, ..) = send(
         &bench,
         "from_underlay",
-        "the sender's rules are its host's business",
+        "egress rules are enforced only on the sender's host",
         &inside,
     );
     assert_eq!(outcome, Outcome::Copies(0b111));
-    // Nobody else gets what is for one.
+    // A broadcast frame with an endpoint's unicast IP address must not reach the other endpoints.
     rules(&mut bench, &[ALLOW], &[ALLOW]);
     for (what, somebody) in [("a namespace", API), ("a virtual machine", VM)] {
         let all = to(BROADCAST, somebody.v4, somebody.v6);
@@ -109,7 +108,7 @@ fn both_ends_rules_are_asked() {
 }
 
 #[test]
-fn a_storm_is_cut() {
+fn broadcast_storm_is_rate_limited() {
     let Some(mut bench) = bench() else { return };
     flooding(&mut bench);
     bench.exhaust(WEB.endpoint, LIMIT_BROADCAST);
@@ -131,27 +130,27 @@ fn a_storm_is_cut() {
         ("broadcast", udp4(&WEB, &EVERYBODY)),
         ("not IP", strange(&WEB, BROADCAST)),
         ("unknown unicast", udp4(&WEB, &NOBODY)),
-        ("a question", unknown),
-        ("a question over IPv6", solicitation(&WEB, WEB.v6, NOBODY.v6)),
-        ("an answer to one that is known", answer),
-        ("an answer over IPv6 to one that is known", advertised),
+        ("an ARP request", unknown),
+        ("a neighbour solicitation", solicitation(&WEB, WEB.v6, NOBODY.v6)),
+        ("an ARP reply to a known endpoint", answer),
+        ("a neighbour advertisement to a known endpoint", advertised),
     ] {
         expect(&bench, what, &frame, Outcome::Dropped(Reason::RateLimit));
     }
-    let (outcome, ..) = send(&bench, "from_endpoint", "to one", &udp4(&WEB, &API));
+    let (outcome, ..) = send(&bench, "from_endpoint", "unicast", &udp4(&WEB, &API));
     assert!(matches!(outcome, Outcome::One(..)), "{outcome:?}");
-    let (outcome, ..) = send(&bench, "from_endpoint", "not IP, to one", &strange(&WEB, API.mac));
+    let (outcome, ..) = send(&bench, "from_endpoint", "non-IP unicast", &strange(&WEB, API.mac));
     assert!(matches!(outcome, Outcome::One(..)), "{outcome:?}");
     expect_inside(
         &bench,
-        "others' are not",
+        "other senders are not limited",
         &udp4(&DB, &EVERYBODY),
         Outcome::Copies(0b111),
     );
 }
 
 #[test]
-fn from_a_tunnel_only_to_workloads_here() {
+fn tunnelled_bum_frames_reach_only_local_workloads() {
     let Some(mut bench) = bench() else { return };
     let all_here = Outcome::Copies(0b111);
     for (what, frame) in [
@@ -186,17 +185,17 @@ fn from_a_tunnel_only_to_workloads_here() {
     for (what, packet, reason) in [
         ("congested", marked.by_b(&udp4(&DB, &MDNS)), Reason::Ecn),
         (
-            "of a MAC that is not his",
+            "from another host's MAC address",
             Tunnel::inbound(RED).over4(HOST_C_V4, book::HERE_V4, &udp4(&DB, &MDNS)),
             Reason::WrongVtep,
         ),
         (
-            "of an address that is not his",
+            "from another host's IP address",
             Tunnel::inbound(RED).by_b(&udp4(&Workload { v4: API.v4, ..DB }, &MDNS)),
             Reason::WrongVtep,
         ),
         (
-            "a spanning tree's",
+            "a spanning tree BPDU",
             Tunnel::inbound(RED).by_b(&strange(&DB, [1, 0x80, 0xc2, 0, 0, 0])),
             Reason::Multicast,
         ),
@@ -211,20 +210,20 @@ fn from_a_tunnel_only_to_workloads_here() {
     }
     expect_inside(
         &bench,
-        "to nobody",
+        "unknown unicast",
         &udp4(&DB, &NOBODY),
         Outcome::Dropped(Reason::UnknownDestination),
     );
     flooding(&mut bench);
     expect_inside(
         &bench,
-        "to nobody, flooded",
+        "unknown unicast, flooded",
         &udp4(&DB, &NOBODY),
         Outcome::Copies(0b111),
     );
     expect_inside(
         &bench,
-        "to another host's",
+        "to an endpoint on another host",
         &udp4(&DB, &book::LOST),
         Outcome::Dropped(Reason::NotHere),
     );

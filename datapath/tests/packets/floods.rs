@@ -1,4 +1,4 @@
-//! Frames for many: who gets a copy, and what it looks like.
+//! Flooding of broadcast and multicast frames: who gets a copy, and its content.
 
 use datapath_common::{FLOW_FLOOD, Peer, Reason, SEGMENT_FLOOD, Segment, mapped};
 
@@ -11,14 +11,14 @@ use crate::ear::Ear;
 use crate::fate::{DROPPED, Drops, REDIRECTED};
 use crate::frames::{Tunnel, echo4, ethernet, icmp_error, icmp6, ip4, udp4, udp4_ports, udp6, vlan};
 
-/// A bit for each member of [`MEMBERS`].
+/// Bit masks over the flood targets of [`members`].
 const ONLY_API: u64 = 0b10;
 pub(crate) const ONLY_VM: u64 = 0b100;
 pub(crate) const ONLY_B: u64 = 0b1000;
 const HERE: u64 = ONLY_API | ONLY_VM;
 pub(crate) const ALL: u64 = HERE | ONLY_B;
 
-/// Red's group on this host; host C has no route.
+/// Red's flood targets on this host. Host C has no route.
 pub(crate) fn members() -> [datapath_common::FloodTarget; 5] {
     [
         member(&WEB),
@@ -44,17 +44,17 @@ pub(crate) fn flooding(bench: &mut Bench) {
     bench.members(RED, segment, &members()[..4]);
 }
 
-/// What became of a frame.
+/// The outcome of a frame.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Copies went to these members.
+    /// Flooded to the targets in this bit mask.
     Copies(u64),
-    /// To one; the frame and its mark.
+    /// Unicast, as this frame and with this mark.
     One(Vec<u8>, u32),
     Dropped(Reason),
 }
 
-/// Runs a program; the outcome, the packet as the last copy was, and drops by endpoint and reason that the outcome is not.
+/// Runs a program. Returns the outcome, the last copy, and any additional drops by endpoint and reason.
 pub(crate) fn send(bench: &Bench, program: &str, what: &str, frame: &[u8]) -> (Outcome, Vec<u8>, Vec<(u32, Reason)>) {
     let before = bench.drops();
     bench.forget_trace();
@@ -69,7 +69,7 @@ pub(crate) fn send(bench: &Bench, program: &str, what: &str, frame: &[u8]) -> (O
         .map(|(_, endpoint, reason)| (endpoint, Reason::from_number(reason).unwrap()))
         .collect();
     let trace = bench.trace();
-    assert_eq!(trace.fast, 0, "{what}: nothing of this is cached");
+    assert_eq!(trace.fast, 0, "{what}: these frames are never cached");
     let outcome = match verdict {
         REDIRECTED => Outcome::One(out.clone(), mark),
         DROPPED if trace.flags & FLOW_FLOOD != 0 => {
@@ -112,7 +112,7 @@ pub(crate) fn strange(from: &Workload, to: [u8; 6]) -> Vec<u8> {
     ethernet(from.mac, to, 0x8863, &[9; 46])
 }
 
-/// What is left of a packet behind an outer IPv4 header to host B.
+/// Checks the outer headers of a VXLAN packet to host B and returns the inner frame.
 #[track_caller]
 pub(crate) fn inside_b(packet: &[u8]) -> &[u8] {
     assert_eq!(
@@ -132,7 +132,7 @@ pub(crate) fn inside_b(packet: &[u8]) -> &[u8] {
 }
 
 #[test]
-fn group_frames_go_to_all_others() {
+fn bum_frames_reach_all_other_members() {
     let Some(bench) = bench() else { return };
     for (what, frame) in [
         ("broadcast", udp4(&WEB, &EVERYBODY)),
@@ -156,7 +156,7 @@ fn group_frames_go_to_all_others() {
 }
 
 #[test]
-fn copies_leave_as_they_are() {
+fn flooded_copies_are_unmodified() {
     let Some(mut bench) = bench() else { return };
     bench.members(RED, book::segment(RED_DOMAIN), &members());
     bench.peer(HOST_C, peer_b6());
@@ -183,7 +183,7 @@ fn copies_leave_as_they_are() {
 }
 
 #[test]
-fn hosts_over_both_families() {
+fn flooding_reaches_ipv4_and_ipv6_peers() {
     let Some(mut bench) = bench() else { return };
     bench.members(RED, book::segment(RED_DOMAIN), &members());
     let (outcome, _, drops) = send(&bench, "from_endpoint", "one without a route", &udp4(&WEB, &MDNS));
@@ -225,7 +225,7 @@ fn hosts_over_both_families() {
 }
 
 #[test]
-fn group_frames_that_nobody_gets() {
+fn invalid_or_undeliverable_bum_frames_are_dropped() {
     let Some(mut bench) = bench() else { return };
     let source = Workload { v4: MDNS.v4, ..WEB };
     let asked = udp4_ports(&DB, &WEB, (53, 40_000), b"!");
@@ -233,12 +233,12 @@ fn group_frames_that_nobody_gets() {
     let error = [&BROADCAST[..], &WEB.mac, &error[12..]].concat();
     for (what, frame, reason) in [
         (
-            "a spanning tree's",
+            "a spanning tree BPDU",
             ethernet(WEB.mac, [1, 0x80, 0xc2, 0, 0, 0], 38, &[0; 46]),
             Reason::Multicast,
         ),
         (
-            "the last that no bridge passes on",
+            "the last reserved bridge group address",
             ethernet(WEB.mac, [1, 0x80, 0xc2, 0, 0, 0xf], 0x88cc, &[0; 46]),
             Reason::Multicast,
         ),
@@ -265,7 +265,7 @@ fn group_frames_that_nobody_gets() {
             Reason::Martian,
         ),
         (
-            "to what is reserved",
+            "to a reserved address",
             udp4(&WEB, &to(BROADCAST, [240, 0, 0, 1], ALL_NODES)),
             Reason::Martian,
         ),
@@ -287,12 +287,12 @@ fn group_frames_that_nobody_gets() {
         ("with a tag", vlan(&WEB, &EVERYBODY), Reason::EtherType),
         ("an ICMP error", error, Reason::Unrelated),
         (
-            "longer than the segment takes",
+            "above the segment's MTU",
             ip4(&WEB, &MDNS, 17, 0, &vec![0; MTU as usize - 19]),
             Reason::Mtu,
         ),
         (
-            "longer, and not IP",
+            "non-IP, above the segment's MTU",
             ethernet(WEB.mac, BROADCAST, 0x8863, &vec![0; MTU as usize + 1]),
             Reason::Mtu,
         ),
@@ -300,7 +300,7 @@ fn group_frames_that_nobody_gets() {
         expect(&bench, what, &frame, Outcome::Dropped(reason));
     }
     let whole = ip4(&WEB, &MDNS, 17, 0, &vec![0; MTU as usize - 20]);
-    expect(&bench, "as long as the segment takes", &whole, Outcome::Copies(ALL));
+    expect(&bench, "exactly the segment's MTU", &whole, Outcome::Copies(ALL));
     bench.peer(
         HOST_B,
         Peer {
@@ -308,7 +308,7 @@ fn group_frames_that_nobody_gets() {
             ..peer_b4()
         },
     );
-    let (outcome, _, drops) = send(&bench, "from_endpoint", "longer than a path takes", &whole);
+    let (outcome, _, drops) = send(&bench, "from_endpoint", "above the path MTU", &whole);
     assert_eq!(
         (outcome, drops),
         (Outcome::Copies(HERE), vec![(WEB.endpoint, Reason::Mtu)])

@@ -1,4 +1,4 @@
-//! What is remembered of a decision, when it is used, and what voids it.
+//! The flow cache: what is cached, when an entry is used, and what invalidates it.
 
 use datapath_common::{ConnectionKey, FLOW_ENCAPSULATE, Flow, Peer, Reason, Station, StationKey, TELL, mapped, slot};
 
@@ -10,7 +10,7 @@ use crate::frames::{CE, ECT_0, Tunnel, echo4, echo6, ip4, sctp4, tcp4, tcp4_flag
 const IN: fn(u32) -> Tunnel = Tunnel::inbound;
 
 #[test]
-fn the_second_packet_of_a_workload_takes_the_fast_path() {
+fn second_local_packet_takes_fast_path() {
     let Some(mut bench) = Bench::new() else { return };
     for ends in [(mapped(WEB.v4), mapped(API.v4)), (WEB.v6, API.v6)] {
         bench.establish(ends, (40_001, 80));
@@ -48,7 +48,7 @@ fn the_second_packet_of_a_workload_takes_the_fast_path() {
 }
 
 #[test]
-fn the_second_packet_from_a_tunnel_takes_the_fast_path() {
+fn second_packet_from_tunnel_takes_fast_path() {
     let Some(bench) = Bench::on_devices() else { return };
     let ecn = |ecn| ip4(&DB, &API, 17, ecn, &udp4(&DB, &API)[34..]);
     bench.remembered(
@@ -76,7 +76,7 @@ fn the_second_packet_from_a_tunnel_takes_the_fast_path() {
                 to_namespace(&ecn(CE)),
             ),
             (
-                "congestion that cannot be told",
+                "CE on a not-ECT packet",
                 Tunnel { ecn: CE, ..IN(RED) }.by_b(&udp4(&DB, &API)),
                 Fate::Dropped(Reason::Ecn, RED_DOMAIN, API.endpoint),
             ),
@@ -85,7 +85,7 @@ fn the_second_packet_from_a_tunnel_takes_the_fast_path() {
 }
 
 #[test]
-fn the_second_packet_into_a_tunnel_takes_the_fast_path() {
+fn second_packet_into_tunnel_takes_fast_path() {
     let Some(mut bench) = Bench::on_devices() else { return };
     for (what, peer, overhead) in [("over IPv4", peer_b4(), 50), ("over IPv6", peer_b6(), 70)] {
         bench.forget_flows();
@@ -105,7 +105,7 @@ fn the_second_packet_into_a_tunnel_takes_the_fast_path() {
             assert_eq!(frame.len(), udp4(&WEB, &DB).len() + overhead);
             sent.push(frame);
         }
-        assert_eq!(sent[0], sent[1], "{what}: both go the same way");
+        assert_eq!(sent[0], sent[1], "{what}: both paths produce the same frame");
         bench.peer(book::HOST_B, Peer { ifindex: 0, ..peer });
         bench.table(
             "from_endpoint",
@@ -115,7 +115,7 @@ fn the_second_packet_into_a_tunnel_takes_the_fast_path() {
 }
 
 #[test]
-fn what_is_never_remembered() {
+fn special_and_dropped_packets_are_not_cached() {
     let Some(mut bench) = Bench::on_devices() else { return };
     let mut first = udp4_ports(&WEB, &API, (9, 9), &[7; 64]);
     first[20] = 0x20;
@@ -136,9 +136,9 @@ fn what_is_never_remembered() {
         ("an ICMP timestamp", echo4(&WEB, &API, 13, 7)),
         ("an echo with a code", coded),
         ("an ICMPv6 echo with a code", coded6),
-        ("a link-local address that anybody may take", udp6(&any_local, &API)),
+        ("an unregistered link-local source", udp6(&any_local, &API)),
         (
-            "an address that nobody has",
+            "an unassigned destination address",
             udp4(
                 &WEB,
                 &Workload {
@@ -160,7 +160,7 @@ fn what_is_never_remembered() {
         vec![
             ("a drop", udp4(&WEB, &book::NOBODY), dropped(Reason::UnknownDestination)),
             (
-                "a reset of nothing",
+                "a reset without a connection",
                 tcp4_flags(&WEB, &VM, 0x04),
                 dropped(Reason::Unrelated),
             ),
@@ -170,7 +170,7 @@ fn what_is_never_remembered() {
 }
 
 #[test]
-fn each_change_voids_the_decision() {
+fn generation_bump_invalidates_flow() {
     let Some(mut bench) = Bench::new() else { return };
     let (out, inward) = (udp4(&WEB, &API), IN(RED).by_b(&udp4(&DB, &API)));
     let red = |workload: Workload| slot::station(RED, workload.mac);
@@ -192,12 +192,12 @@ fn each_change_voids_the_decision() {
         }
         assert_eq!(fast(&bench), 1);
         bench.bump(red(VM));
-        assert_eq!(fast(&bench), 1, "{program}: somebody else's change");
+        assert_eq!(fast(&bench), 1, "{program}: an unrelated endpoint's change");
     }
 }
 
 #[test]
-fn a_packet_that_only_looks_alike_is_decided_anew() {
+fn similar_packet_does_not_match_cached_flow() {
     let Some(bench) = Bench::on_devices() else { return };
     let frame = udp4(&WEB, &API);
     bench.remembered("from_endpoint", vec![("the flow", frame.clone(), to_namespace(&frame))]);
@@ -240,7 +240,7 @@ fn a_packet_that_only_looks_alike_is_decided_anew() {
                 red(Reason::WrongVtep),
             ),
             (
-                "from nobody",
+                "from an unknown host",
                 IN(RED).over4(book::STRANGER_V4, HERE_V4, &inner),
                 Fate::Dropped(Reason::UnknownVtep, 0, 0),
             ),
@@ -259,7 +259,7 @@ fn a_packet_that_only_looks_alike_is_decided_anew() {
 }
 
 #[test]
-fn sizes_count_on_the_fast_path() {
+fn fast_path_enforces_mtu() {
     let Some(bench) = Bench::on_devices() else { return };
     let sized = |length: u32| udp4_ports(&WEB, &API, (1, 2), &vec![7; length as usize - 28]);
     bench.remembered(
@@ -280,7 +280,7 @@ fn sizes_count_on_the_fast_path() {
 }
 
 #[test]
-fn a_flow_tells_its_connection_and_ends_with_it() {
+fn cached_flow_refreshes_its_connection_and_ends_with_it() {
     let Some(mut bench) = Bench::new() else { return };
     let frame = udp4(&WEB, &API);
     bench.remembered("from_endpoint", vec![("the flow", frame.clone(), to_namespace(&frame))]);
@@ -298,27 +298,35 @@ fn a_flow_tells_its_connection_and_ends_with_it() {
         bench.change_flows(|flow: &mut Flow| flow.told -= TELL);
     };
     age(&mut bench);
-    let fate = bench.fate("from_endpoint", "it is told", &frame, Context::default());
+    let fate = bench.fate("from_endpoint", "the refresh", &frame, Context::default());
     assert_eq!((fate, bench.trace().fast), (to_namespace(&frame), 1));
     let told = bench.connection(tuple).expect("it is still there");
     assert!(told.seen > connection.seen, "{told:?} after {connection:?}");
 
     let is_asked = |bench: &mut Bench| {
         bench.remove_connection(tuple);
-        let fate = bench.fate("from_endpoint", "not asked yet", &frame, Context::default());
+        let fate = bench.fate("from_endpoint", "before the next refresh", &frame, Context::default());
         assert_eq!(fate, to_namespace(&frame));
         bench.trace().fast == 0
     };
     // A slow machine may need more than one try to do both within one tick.
-    assert!((0..20).any(|_| !is_asked(&mut bench)), "it is asked with each packet");
+    assert!(
+        (0..20).any(|_| !is_asked(&mut bench)),
+        "every packet looked up the connection"
+    );
     age(&mut bench);
-    let fate = bench.fate("from_endpoint", "it is gone", &frame, Context::default());
+    let fate = bench.fate(
+        "from_endpoint",
+        "after the connection is removed",
+        &frame,
+        Context::default(),
+    );
     assert_eq!((fate, bench.trace().fast), (to_namespace(&frame), 0));
     assert!(bench.connection(tuple).is_some(), "the packet opened another one");
 }
 
 #[test]
-fn without_a_slow_path_nothing_unknown_passes() {
+fn only_cached_flows_pass_without_slow_path() {
     let Some(mut bench) = Bench::new() else { return };
     let frame = udp4(&WEB, &API);
     bench.remembered("from_endpoint", vec![("the flow", frame.clone(), to_namespace(&frame))]);
@@ -327,14 +335,14 @@ fn without_a_slow_path_nothing_unknown_passes() {
     bench.table(
         "from_endpoint",
         vec![
-            ("what is known", frame.clone(), to_namespace(&frame)),
-            ("what is not", udp4(&WEB, &VM), dropped(Reason::NoProgram)),
+            ("a cached flow", frame.clone(), to_namespace(&frame)),
+            ("an uncached flow", udp4(&WEB, &VM), dropped(Reason::NoProgram)),
         ],
     );
     bench.table(
         "from_underlay",
         vec![(
-            "what is not",
+            "an uncached flow",
             IN(RED).by_b(&udp4(&DB, &API)),
             Fate::Dropped(Reason::NoProgram, 0, 0),
         )],
@@ -342,7 +350,7 @@ fn without_a_slow_path_nothing_unknown_passes() {
 }
 
 #[test]
-fn a_station_that_moved_is_followed_after_the_change() {
+fn cached_flow_follows_moved_fdb_entry() {
     let Some(mut bench) = Bench::new() else { return };
     let frame = udp4(&WEB, &API);
     bench.remembered("from_endpoint", vec![("the flow", frame.clone(), to_namespace(&frame))]);

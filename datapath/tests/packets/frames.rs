@@ -1,4 +1,4 @@
-//! Frames, built by etherparse.
+//! Frame builders, based on etherparse.
 
 use datapath_common::Address;
 use etherparse::{
@@ -77,14 +77,14 @@ pub(crate) fn tcp6(from: &Workload, to: &Workload, payload: &[u8]) -> Vec<u8> {
     written(builder, |builder, frame| builder.write(frame, payload).unwrap())
 }
 
-/// TCP over IPv4 with these flags, the ports as in [`tcp4`]. Its checksum, which nobody here looks at, is wrong.
+/// TCP over IPv4 with these flags and the ports of [`tcp4`]. The checksum is invalid, but nothing verifies it.
 pub(crate) fn tcp4_flags(from: &Workload, to: &Workload, flags: u8) -> Vec<u8> {
     let mut frame = tcp4(from, to, b"");
     frame[14 + 20 + 13] = flags;
     frame
 }
 
-/// The same from the responder: ports swapped.
+/// Like [`tcp4_flags`], with the ports swapped as in a responder's packet.
 pub(crate) fn tcp4_back(from: &Workload, to: &Workload, flags: u8) -> Vec<u8> {
     let mut frame = tcp4_flags(from, to, flags);
     let (source, destination) = ([frame[34], frame[35]], [frame[36], frame[37]]);
@@ -93,12 +93,12 @@ pub(crate) fn tcp4_back(from: &Workload, to: &Workload, flags: u8) -> Vec<u8> {
     frame
 }
 
-/// An SCTP packet of nothing but its header.
+/// An SCTP packet with only the common header.
 pub(crate) fn sctp4(from: &Workload, to: &Workload) -> Vec<u8> {
     ip4(from, to, 132, 0, &[0x0b, 0xb8, 0x0b, 0xb9, 0, 0, 0, 1, 0, 0, 0, 0])
 }
 
-/// An ICMP message of a type with an identifier.
+/// An ICMP message with the given type and identifier.
 pub(crate) fn echo4(from: &Workload, to: &Workload, kind: u8, identifier: u16) -> Vec<u8> {
     let [a, b] = identifier.to_be_bytes();
     let builder = PacketBuilder::ethernet2(from.mac, to.mac)
@@ -109,7 +109,7 @@ pub(crate) fn echo4(from: &Workload, to: &Workload, kind: u8, identifier: u16) -
     })
 }
 
-/// An ICMPv6 message of a type with an identifier.
+/// An ICMPv6 message with the given type and identifier.
 pub(crate) fn echo6(from: &Workload, to: &Workload, kind: u8, identifier: u16) -> Vec<u8> {
     let [a, b] = identifier.to_be_bytes();
     let builder = PacketBuilder::ethernet2(from.mac, to.mac)
@@ -120,7 +120,7 @@ pub(crate) fn echo6(from: &Workload, to: &Workload, kind: u8, identifier: u16) -
     })
 }
 
-/// An IPv4 header with a payload of another protocol and ECN bits.
+/// An IPv4 frame with the given protocol, ECN bits and payload.
 pub(crate) fn ip4(from: &Workload, to: &Workload, protocol: u8, ecn: u8, payload: &[u8]) -> Vec<u8> {
     let length = u16::try_from(payload.len()).unwrap();
     let mut header = Ipv4Header::new(length, 64, IpNumber(protocol), from.v4, to.v4).unwrap();
@@ -129,7 +129,7 @@ pub(crate) fn ip4(from: &Workload, to: &Workload, protocol: u8, ecn: u8, payload
     ethernet(from.mac, to.mac, 0x0800, &[&header.to_bytes()[..], payload].concat())
 }
 
-/// An IPv6 header with a payload of another protocol and ECN bits.
+/// An IPv6 frame with the given protocol, ECN bits and payload.
 pub(crate) fn ip6(from: &Workload, to: &Workload, protocol: u8, ecn: u8, payload: &[u8]) -> Vec<u8> {
     let header = Ipv6Header {
         traffic_class: ecn,
@@ -152,7 +152,7 @@ pub(crate) fn vlan(from: &Workload, to: &Workload) -> Vec<u8> {
     written(builder, |builder, frame| builder.write(frame, b"tagged").unwrap())
 }
 
-/// An ARP packet from `source` (the Ethernet header's).
+/// An ARP frame. `link` is the Ethernet source and destination.
 pub(crate) fn arp(
     link: ([u8; 6], [u8; 6]),
     operation: ArpOperation,
@@ -192,7 +192,7 @@ pub(crate) fn icmp6_hops(
     written(builder, |builder, frame| builder.write(frame, &body[4..]).unwrap())
 }
 
-/// The body of a neighbour message: flags, target, options.
+/// The body of a neighbour solicitation or advertisement: flags, target and options.
 pub(crate) fn neighbour(flags: u8, target: [u8; 16], options: &[&[u8]]) -> Vec<u8> {
     [&[flags, 0, 0, 0][..], &target, &options.concat()].concat()
 }
@@ -202,7 +202,7 @@ pub(crate) fn link_option(kind: u8, mac: [u8; 6]) -> Vec<u8> {
     [&[kind, 1][..], &mac].concat()
 }
 
-/// A neighbour solicitation as an operating system sends it: to the target's group, with its own link-layer address.
+/// A typical neighbour solicitation: to the solicited-node group, with the source link-layer address option.
 pub(crate) fn solicitation(from: &Workload, source: [u8; 16], target: [u8; 16]) -> Vec<u8> {
     let (mac, group) = solicited(target);
     let body = if source == UNSPECIFIED {
@@ -213,7 +213,7 @@ pub(crate) fn solicitation(from: &Workload, source: [u8; 16], target: [u8; 16]) 
     icmp6((from.mac, mac), (source, group), 135, &body)
 }
 
-/// The advertisement that answers a solicitation of `asker`, who had address `source`.
+/// The advertisement that answers a solicitation that `asker` sent from `source`.
 pub(crate) fn advertisement(owner: &Workload, target: [u8; 16], asker: &Workload, source: [u8; 16]) -> Vec<u8> {
     let (mac, destination, flags) = if source == UNSPECIFIED {
         (ALL_NODES_MAC, ALL_NODES, 0x20)
@@ -224,8 +224,8 @@ pub(crate) fn advertisement(owner: &Workload, target: [u8; 16], asker: &Workload
     icmp6((owner.mac, mac), (target, destination), 136, &body)
 }
 
-/// The ICMP error about `frame` that goes back to who sent it, from `router` or else from where it was going; of this type
-/// and code, with `rest` in the second word.
+/// The ICMP error about `frame`, addressed to its sender. The source is `router`, or else the frame's destination.
+/// `says` is the type and code, and `rest` the header's second word.
 pub(crate) fn icmp_error(frame: &[u8], router: Option<Address>, says: (u8, u8), rest: u32) -> Vec<u8> {
     let (kind, code) = says;
     let (destination, source) = (frame[..6].try_into().unwrap(), frame[6..12].try_into().unwrap());
@@ -280,7 +280,7 @@ pub(crate) fn icmp_error(frame: &[u8], router: Option<Address>, says: (u8, u8), 
     )
 }
 
-/// What goes around a frame that travels through a tunnel.
+/// The outer header fields of a VXLAN packet.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Tunnel {
     pub(crate) link: ([u8; 6], [u8; 6]),
@@ -293,7 +293,7 @@ pub(crate) struct Tunnel {
     pub(crate) more_fragments: bool,
 }
 
-/// A tunnel with any first word of its header, and something between the header and the inner frame.
+/// A tunnel with a custom first header word and options, as Geneve needs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Special<'a> {
     tunnel: Tunnel,
@@ -308,24 +308,24 @@ impl Special<'_> {
         payload
     }
 
-    /// Over IPv4.
+    /// Encapsulates `inner` over IPv4.
     pub(crate) fn over4(self, source: [u8; 4], destination: [u8; 4], inner: &[u8]) -> Vec<u8> {
         self.tunnel.around4(source, destination, &self.payload(inner))
     }
 
-    /// Over IPv6.
+    /// Encapsulates `inner` over IPv6.
     pub(crate) fn over6(self, source: [u8; 16], destination: [u8; 16], inner: &[u8]) -> Vec<u8> {
         self.tunnel.around6(source, destination, &self.payload(inner))
     }
 
-    /// From host B to us over IPv4.
+    /// Encapsulates `inner` from host B to this host over IPv4.
     pub(crate) fn by_b(self, inner: &[u8]) -> Vec<u8> {
         self.over4(crate::book::HOST_B_V4, HERE_V4, inner)
     }
 }
 
 impl Tunnel {
-    /// With another first word behind the UDP header, and options.
+    /// Overrides the tunnel header's first word and adds options.
     pub(crate) fn with(self, header: [u8; 4], options: &[u8]) -> Special<'_> {
         Special {
             tunnel: self,
@@ -334,7 +334,7 @@ impl Tunnel {
         }
     }
 
-    /// As a peer sends it to us.
+    /// The default headers of a packet from a peer.
     pub(crate) fn inbound(vni: u32) -> Self {
         Self {
             link: (NEXT_HOP_MAC, HERE_MAC),
@@ -365,7 +365,7 @@ impl Tunnel {
         .concat()
     }
 
-    /// Over IPv4.
+    /// Encapsulates `inner` over IPv4.
     pub(crate) fn over4(self, source: [u8; 4], destination: [u8; 4], inner: &[u8]) -> Vec<u8> {
         self.around4(source, destination, &self.payload(inner))
     }
@@ -391,7 +391,7 @@ impl Tunnel {
         )
     }
 
-    /// Over IPv6.
+    /// Encapsulates `inner` over IPv6.
     pub(crate) fn over6(self, source: [u8; 16], destination: [u8; 16], inner: &[u8]) -> Vec<u8> {
         self.around6(source, destination, &self.payload(inner))
     }
@@ -414,18 +414,18 @@ impl Tunnel {
         )
     }
 
-    /// From host B to us over IPv4.
+    /// Encapsulates `inner` from host B to this host over IPv4.
     pub(crate) fn by_b(self, inner: &[u8]) -> Vec<u8> {
         self.over4(crate::book::HOST_B_V4, HERE_V4, inner)
     }
 
-    /// From host B to us over IPv6.
+    /// Encapsulates `inner` from host B to this host over IPv6.
     pub(crate) fn by_b6(self, inner: &[u8]) -> Vec<u8> {
         self.over6(crate::book::HOST_B_V6, HERE_V6, inner)
     }
 }
 
-/// The frame with another TTL or hop limit, and its checksum right.
+/// Sets a frame's TTL or hop limit and recomputes the IPv4 checksum.
 pub(crate) fn with_ttl(frame: &[u8], ttl: u8) -> Vec<u8> {
     let mut frame = frame.to_vec();
     if frame[12..14] == [0x86, 0xdd] {
@@ -440,7 +440,7 @@ pub(crate) fn with_ttl(frame: &[u8], ttl: u8) -> Vec<u8> {
     frame
 }
 
-/// The frame as a router sends it on: from it to `to`, one hop older.
+/// The frame after routing: from the router's MAC address to `to`'s, with the TTL decremented.
 pub(crate) fn routed(frame: &[u8], to: &Workload) -> Vec<u8> {
     let ttl = if frame[12..14] == [0x86, 0xdd] {
         frame[21]

@@ -1,4 +1,4 @@
-//! What a workload sends to others here, and what is dropped on the way.
+//! The `from_endpoint` program: local delivery of a workload's packets, and the reasons for dropping them.
 
 use datapath_common::{Port, Reason, Settings};
 
@@ -11,7 +11,7 @@ use crate::fate::{Fate, dropped, to_host_side, to_namespace, too_big};
 use crate::frames::{icmp6, ip4, ip6, tcp4, udp4, udp4_ports, udp6, udp6_ports, vlan};
 
 #[test]
-fn to_workloads_on_this_host() {
+fn packets_reach_local_workloads() {
     let Some(bench) = Bench::on_devices() else { return };
     let own_link_local = Workload {
         v6: link_local(WEB.mac),
@@ -51,7 +51,7 @@ fn to_workloads_on_this_host() {
 }
 
 #[test]
-fn the_segment_decides_who_has_an_address() {
+fn addresses_are_resolved_per_segment() {
     let Some(mut bench) = Bench::on_devices() else { return };
     bench.station(BLUE, WEB);
     bench.port(Some(book::port(BLUE, BLUE_DOMAIN)));
@@ -60,7 +60,7 @@ fn the_segment_decides_who_has_an_address() {
         "from_endpoint",
         vec![
             (
-                "blue's workload of red's address",
+                "the blue workload with red's address",
                 udp4(&WEB, &API),
                 to_namespace(&udp4(&WEB, &API)),
             ),
@@ -74,7 +74,7 @@ fn the_segment_decides_who_has_an_address() {
 }
 
 #[test]
-fn spoofs_are_dropped() {
+fn spoofed_sources_are_dropped() {
     let Some(bench) = Bench::on_devices() else { return };
     let rows = |what, from: Workload, reason| {
         vec![
@@ -154,7 +154,7 @@ fn spoofs_are_dropped() {
 }
 
 #[test]
-fn destinations_that_get_nothing() {
+fn invalid_destinations_are_dropped() {
     let Some(mut bench) = Bench::on_devices() else { return };
     let host = Workload { mac: HOST_SIDE, ..API };
     let all = Workload {
@@ -182,9 +182,13 @@ fn destinations_that_get_nothing() {
                 udp6(&WEB, &host),
                 dropped(Reason::HostLink),
             ),
-            ("nobody", udp4(&WEB, &NOBODY), dropped(Reason::UnknownDestination)),
             (
-                "whom only blue has",
+                "an unknown MAC address",
+                udp4(&WEB, &NOBODY),
+                dropped(Reason::UnknownDestination),
+            ),
+            (
+                "a MAC address that exists only in blue",
                 udp4(&WEB, &BLUE_ONLY),
                 dropped(Reason::UnknownDestination),
             ),
@@ -230,7 +234,7 @@ fn destinations_that_get_nothing() {
 }
 
 #[test]
-fn ports_segments_and_policy() {
+fn default_deny_and_missing_entries_drop_packets() {
     let Some(mut bench) = Bench::on_devices() else { return };
     bench.port(Some(book::port(DENIED, DENIED_DOMAIN)));
     let denied = |reason| Fate::Dropped(reason, DENIED_DOMAIN, WEB.endpoint);
@@ -244,7 +248,7 @@ fn ports_segments_and_policy() {
                 denied(Reason::Policy),
             ),
             (
-                "nobody has the destination, which comes first",
+                "an unknown destination is checked before the policy",
                 udp4(&WEB, &NOBODY),
                 denied(Reason::UnknownDestination),
             ),
@@ -261,7 +265,7 @@ fn ports_segments_and_policy() {
 }
 
 #[test]
-fn sizes() {
+fn segment_mtu_is_enforced() {
     let Some(mut bench) = Bench::on_devices() else { return };
     let sized = |length: u32| udp4_ports(&WEB, &API, (1, 2), &vec![7; length as usize - 28]);
     let too_big = |frame: &[u8]| too_big(frame, MTU);
@@ -282,14 +286,14 @@ fn sizes() {
     };
     let fate = bench.fate(
         "from_endpoint",
-        "a super-packet of fitting segments",
+        "a GSO packet whose segments fit",
         &large,
         segmented(MTU - 40),
     );
     assert_eq!(fate, to_namespace(&large));
     let fate = bench.fate(
         "from_endpoint",
-        "a super-packet of segments too large",
+        "a GSO packet whose segments are too large",
         &large,
         segmented(MTU - 39),
     );
@@ -300,7 +304,7 @@ fn sizes() {
     });
     let fate = bench.fate(
         "from_endpoint",
-        "a super-packet to a tap",
+        "a GSO packet to a tap",
         &tcp4(&WEB, &VM, &[7; 3000]),
         segmented(1000),
     );
@@ -308,7 +312,7 @@ fn sizes() {
 }
 
 #[test]
-fn headers_that_contradict_themselves() {
+fn malformed_headers_are_dropped() {
     let Some(bench) = Bench::on_devices() else { return };
     let broken = |frame: Vec<u8>, offset: usize, value: u8| {
         let mut frame = frame;
@@ -378,7 +382,7 @@ fn headers_that_contradict_themselves() {
                 dropped(Reason::Malformed),
             ),
             (
-                "an extension header that ends behind",
+                "an extension header that extends past the packet",
                 ip6(&WEB, &API, 60, 0, &[17, 9, 0, 0, 0, 0, 0, 0]),
                 dropped(Reason::Truncated),
             ),
@@ -392,7 +396,7 @@ fn headers_that_contradict_themselves() {
     );
 }
 
-/// The frame with a length at `offset` that is one too large.
+/// Increments the length byte at `offset`, so that it exceeds the actual length.
 fn longer(frame: &[u8], offset: usize) -> Vec<u8> {
     let mut frame = frame.to_vec();
     frame[offset] += 1;

@@ -1,4 +1,4 @@
-//! What arrives from the underlay.
+//! The `from_underlay` program: decapsulation and validation of tunnel packets.
 
 use datapath_common::{Reason, Settings};
 
@@ -24,7 +24,7 @@ fn nobody(reason: Reason) -> Fate {
 }
 
 #[test]
-fn delivered_to_workloads_here() {
+fn tunnel_packets_reach_local_workloads() {
     let Some(bench) = Bench::on_devices() else { return };
     let families = [
         (
@@ -47,11 +47,7 @@ fn delivered_to_workloads_here() {
                 ("over IPv4 to a tap", IN(RED).by_b(&tap), to_host_side(&tap)),
                 ("over IPv6 to a tap", IN(RED).by_b6(&tap), to_host_side(&tap)),
                 ("padded inside", IN(RED).by_b(&padded), over4(&padded)),
-                (
-                    "blue's own of that address",
-                    IN(BLUE).by_b(&namespace),
-                    over4(&namespace),
-                ),
+                ("the same address in blue", IN(BLUE).by_b(&namespace), over4(&namespace)),
                 (
                     "reserved bits",
                     Tunnel { flags: 0xff, ..IN(RED) }.by_b(&namespace),
@@ -63,7 +59,7 @@ fn delivered_to_workloads_here() {
 }
 
 #[test]
-fn a_kernel_that_cannot_be_told_the_family() {
+fn mixed_ip_versions_work_without_decap_l3() {
     let Some(mut bench) = Bench::on_devices() else { return };
     bench.settings(Settings {
         kernel: 0,
@@ -97,7 +93,7 @@ fn a_kernel_that_cannot_be_told_the_family() {
 }
 
 #[test]
-fn what_is_not_ours_passes() {
+fn non_tunnel_traffic_passes_to_the_host() {
     let Some(mut bench) = Bench::on_devices() else { return };
     let inner = udp4(&DB, &API);
     let host_b = Workload {
@@ -185,7 +181,7 @@ fn what_is_not_ours_passes() {
 }
 
 #[test]
-fn tunnels_that_are_refused() {
+fn invalid_outer_headers_are_dropped() {
     let Some(bench) = Bench::on_devices() else { return };
     let inner = udp4(&DB, &API);
     let mut short = IN(RED).by_b(&inner);
@@ -237,7 +233,7 @@ fn tunnels_that_are_refused() {
 }
 
 #[test]
-fn inner_frames_that_are_refused() {
+fn invalid_inner_frames_are_dropped() {
     let Some(bench) = Bench::on_devices() else { return };
     let as_nobody = Workload { mac: DB.mac, ..NOBODY };
     let as_lost = Workload {
@@ -293,22 +289,22 @@ fn inner_frames_that_are_refused() {
                 red(Reason::WrongVtep),
             ),
             (
-                "an IPv4 address in disguise",
+                "an IPv4-mapped IPv6 source",
                 IN(RED).by_b(&udp6(&disguised, &API)),
                 red(Reason::WrongVtep),
             ),
             (
-                "blue's VNI for whom only red has",
+                "blue's VNI with a destination that exists only in red",
                 IN(BLUE).by_b(&udp4(&DB, &VM)),
                 Fate::Dropped(Reason::UnknownDestination, BLUE_DOMAIN, 0),
             ),
             (
-                "to nobody",
+                "to an unknown MAC address",
                 IN(RED).by_b(&udp4(&DB, &NOBODY)),
                 red(Reason::UnknownDestination),
             ),
             (
-                "to whom another host has (split horizon)",
+                "to an endpoint on another host (split horizon)",
                 IN(RED).by_b(&udp4(&DB, &LOST)),
                 red(Reason::NotHere),
             ),
@@ -322,7 +318,7 @@ fn inner_frames_that_are_refused() {
             ("a tag", IN(RED).by_b(&vlan(&DB, &API)), red(Reason::EtherType)),
             ("the wrong version", IN(RED).by_b(&version), red(Reason::Malformed)),
             (
-                "a solicitation, where nobody gets group frames",
+                "a solicitation in a segment without flood targets",
                 IN(RED).by_b(&solicitation(&DB, DB.v6, API.v6)),
                 red(Reason::Multicast),
             ),
@@ -352,12 +348,12 @@ fn inner_frames_that_are_refused() {
                 denied(Reason::Policy),
             ),
             (
-                "congestion that cannot be told",
+                "CE on a not-ECT packet",
                 Tunnel { ecn: CE, ..IN(RED) }.by_b(&udp4(&DB, &API)),
                 to_api(Reason::Ecn),
             ),
             (
-                "congestion that cannot be told, IPv6",
+                "CE on a not-ECT packet, IPv6",
                 Tunnel { ecn: CE, ..IN(RED) }.by_b6(&udp6(&DB, &API)),
                 to_api(Reason::Ecn),
             ),
@@ -366,7 +362,7 @@ fn inner_frames_that_are_refused() {
 }
 
 #[test]
-fn congestion_is_copied_inside() {
+fn outer_ecn_is_copied_to_inner_header() {
     let Some(bench) = Bench::on_devices() else { return };
     let payload = udp4(&DB, &API)[34..].to_vec();
     let four = |ecn| ip4(&DB, &API, 17, ecn, &payload);
@@ -401,14 +397,18 @@ fn congestion_is_copied_inside() {
 }
 
 #[test]
-fn a_host_that_left_sends_no_tunnels() {
+fn removed_vtep_address_is_rejected() {
     let Some(mut bench) = Bench::on_devices() else { return };
     bench.forget_vtep(datapath_common::mapped(book::HOST_B_V4));
     let inner = udp4(&DB, &API);
     bench.table(
         "from_underlay",
         vec![
-            ("from where it was", IN(RED).by_b(&inner), nobody(Reason::UnknownVtep)),
+            (
+                "from the removed address",
+                IN(RED).by_b(&inner),
+                nobody(Reason::UnknownVtep),
+            ),
             ("from its other address", IN(RED).by_b6(&inner), other_family(&inner)),
         ],
     );

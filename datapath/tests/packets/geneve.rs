@@ -1,4 +1,4 @@
-//! Geneve (RFC 8926), both ways.
+//! Geneve (RFC 8926) encapsulation and decapsulation.
 
 use datapath_common::{Peer, Reason, SEGMENT_GENEVE, Segment, slot};
 
@@ -10,7 +10,7 @@ use crate::fate::{Fate, other_family, to_namespace};
 use crate::frames::{CE, ECT_0, Tunnel, ip4, udp4, udp6};
 use crate::outer::resummed;
 
-/// Red speaks Geneve.
+/// Switches red to Geneve.
 fn bench(of: Option<Bench>) -> Option<Bench> {
     let mut bench = of?;
     let segment = Segment {
@@ -24,7 +24,7 @@ fn bench(of: Option<Bench>) -> Option<Bench> {
 
 const HEADER: [u8; 4] = [0, 0, 0x65, 0x58];
 
-/// A Geneve packet of host B: the header's first word, options, the inner frame.
+/// A Geneve packet from host B, with the given first header word, options and inner frame.
 fn geneve(header: [u8; 4], options: &[u8], inner: &[u8]) -> Vec<u8> {
     Tunnel {
         destination_port: GENEVE,
@@ -40,7 +40,7 @@ fn with_options(bytes: usize) -> [u8; 4] {
 }
 
 #[test]
-fn sent_without_options() {
+fn encapsulates_without_options() {
     let Some(mut bench) = bench(Bench::new()) else { return };
     for (what, frame) in [("IPv4", udp4(&WEB, &DB)), ("IPv6", udp6(&WEB, &DB))] {
         for fast in [0, 1] {
@@ -81,7 +81,7 @@ fn sent_without_options() {
 }
 
 #[test]
-fn received() {
+fn decapsulates_and_skips_non_critical_options() {
     let Some(bench) = bench(Bench::on_devices()) else {
         return;
     };
@@ -135,7 +135,7 @@ fn received() {
 }
 
 #[test]
-fn headers_that_are_refused() {
+fn invalid_headers_are_dropped() {
     let Some(bench) = bench(Bench::on_devices()) else {
         return;
     };
@@ -165,7 +165,7 @@ fn headers_that_are_refused() {
                 &[&[1, 2, 3, 0][..], &critical].concat(),
             ),
             refused(
-                "an option longer than all",
+                "an option longer than the options area",
                 Reason::GeneveOption,
                 with_options(8),
                 &beyond,
@@ -187,7 +187,7 @@ fn headers_that_are_refused() {
 }
 
 #[test]
-fn each_segment_speaks_one_of_the_two() {
+fn segment_accepts_only_its_own_encapsulation() {
     let Some(mut bench) = bench(Bench::on_devices()) else {
         return;
     };
@@ -205,7 +205,7 @@ fn each_segment_speaks_one_of_the_two() {
     bench.table("from_underlay", vec![("Geneve of the same flow", geneve, nobody)]);
 }
 
-/// A packet over IPv4 that ends early, as its outer headers say.
+/// Truncates an IPv4 tunnel packet and adjusts its outer length fields to match.
 fn shortened(packet: &[u8], length: usize) -> Vec<u8> {
     let mut packet = packet[..length].to_vec();
     for (field, before) in [(16, 14), (38, 34)] {
@@ -215,7 +215,7 @@ fn shortened(packet: &[u8], length: usize) -> Vec<u8> {
 }
 
 #[test]
-fn every_truncation() {
+fn truncated_packets_are_never_forwarded() {
     let Some(bench) = bench(Bench::new()) else { return };
     let inner = udp4(&DB, &API);
     let frame = geneve(with_options(8), &[1, 2, 3, 1, 9, 9, 9, 9], &inner);
@@ -229,7 +229,7 @@ fn every_truncation() {
         assert_eq!(fate, expected, "{what}");
     }
     for length in 42..frame.len() {
-        let what = format!("{length} bytes, of which the headers know");
+        let what = format!("{length} bytes, with matching outer lengths");
         let fate = bench.fate("from_underlay", &what, &shortened(&frame, length), Context::default());
         let expected = match length - 42 {
             ..8 => Fate::Dropped(Reason::Truncated, 0, 0),

@@ -1,4 +1,4 @@
-//! The stubs, and `to_endpoint`.
+//! The stub programs and `to_endpoint`.
 
 use datapath_common::{Reason, SLOT_FROM_ENDPOINT, SLOT_FROM_UNDERLAY, SLOT_TO_ENDPOINT, Settings};
 
@@ -8,7 +8,7 @@ use crate::fate::{Fate, dropped, to_namespace};
 use crate::frames::{Tunnel, udp4};
 
 #[test]
-fn a_stub_without_its_program() {
+fn stub_without_program_drops_only_workload_packets() {
     let Some(mut bench) = Bench::new() else { return };
     for slot in [SLOT_FROM_ENDPOINT, SLOT_TO_ENDPOINT, SLOT_FROM_UNDERLAY] {
         bench.clear_slot(slot);
@@ -26,14 +26,11 @@ fn a_stub_without_its_program() {
     bench.table("stub_from_underlay", vec![("a tunnel packet", tunnel, Fate::Passed)]);
     bench.port(None);
     let nobody = Fate::Dropped(Reason::NoProgram, 0, 0);
-    bench.table(
-        "stub_from_endpoint",
-        vec![("from an interface nobody knows", frame, nobody)],
-    );
+    bench.table("stub_from_endpoint", vec![("from an unknown interface", frame, nobody)]);
 }
 
 #[test]
-fn a_stub_calls_its_program() {
+fn stub_calls_its_program() {
     let Some(bench) = Bench::new() else { return };
     let frame = udp4(&WEB, &API);
     bench.table(
@@ -42,7 +39,7 @@ fn a_stub_calls_its_program() {
     );
     bench.table(
         "stub_to_endpoint",
-        vec![("to a workload, not by us", frame, dropped(Reason::NotForwarded))],
+        vec![("to a workload, unmarked", frame, dropped(Reason::NotForwarded))],
     );
     let inner = udp4(&DB, &WEB);
     let tunnel = Tunnel::inbound(RED).by_b(&inner);
@@ -53,7 +50,7 @@ fn a_stub_calls_its_program() {
 }
 
 #[test]
-fn only_what_carries_our_mark_reaches_a_workload() {
+fn only_marked_packets_reach_a_workload() {
     let Some(mut bench) = Bench::new() else { return };
     let frame = udp4(&API, &WEB);
     let marked = |mark| Context {
@@ -74,5 +71,5 @@ fn only_what_carries_our_mark_reaches_a_workload() {
         ..book::settings()
     });
     let fate = bench.fate("to_endpoint", "no mark is set", &frame, marked(0));
-    assert_eq!(fate, dropped(Reason::NotForwarded), "zero is no mark");
+    assert_eq!(fate, dropped(Reason::NotForwarded), "a zero mark never matches");
 }

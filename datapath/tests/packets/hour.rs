@@ -1,18 +1,17 @@
-//! An hour without a daemon, at 1,000 new connections a second (simulated time, `clock.rs`). Nobody sweeps, nobody but the
-//! programs touches a map, and so `CONNECTIONS` fills up: of ten connections, one is never closed. Shown is that
+//! Simulates an hour without a daemon at 1,000 new connections per second (see `clock.rs`). There is no conntrack GC
+//! and one connection in ten never closes, so `CONNECTIONS` fills up. The test shows that:
 //!
-//! * no packet of any connection is refused, before the tables are full and after that: every one of 21 million is
-//!   redirected, and no counter of drops moves;
-//! * a connection whose ends speak once a minute stays, whenever it began, also where there was no room left for it;
-//! * one that is silent stays if it began while there was room, since an established one lives for 7,440 s;
-//! * the tuple of one that was closed opens another one;
-//! * what nobody asked for is refused all the time, and a half-open connection is over after a minute: the policy is in
-//!   force, and the time does pass.
+//! * none of the 21 million packets is dropped, before or after the maps are full;
+//! * a connection with traffic once a minute survives, even if it started when `CONNECTIONS` was full;
+//! * an idle connection survives if it started while there was room, since established ones last 7,440 s;
+//! * a closed connection's tuple can be reused;
+//! * unsolicited packets are dropped and half-open connections expire after a minute, so the policy and the simulated
+//!   clock both work.
 //!
-//! The rules let workloads open connections and let nothing in: an answer that passes proves that its connection is known.
+//! The policy allows only outgoing connections, so an accepted reply proves that its connection is tracked.
 //!
-//! The whole of it runs with `FABRIC_LONG` (`tests/run.sh --long`). Else it is the same hour on a host with a 32nd of the
-//! room in its tables and a 32nd of the connections a second, so that all lasts as long as it would.
+//! `FABRIC_LONG` (`tests/run.sh --long`) runs the test at full scale. By default, both the map sizes and the connection
+//! rate are divided by 32, so the maps fill up at the same simulated time.
 
 use std::collections::BTreeSet;
 
@@ -28,35 +27,35 @@ use crate::fate::REDIRECTED;
 use crate::frames::{Tunnel, tcp4_back, tcp4_flags};
 use crate::rules::{ALLOW, rules};
 
-/// New connections in a second, of a whole host.
+/// New connections per second at full scale.
 const RATE: u32 = 1000;
 const HOUR: u32 = 3600;
-/// Seconds that pass at once.
+/// Simulated seconds per step.
 const STEP: u32 = 4;
-/// A host's share of the rate and of the tables, unless it is a whole one.
+/// The default divisor for the rate and the map sizes.
 const SHARE: u32 = 32;
-/// The tables that fill, with the entries that they have.
+/// The maps that fill up, with their full sizes.
 const TABLES: [(&str, u32); 4] = [
     ("CONNECTIONS", 262_144),
     ("HALF_OPEN", 131_072),
     ("CROWDED", 65_536),
     ("FLOWS", 131_072),
 ];
-/// Workloads that open connections: more than one, since each may hold 65,536.
+/// The number of client workloads. One is not enough, since each has a quota of 65,536 connections.
 const OPENERS: u32 = 8;
-/// Steps between two packets of a connection that lives on.
+/// Steps per minute: the interval between packets of an active connection.
 const MINUTE: u32 = 60 / STEP;
 
 const FIN: u8 = 0x01;
 const SYN: u8 = 0x02;
 const ACK: u8 = 0x10;
-/// Where the ports of TCP over IPv4 stand in a frame, and its flags behind them.
+/// The offsets of the TCP ports and flags in an IPv4 frame.
 const PORTS: usize = 14 + 20;
 const FLAGS: usize = PORTS + 13;
-/// Bytes before a tunnelled frame.
+/// The size of the outer headers.
 const TUNNEL: usize = 14 + 20 + 8 + 8;
 
-/// A workload that opens connections.
+/// The client workload with this index.
 fn opener(number: u32) -> Workload {
     let number = u8::try_from(number).unwrap();
     let mut v6 = WEB.v6;
@@ -70,7 +69,7 @@ fn opener(number: u32) -> Workload {
     }
 }
 
-/// A connection.
+/// A TCP connection.
 #[derive(Debug, Clone, Copy)]
 struct Line {
     opener: u32,
@@ -78,7 +77,7 @@ struct Line {
 }
 
 impl Line {
-    /// The one with this number. No two have the same ports.
+    /// Derives unique ports from the connection's number.
     fn new(opener: u32, number: u32) -> Self {
         let source = 0x8000 | (number & 0x7fff) as u16;
         let destination = 1000 + (number >> 15) as u16;
@@ -89,22 +88,22 @@ impl Line {
     }
 }
 
-/// The host.
+/// The simulated host.
 struct Host {
     bench: Bench,
     clock: Clock,
-    /// A packet of each opener's, and one to it in a tunnel.
+    /// Per client, a template for outgoing packets. `back` has those for tunnelled incoming packets.
     out: Vec<Vec<u8>>,
     back: Vec<Vec<u8>>,
-    /// Whose the interface of the facility is.
+    /// The client that the `BPF_PROG_TEST_RUN` interface currently stands for.
     port: Option<u32>,
-    /// Connections that each opener began.
+    /// The number of connections that each client has started.
     begun: [u32; OPENERS as usize],
     packets: u64,
 }
 
 impl Host {
-    /// With this share of the usual tables.
+    /// Creates a host whose map sizes are divided by `share`.
     fn new(share: u32) -> Option<Self> {
         let sizes = TABLES.map(|(name, entries)| (name, entries / share));
         let mut bench = Bench::sized(&sizes)?;
@@ -125,14 +124,14 @@ impl Host {
         })
     }
 
-    /// The next connection of an opener; nothing of it was sent.
+    /// Allocates a client's next connection without sending anything.
     fn line(&mut self, opener: u32) -> Line {
         let begun = &mut self.begun[opener as usize];
         *begun += 1;
         Line::new(opener, *begun)
     }
 
-    /// Whether a packet of the opener's gets through.
+    /// Sends a packet from the client and returns whether it was forwarded.
     fn sends(&mut self, line: Line, flags: u8) -> bool {
         if self.port.replace(line.opener) != Some(line.opener) {
             self.bench.port(Some(port(&opener(line.opener))));
@@ -143,7 +142,7 @@ impl Host {
         redirects(&self.bench, "from_endpoint", frame)
     }
 
-    /// Whether a packet of the other end gets through.
+    /// Sends a packet from the server and returns whether it was forwarded.
     fn hears(&mut self, line: Line, flags: u8) -> bool {
         let frame = &mut self.back[line.opener as usize];
         fill(&mut frame[TUNNEL..], (line.ports.1, line.ports.0), flags);
@@ -151,7 +150,7 @@ impl Host {
         redirects(&self.bench, "from_underlay", frame)
     }
 
-    /// Opens it; whether every packet got through.
+    /// Performs the handshake and returns whether every packet was forwarded.
     fn opens(&mut self, line: Line) -> bool {
         self.sends(line, SYN) && self.hears(line, SYN | ACK) && self.sends(line, ACK)
     }
@@ -164,13 +163,13 @@ impl Host {
         self.hears(line, ACK) && self.sends(line, ACK)
     }
 
-    /// Of what is known of it, whether that is over or not.
+    /// The state in the connection's conntrack entry, even if that has expired.
     fn state(&self, line: Line) -> Option<u32> {
         let tuple = key(6, &opener(line.opener), &DB, line.ports);
         self.bench.connection(tuple).map(|connection| connection.state)
     }
 
-    /// Whether it stands where there is only so much room.
+    /// Whether the connection is in `CONNECTIONS` rather than an LRU map.
     fn is_permanent(&self, line: Line) -> bool {
         self.bench.permanent(key(6, &opener(line.opener), &DB, line.ports))
     }
@@ -191,31 +190,31 @@ fn fill(frame: &mut [u8], ports: (u16, u16), flags: u8) {
     frame[FLAGS] = flags;
 }
 
-/// Whether a program sends a frame on.
+/// Runs a program and returns whether it redirected the frame.
 fn redirects(bench: &Bench, program: &str, frame: &[u8]) -> bool {
     let options = TestRunOptions {
         data_in: Some(frame),
         ..TestRunOptions::default()
     };
-    let result = bench.program(program).test_run(options).expect("it runs");
+    let result = bench.program(program).test_run(options).expect("test run");
     result.return_value == REDIRECTED
 }
 
-/// What goes on in the hour.
+/// The connections of the simulation.
 #[derive(Default)]
 struct Story {
-    /// Begun in the step before, to be closed.
+    /// Opened in the previous step, to be closed in the next.
     open: Vec<Line>,
-    /// Never closed, and silent.
+    /// Never closed, and idle.
     silent: Vec<Line>,
-    /// Never closed, and heard of every minute.
+    /// Never closed, with traffic every minute.
     lively: Vec<Line>,
-    /// The first that was closed.
+    /// The first connection that was closed.
     closed: Option<Line>,
 }
 
 impl Story {
-    /// What happens in `STEP` seconds.
+    /// Simulates `STEP` seconds.
     fn step(&mut self, host: &mut Host, step: u32, connections: u32) {
         for line in std::mem::take(&mut self.open) {
             assert!(host.closes(line), "step {step}: {line:?} cannot be closed");
@@ -234,7 +233,7 @@ impl Story {
                 self.lively.push(line);
             }
             for line in &self.lively {
-                assert!(host.speaks(*line), "step {step}: {line:?} is not known any more");
+                assert!(host.speaks(*line), "step {step}: {line:?} is not tracked");
             }
         }
     }
@@ -256,7 +255,7 @@ impl Story {
 }
 
 #[test]
-fn an_hour_without_a_daemon() {
+fn an_hour_without_daemon_drops_no_connection() {
     let share = if std::env::var_os("FABRIC_LONG").is_some() {
         1
     } else {
@@ -284,29 +283,39 @@ fn an_hour_without_a_daemon() {
     ends(&mut host, &story);
 }
 
-/// What is there at the end of the hour, and what is not.
+/// Checks the conntrack state at the end of the hour.
 fn ends(host: &mut Host, story: &Story) {
     let (first, last) = (story.lively[0], story.lively[story.lively.len() - 1]);
-    assert!(host.is_permanent(first), "there was room");
-    assert!(!host.is_permanent(last), "there was none, and yet it is known");
-    // A domain's share of the whole table is less than half of it.
+    assert!(host.is_permanent(first), "the first connection is in CONNECTIONS");
+    assert!(
+        !host.is_permanent(last),
+        "the last connection is tracked outside the full CONNECTIONS"
+    );
+    // Check only the earliest ones, because a domain's quota is less than half of the map.
     let early = &story.silent[..story.silent.len() / 5];
     for line in early {
         assert!(host.is_permanent(*line) && host.hears(*line, ACK), "{line:?}");
     }
-    let reused = story.closed.expect("most are");
+    let reused = story.closed.expect("a closed connection");
     assert!(host.opens(reused) && host.closes(reused), "{reused:?}");
     assert_eq!(host.bench.drops().len(), 0, "{:?}", host.bench.drops());
 
     let unasked = host.line(0);
-    assert!(!host.hears(unasked, SYN), "nothing may come in");
+    assert!(!host.hears(unasked, SYN), "incoming connections are denied");
     let (known, late) = (host.line(0), host.line(0));
     assert!(host.sends(known, SYN) && host.sends(late, SYN));
     host.clock.pass(50);
-    assert!(host.hears(known, SYN | ACK), "it waits for an answer");
+    assert!(host.hears(known, SYN | ACK), "a half-open connection survives 50 s");
     host.clock.pass(10);
-    assert_eq!(host.state(late), Some(State::Opening as u32), "it is in the table");
-    assert!(!host.hears(late, SYN | ACK), "and over after a minute");
+    assert_eq!(
+        host.state(late),
+        Some(State::Opening as u32),
+        "the expired entry is still in the map"
+    );
+    assert!(
+        !host.hears(late, SYN | ACK),
+        "a half-open connection expires after a minute"
+    );
     let refused: BTreeSet<u32> = host.bench.drops().keys().map(|(.., reason)| *reason).collect();
     assert_eq!(refused, [Reason::Policy as u32].into());
 }

@@ -1,4 +1,4 @@
-//! A program before all others on a hook: how many bytes of the last packet lie in one piece.
+//! A program that runs first on a hook and records the size of each packet's linear part.
 
 use aya::maps::{Array, MapData};
 use aya::programs::LinkOrder;
@@ -8,27 +8,26 @@ use datapath::object;
 
 static PROGRAM: &[u8] = include_bytes_aligned!(concat!(env!("OUT_DIR"), "/linear.o"));
 
-/// The program.
 pub(crate) struct Linear(Ebpf);
 
 impl Linear {
-    /// At no hook yet.
+    /// Loads the program without attaching it.
     pub(crate) fn loaded() -> Self {
         let mut linear = Self(EbpfLoader::new().load(PROGRAM).expect("the object loads"));
-        object::load(linear.program()).expect("the verifier takes it");
+        object::load(linear.program()).expect("the verifier accepts the program");
         linear
     }
 
     fn program(&mut self) -> &mut SchedClassifier {
-        let program = self.0.program_mut("linear").expect("it exists");
+        let program = self.0.program_mut("linear").expect("exists");
         program.try_into().expect("a classifier")
     }
 
-    /// At the ingress of an interface of the calling thread's namespace that has programs already; until the link is gone.
+    /// Attaches the program before the existing ingress programs of an interface in the calling thread's namespace.
     pub(crate) fn attach(&mut self, interface: &str) -> SchedClassifierLink {
         let first = [
             TcAttachOptions::TcxOrder(LinkOrder::first()),
-            // Before Linux 6.6.
+            // The fallback for kernels before Linux 6.6.
             TcAttachOptions::Netlink(NlOptions {
                 priority: 1,
                 ..NlOptions::default()
@@ -40,14 +39,14 @@ impl Linear {
                 .attach_with_options(interface, TcAttachType::Ingress, options)
                 .ok()
         });
-        let link = attached.expect("the kernel has one of both ways");
+        let link = attached.expect("attach with tcx or clsact");
         program.take_link(link).expect("it is attached")
     }
 
-    /// Of the last packet that came by.
+    /// The size of the last packet's linear part.
     pub(crate) fn bytes(&self) -> usize {
         let map = self.0.map("LINEAR").expect("the map exists");
         let map = Array::<&MapData, u32>::try_from(map).expect("an array");
-        map.get(&0, 0).expect("it is there") as usize
+        map.get(&0, 0).expect("exists") as usize
     }
 }

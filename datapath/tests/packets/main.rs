@@ -1,11 +1,12 @@
-//! Packet tests: the programs run in the kernel by `BPF_PROG_TEST_RUN`, on frames built by etherparse. Each is a table of
-//! what the packet is, the frame, and what becomes of it; after every packet the verdict, the frame, the mark and all drop
-//! counters are compared.
+//! Packet tests: run the eBPF programs with `BPF_PROG_TEST_RUN` on frames built by etherparse. Most tests are tables of
+//! description, frame and expected outcome. The verdict, output frame, mark and all drop counters are checked after
+//! every packet.
 //!
-//! The facility hides the target of a redirect and has neither fragments of memory nor super-packets. So the tables of
-//! `from_endpoint`, `from_underlay`, `geneve` and `encapsulation` run over real interfaces as well (`devices.rs`), and the
-//! wire tests show the rest. They need root: without it they say SKIPPED, or fail where `CI` or
-//! `FABRIC_REQUIRE_PRIVILEGED` is set.
+//! `BPF_PROG_TEST_RUN` hides a redirect's target and supports neither non-linear frames nor real GSO packets. The
+//! tables of `from_endpoint`, `from_underlay`, `geneve` and `encapsulation` therefore also run over real interfaces
+//! (`devices.rs`), and the wire tests cover the rest.
+//!
+//! Needs root. Without it each test prints SKIPPED, or fails if `CI` or `FABRIC_REQUIRE_PRIVILEGED` is set.
 
 #![expect(clippy::unwrap_used, reason = "a test panics where it fails")]
 

@@ -1,4 +1,4 @@
-//! ARP and neighbour discovery: answered in place, spoofs dropped.
+//! ARP and neighbour discovery: the datapath answers requests itself and drops spoofed packets.
 
 use datapath_common::{Port, Reason};
 use etherparse::ArpOperation;
@@ -14,7 +14,7 @@ const ZERO_MAC: [u8; 6] = [0; 6];
 const REQUEST: ArpOperation = ArpOperation::REQUEST;
 const REPLY: ArpOperation = ArpOperation::REPLY;
 
-/// `WEB` asks all for the MAC address of `target`.
+/// A broadcast ARP request from `WEB` for `target`.
 fn who_has(target: [u8; 4]) -> Vec<u8> {
     arp((WEB.mac, BROADCAST), REQUEST, (WEB.mac, WEB.v4), (ZERO_MAC, target))
 }
@@ -29,7 +29,7 @@ fn is_at(owner: &Workload, asker: [u8; 4]) -> Fate {
 }
 
 #[test]
-fn arp_is_answered_in_place() {
+fn arp_requests_are_answered_locally() {
     let Some(bench) = Bench::on_devices() else { return };
     let padded = [who_has(DB.v4), vec![0; 18]].concat();
     let Fate::Redirected(answer, mark) = is_at(&DB, WEB.v4) else {
@@ -51,7 +51,7 @@ fn arp_is_answered_in_place() {
 }
 
 #[test]
-fn arp_that_is_not_answered() {
+fn unknown_or_invalid_arp_is_dropped() {
     let Some(bench) = Bench::on_devices() else { return };
     let from_web = (WEB.mac, BROADCAST);
     let mut exotic = who_has(DB.v4);
@@ -120,7 +120,7 @@ fn arp_that_is_not_answered() {
 }
 
 #[test]
-fn neighbour_solicitations_are_answered_in_place() {
+fn neighbour_solicitations_are_answered_locally() {
     let Some(bench) = Bench::on_devices() else { return };
     let answer = |owner: &Workload, target, source| to_host_side(&advertisement(owner, target, &WEB, source));
     let unicast = icmp6((WEB.mac, DB.mac), (WEB.v6, DB.v6), 135, &neighbour(0, DB.v6, &[]));
@@ -148,13 +148,13 @@ fn neighbour_solicitations_are_answered_in_place() {
                 answer(&DB, link_local(DB.mac), own_link_local),
             ),
             (
-                "is it still there, without an option",
+                "a unicast reachability probe without options",
                 unicast,
                 answer(&DB, DB.v6, WEB.v6),
             ),
             ("with more options than an answer has", long, answer(&DB, DB.v6, WEB.v6)),
             (
-                "duplicate address detection of somebody's address: all nodes are told",
+                "duplicate address detection of an address in use: answered to all nodes",
                 solicitation(&WEB, UNSPECIFIED, DB.v6),
                 answer(&DB, DB.v6, UNSPECIFIED),
             ),
@@ -163,7 +163,7 @@ fn neighbour_solicitations_are_answered_in_place() {
 }
 
 #[test]
-fn neighbour_discovery_that_is_not_answered() {
+fn unknown_or_invalid_nd_is_dropped() {
     let Some(mut bench) = Bench::on_devices() else { return };
     let link = (WEB.mac, API.mac);
     let ip = (WEB.v6, API.v6);
@@ -187,7 +187,7 @@ fn neighbour_discovery_that_is_not_answered() {
                 dropped(Reason::UnknownNeighbour),
             ),
             (
-                "an IPv4 address in disguise",
+                "an IPv4-mapped target",
                 solicitation(&WEB, WEB.v6, datapath_common::mapped(DB.v4)),
                 dropped(Reason::UnknownNeighbour),
             ),
@@ -234,7 +234,7 @@ fn neighbour_discovery_that_is_not_answered() {
                 dropped(Reason::Malformed),
             ),
             (
-                "that ends in its target",
+                "truncated within the target address",
                 icmp6(link, ip, 135, &[0; 12]),
                 dropped(Reason::Truncated),
             ),
@@ -251,7 +251,7 @@ fn neighbour_discovery_that_is_not_answered() {
 }
 
 #[test]
-fn router_advertisements_and_what_no_bridge_passes_on() {
+fn router_advertisements_and_lldp_are_dropped() {
     let Some(bench) = Bench::on_devices() else { return };
     let advertisement = icmp6(
         (WEB.mac, book::ALL_NODES_MAC),

@@ -9,12 +9,12 @@ use crate::book::{API, WEB};
 use crate::frames::udp4;
 
 fn send(bench: &Bench, frame: &[u8]) {
-    bench.run("from_endpoint", frame, Context::default()).expect("it runs");
+    bench.run("from_endpoint", frame, Context::default()).expect("test run");
 }
 
 /// The previous packet on the CPU may belong to another domain.
 #[test]
-fn an_unparsed_frame_is_not_sampled_with_an_earlier_tuple() {
+fn unparsed_frame_is_not_sampled_with_earlier_tuple() {
     let Some(mut bench) = Bench::new() else { return };
     bench.empty::<SampleKey, Sample>("DROP_SAMPLES");
     let (mut spoofed, mut not_ip) = (udp4(&WEB, &API), udp4(&WEB, &API));

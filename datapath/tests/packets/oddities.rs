@@ -1,4 +1,4 @@
-//! What no stack sends, and fragments.
+//! Invalid addresses, TCP flags and headers, and the handling of fragments.
 
 use datapath_common::{FragmentState, Neighbour, Reason, mapped};
 
@@ -7,7 +7,7 @@ use crate::book::{API, BROADCAST, DB, RED, RED_DOMAIN, WEB, Workload};
 use crate::fate::{Fate, dropped, to_namespace};
 use crate::frames::{Tunnel, echo6, icmp_error, ip4, ip6, tcp4, tcp4_flags, tcp6, udp4, udp4_ports, udp6};
 
-/// IPv4 with a payload of a protocol, as a fragment: `more`, and where it belongs in bytes.
+/// An IPv4 fragment. `more` is the More Fragments flag, and `at` the offset in bytes.
 pub(crate) fn fragment4(from: &Workload, to: &Workload, protocol: u8, more: bool, at: u16, payload: &[u8]) -> Vec<u8> {
     let mut frame = ip4(from, to, protocol, 0, payload);
     let word = (u16::from(more) << 13) | (at / 8);
@@ -15,7 +15,7 @@ pub(crate) fn fragment4(from: &Workload, to: &Workload, protocol: u8, more: bool
     frame
 }
 
-/// The same over IPv6; `identification` is of the whole packet.
+/// An IPv6 fragment from `WEB`, like [`fragment4`].
 fn fragment6(to: &Workload, protocol: u8, more: bool, at: u16, identification: u32, payload: &[u8]) -> Vec<u8> {
     let word = (at | u16::from(more)).to_be_bytes();
     let header = [&[protocol, 0][..], &word, &identification.to_be_bytes()].concat();
@@ -23,7 +23,7 @@ fn fragment6(to: &Workload, protocol: u8, more: bool, at: u16, identification: u
 }
 
 #[test]
-fn addresses_that_no_packet_may_carry() {
+fn martian_destinations_are_dropped() {
     let Some(bench) = Bench::on_devices() else { return };
     let v4 = |address| udp4(&WEB, &Workload { v4: address, ..API });
     let v6 = |address| udp6(&WEB, &Workload { v6: address, ..API });
@@ -87,7 +87,7 @@ fn addresses_that_no_packet_may_carry() {
     );
 }
 
-/// Lets a workload have every address as a source.
+/// Allows a workload to use any source address.
 fn any_source(bench: &mut Bench, owner: &Workload) {
     let owner = Neighbour {
         mac: owner.mac,
@@ -98,7 +98,7 @@ fn any_source(bench: &mut Bench, owner: &Workload) {
 }
 
 #[test]
-fn addresses_that_nobody_answers_to() {
+fn martian_sources_are_dropped() {
     let Some(mut bench) = Bench::on_devices() else { return };
     any_source(&mut bench, &WEB);
     let v4 = |address| udp4(&Workload { v4: address, ..WEB }, &API);
@@ -131,7 +131,7 @@ fn addresses_that_nobody_answers_to() {
     };
     let good = [8, 8, 8, 8];
     rows.extend([
-        ("one of all others", v4(good), to_namespace(&v4(good))),
+        ("an ordinary source", v4(good), to_namespace(&v4(good))),
         (
             "loopback to everybody",
             broadcast([127, 0, 0, 1]),
@@ -149,7 +149,7 @@ fn addresses_that_nobody_answers_to() {
             dropped(Reason::Martian),
         ),
         (
-            "who has no address yet, to everybody, who is nobody",
+            "a broadcast from 0.0.0.0, without flood targets",
             broadcast([0; 4]),
             dropped(Reason::Multicast),
         ),
@@ -174,7 +174,7 @@ fn addresses_that_nobody_answers_to() {
 }
 
 #[test]
-fn tcp_flags_that_no_stack_sends() {
+fn invalid_tcp_flags_are_dropped() {
     let Some(mut bench) = Bench::on_devices() else { return };
     const FREE: u8 = 0xe8;
     const RST: u8 = 0x04;
@@ -183,7 +183,7 @@ fn tcp_flags_that_no_stack_sends() {
         let frame = tcp4_flags(&WEB, &API, flags);
         let expected = match flags & !FREE {
             0x02 | 0x12 | 0x10 | 0x11 => to_namespace(&frame),
-            // Sane, but there is nothing to reset.
+            // Valid flags, but there is no connection to reset.
             RST | 0x14 => dropped(Reason::Unrelated),
             _ => dropped(Reason::TcpFlags),
         };
@@ -199,7 +199,7 @@ fn tcp_flags_that_no_stack_sends() {
     bench.table(
         "from_endpoint",
         vec![(
-            "of a flow that is remembered",
+            "invalid flags on a cached flow",
             tcp4_flags(&WEB, &API, 0x03),
             dropped(Reason::TcpFlags),
         )],
@@ -212,7 +212,7 @@ fn tcp_flags_that_no_stack_sends() {
     bench.table(
         "from_underlay",
         vec![(
-            "none, from a tunnel",
+            "no flags, from a tunnel",
             Tunnel::inbound(RED).by_b(&inner),
             Fate::Dropped(Reason::TcpFlags, RED_DOMAIN, 0),
         )],
@@ -220,7 +220,7 @@ fn tcp_flags_that_no_stack_sends() {
 }
 
 #[test]
-fn upper_headers_that_are_not_whole() {
+fn truncated_transport_headers_are_dropped() {
     let Some(bench) = Bench::on_devices() else { return };
     let mut rows = Vec::new();
     for (protocol, whole) in [(6, 20), (17, 8), (132, 12), (1, 8)] {
@@ -251,11 +251,11 @@ fn upper_headers_that_are_not_whole() {
 }
 
 #[test]
-fn later_fragments_overwrite_no_header() {
+fn later_fragments_cannot_overwrite_headers() {
     let Some(bench) = Bench::on_devices() else { return };
     let first = fragment4(&WEB, &API, 6, true, 0, &tcp4(&WEB, &API, &[7; 12])[34..]);
     let four = |at| fragment4(&WEB, &API, 6, true, at, &[0; 64]);
-    // Destination options are the first of what is fragmented, and a later one need not say so.
+    // Destination options start the fragmentable part, and a later fragment may name another next header.
     let options = [6, 0, 1, 4, 0, 0, 0, 0];
     let first6 = [&options[..], &tcp6(&WEB, &API, &[7; 12])[54..]].concat();
     let first6 = fragment6(&API, 60, true, 0, 1, &first6);
@@ -277,10 +277,10 @@ fn later_fragments_overwrite_no_header() {
     );
 }
 
-/// Found: another first fragment of the same packet, which its receiver throws away, made room over the header of the one
-/// that counts.
+/// Regression: a second first fragment with shorter headers, which the receiver discards, let a later fragment
+/// overwrite the real header.
 #[test]
-fn of_several_first_fragments_the_furthest_header_counts() {
+fn longest_header_of_duplicate_first_fragments_is_protected() {
     let Some(mut bench) = Bench::on_devices() else { return };
     let options = [6, 0, 1, 4, 0, 0, 0, 0];
     let header = &tcp6(&WEB, &API, &[7; 12])[54..];
@@ -300,11 +300,11 @@ fn of_several_first_fragments_the_furthest_header_counts() {
     );
     bench.change_fragments(|state: &mut FragmentState| state.header_end = 0);
     let unsaid = dropped(Reason::FragmentState);
-    bench.table("from_endpoint", vec![("what an earlier build left", over, unsaid)]);
+    bench.table("from_endpoint", vec![("state from an older build", over, unsaid)]);
 }
 
 #[test]
-fn a_fragment_of_a_fragment_is_malformed() {
+fn nested_fragment_header_is_malformed() {
     let Some(bench) = Bench::on_devices() else { return };
     let inner = [
         &[6, 0, 0, 1][..],
@@ -320,7 +320,7 @@ fn a_fragment_of_a_fragment_is_malformed() {
 }
 
 #[test]
-fn later_fragments_follow_their_first() {
+fn later_fragments_need_their_first_fragment() {
     let Some(mut bench) = Bench::on_devices() else { return };
     let whole = udp4_ports(&WEB, &API, (4000, 53), &[7; 64]);
     let first = fragment4(&WEB, &API, 17, true, 0, &whole[34..34 + 40]);
@@ -373,11 +373,11 @@ fn later_fragments_follow_their_first() {
     );
     bench.change_fragments(|state: &mut FragmentState| state.seen = state.seen.wrapping_sub(30));
     bench.table("from_endpoint", vec![("half a minute later", later, lost)]);
-    assert_eq!(bench.flows(), 0, "fragments are not remembered");
+    assert_eq!(bench.flows(), 0, "fragments are not cached");
 }
 
 #[test]
-fn a_first_fragment_that_is_refused_speaks_for_none() {
+fn denied_first_fragment_admits_no_later_ones() {
     let Some(mut bench) = Bench::on_devices() else { return };
     bench.domain(RED_DOMAIN, crate::bench::domain_without_rules(RED_DOMAIN));
     let first = fragment4(&WEB, &API, 17, true, 0, &udp4(&WEB, &API)[34..34 + 16]);
@@ -392,7 +392,7 @@ fn a_first_fragment_that_is_refused_speaks_for_none() {
 }
 
 #[test]
-fn an_atomic_fragment_is_a_whole_packet() {
+fn atomic_fragment_is_treated_as_whole_packet() {
     let Some(mut bench) = Bench::on_devices() else { return };
     let echo = echo6(&WEB, &API, 128, 7);
     let atomic = fragment6(&API, 58, false, 0, 5, &echo[54..]);
@@ -410,7 +410,7 @@ fn an_atomic_fragment_is_a_whole_packet() {
 }
 
 #[test]
-fn errors_in_fragments_and_behind_headers() {
+fn icmp_errors_with_unusable_quotes_are_dropped() {
     let Some(bench) = Bench::on_devices() else { return };
     let sent = udp4(&WEB, &API);
     bench.remembered("from_endpoint", vec![("a packet", sent.clone(), to_namespace(&sent))]);
@@ -446,7 +446,7 @@ fn errors_in_fragments_and_behind_headers() {
                 dropped(Reason::Unrelated),
             ),
             (
-                "to somebody else than who sent it",
+                "not addressed to the quoted packet's sender",
                 {
                     let mut frame = error;
                     frame[14 + 20 + 8 + 15] ^= 1;

@@ -1,4 +1,4 @@
-//! The outer headers of tunnel packets: what no host sends, and what is ignored of what others may send.
+//! Validation of the outer headers of tunnel packets: which anomalies are dropped, and which are ignored.
 
 use aya::maps::{MapData, PerCpuHashMap};
 use datapath_common::{AUDIT_VXLAN_RESERVED, Count, KERNEL_STRICT, MemberKey, Reason, Settings};
@@ -8,7 +8,7 @@ use crate::book::{self, API, DB, HERE_V4, HERE_V6, RED, RED_DOMAIN};
 use crate::fate::{Fate, other_family, to_namespace};
 use crate::frames::{Tunnel, udp4, udp6, with_ttl};
 
-/// Where fields stand in a packet over IPv4 without options, and over IPv6.
+/// Field offsets in tunnel packets over IPv4 without options, and over IPv6.
 const TOTAL_LENGTH: usize = 16;
 const TTL: usize = 22;
 const CHECKSUM: usize = 24;
@@ -31,12 +31,12 @@ fn over6() -> Vec<u8> {
     Tunnel::inbound(RED).by_b6(&udp6(&DB, &API))
 }
 
-/// With the right checksum in its IPv4 header.
+/// Recomputes the IPv4 header checksum.
 pub(crate) fn resummed(packet: Vec<u8>) -> Vec<u8> {
     with_ttl(&packet, packet[TTL])
 }
 
-/// With another number in a field of two bytes.
+/// Modifies the 16-bit field at offset `at`.
 fn with(mut packet: Vec<u8>, at: usize, change: impl Fn(u16) -> u16) -> Vec<u8> {
     let field = &mut packet[at..at + 2];
     let number = change(u16::from_be_bytes([field[0], field[1]]));
@@ -49,7 +49,7 @@ fn with_byte(mut packet: Vec<u8>, at: usize, byte: u8) -> Vec<u8> {
     packet
 }
 
-/// What is wrong with packets, which else are of flows that are known, and why they are dropped.
+/// Packets with valid inner frames and invalid outer headers, each with its expected drop.
 fn wrong() -> Vec<(&'static str, Vec<u8>, Fate)> {
     let ttl = resummed(with_byte(over4(), TTL, 0));
     let shorter = resummed(with(over4(), TOTAL_LENGTH, |length| length - 1));
@@ -77,7 +77,7 @@ fn wrong() -> Vec<(&'static str, Vec<u8>, Fate)> {
             nobody(Reason::OuterChecksum),
         ),
         (
-            "a bit that the checksum does not know of",
+            "a flipped bit without a checksum update",
             with_byte(over4(), 15, 1),
             nobody(Reason::OuterChecksum),
         ),
@@ -109,13 +109,13 @@ fn wrong() -> Vec<(&'static str, Vec<u8>, Fate)> {
 }
 
 #[test]
-fn what_no_host_sends_is_dropped_by_name() {
+fn invalid_outer_headers_are_dropped_with_their_reason() {
     let Some(bench) = Bench::on_devices() else { return };
     bench.table("from_underlay", wrong());
 }
 
 #[test]
-fn a_known_flow_lets_nothing_of_it_pass() {
+fn cached_flow_does_not_bypass_outer_checks() {
     let Some(bench) = Bench::new() else { return };
     bench.remembered(
         "from_underlay",
@@ -128,7 +128,7 @@ fn a_known_flow_lets_nothing_of_it_pass() {
 }
 
 #[test]
-fn a_header_with_options_is_summed_whole() {
+fn outer_checksum_covers_ip_options() {
     let Some(bench) = Bench::on_devices() else { return };
     let inner = udp4(&DB, &API);
     let mut packet = over4();
@@ -146,7 +146,7 @@ fn a_header_with_options_is_summed_whole() {
 }
 
 #[test]
-fn an_outer_source_that_nobody_can_have_is_no_hosts() {
+fn martian_outer_source_is_unknown_vtep() {
     let Some(bench) = Bench::on_devices() else { return };
     let inner = udp4(&DB, &API);
     let four = [
@@ -178,7 +178,7 @@ fn an_outer_source_that_nobody_can_have_is_no_hosts() {
     }
 }
 
-/// Bits that RFC 7348 section 5 reserves, each by its byte.
+/// Reserved VXLAN bits (RFC 7348 section 5), as byte offset and mask.
 const RESERVED: [(usize, u8); 6] = [(0, 0x80), (0, 0x01), (1, 0x40), (2, 1), (3, 0x80), (7, 1)];
 
 fn reserved() -> Vec<(Vec<u8>, Fate)> {
@@ -191,7 +191,7 @@ fn reserved() -> Vec<(Vec<u8>, Fate)> {
     four.into_iter().chain(six).collect()
 }
 
-/// Packets and bytes of VXLAN whose reserved bits were ignored.
+/// The packet and byte counts of VXLAN packets whose reserved bits were ignored.
 fn ignored(bench: &mut Bench) -> (u64, u64) {
     let map = bench.map("AUDITS");
     let map = PerCpuHashMap::<&mut MapData, MemberKey, Count>::try_from(map).unwrap();
@@ -210,7 +210,7 @@ fn reserved_bits_are_ignored_and_counted() {
         ("over IPv6", over6(), to_namespace(&udp6(&DB, &API))),
     ];
     bench.remembered("from_underlay", plain);
-    assert_eq!(ignored(&mut bench), (0, 0), "nothing is reserved in what hosts send");
+    assert_eq!(ignored(&mut bench), (0, 0), "normal packets have no reserved bits set");
     let mut expected = (0, 0);
     for (packet, fate) in reserved() {
         for what in ["of a known flow", "again"] {
@@ -222,7 +222,7 @@ fn reserved_bits_are_ignored_and_counted() {
 }
 
 #[test]
-fn a_strict_host_drops_reserved_bits() {
+fn strict_mode_drops_reserved_bits() {
     let Some(mut bench) = Bench::on_devices() else { return };
     let kernel = bench.kernel() | KERNEL_STRICT;
     bench.settings(Settings {
@@ -236,22 +236,26 @@ fn a_strict_host_drops_reserved_bits() {
         .into_iter()
         .map(|(packet, _)| ("reserved", packet, nobody(Reason::VxlanReserved)));
     bench.table("from_underlay", rows.collect());
-    assert_eq!(ignored(&mut bench), (0, 0), "what is dropped is not ignored");
+    assert_eq!(
+        ignored(&mut bench),
+        (0, 0),
+        "dropped packets are not counted as ignored"
+    );
 }
 
 #[test]
-fn lengths_of_a_super_packet_are_its_segments() {
+fn gso_packets_may_have_oversized_outer_lengths() {
     let Some(bench) = Bench::new() else { return };
     let context = Context {
         segment: 1000,
         ..Context::default()
     };
-    // What does not fit into 16 bits is written as the most that does.
+    // A length that does not fit in 16 bits is written as 0xffff, or as 0 in IPv6.
     let four = resummed(with(with(over4(), TOTAL_LENGTH, |_| 0xffff), UDP_LENGTH4, |_| 0xffff));
     let six = with(with(over6(), PAYLOAD_LENGTH, |_| 0), UDP_LENGTH6, |_| 0xffff);
     for (what, packet) in [("IPv4", four), ("IPv6", six)] {
         let fate = bench.fate("from_underlay", what, &packet, context);
-        // The facility cannot take it out of its tunnel: that is tried for a workload, which is behind all that is asked here.
+        // Decapsulation may fail under `BPF_PROG_TEST_RUN`. It comes after the length checks, so they passed.
         let tried = Fate::Dropped(Reason::Kernel, RED_DOMAIN, API.endpoint);
         assert!(
             matches!(fate, Fate::Redirected(..)) || fate == tried,
@@ -261,7 +265,7 @@ fn lengths_of_a_super_packet_are_its_segments() {
 }
 
 #[test]
-fn padding_behind_the_outer_packet_is_no_contradiction() {
+fn padding_after_outer_packet_is_accepted() {
     let Some(bench) = Bench::on_devices() else { return };
     let inner = udp4(&DB, &API);
     let padded = |packet: Vec<u8>| [packet, vec![0; 4]].concat();

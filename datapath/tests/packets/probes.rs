@@ -1,4 +1,4 @@
-//! Path probes: requests are answered in place, answers are noted for who asked, all else is dropped by name.
+//! Path probes: eBPF answers requests, records replies for the daemon, and drops invalid probes with a specific reason.
 
 use aya::maps::{Array, HashMap, MapData};
 use datapath_common::probe::{ANSWER_BURST, ECHOES, PROBE_PAYLOAD, PROBE_REPLY, PROBE_VNI, Probed, echoed, request};
@@ -15,14 +15,14 @@ use crate::frames::{CE, Tunnel, ethernet};
 use crate::outer::resummed;
 
 const NONCE: u64 = 0x0123_4567_89ab_cdef;
-/// Of VXLAN, which `Tunnel` writes.
+/// The size of the VXLAN header, which `Tunnel` adds.
 const VXLAN: usize = 8;
-/// The kind within what a tunnel carries.
+/// The offset of the probe's kind in the inner frame.
 const KIND: usize = 14 + 3;
-/// It drops and counts nothing.
+/// `TC_ACT_SHOT`, which also consumes a valid reply without counting a drop.
 const DROPPED: u32 = 2;
 
-/// A bench on which nobody was probed and nobody has probed.
+/// A harness without probe targets and with full reply quotas.
 fn bench() -> Option<Bench> {
     let mut bench = Bench::new()?;
     bench.empty::<Address, Probed>("PROBES");
@@ -30,7 +30,7 @@ fn bench() -> Option<Bench> {
     Some(bench)
 }
 
-/// Lets every host get `ANSWER_BURST` answers.
+/// Resets each peer's reply quota to `ANSWER_BURST`.
 fn grant(bench: &mut Bench) {
     let mut probers = Array::<&mut MapData, u64>::try_from(bench.map("PROBERS")).unwrap();
     for host in 0..=HOST_C {
@@ -38,14 +38,14 @@ fn grant(bench: &mut Bench) {
     }
 }
 
-/// Says that a host is probed.
+/// Registers a host as a probe target.
 fn probe(bench: &mut Bench, host: Address, probed: Probed) {
     let map = bench.map("PROBES");
     let mut map = HashMap::<&mut MapData, Address, Probed>::try_from(map).unwrap();
     map.insert(host, probed, 0).unwrap();
 }
 
-/// What is noted of a host.
+/// A host's `PROBES` entry.
 fn probed(bench: &mut Bench, host: Address) -> Option<Probed> {
     let map = bench.map("PROBES");
     let map = HashMap::<&mut MapData, Address, Probed>::try_from(map).unwrap();
@@ -56,7 +56,7 @@ fn tunnel() -> Tunnel {
     Tunnel::inbound(PROBE_VNI)
 }
 
-/// What a tunnel carries: frame and probe, and zeros to make it larger.
+/// The inner frame of a probe request, with `padding` zero bytes appended.
 fn inner(sequence: u32, nonce: u64, sent: u64, padding: usize) -> Vec<u8> {
     [&request(sequence, nonce, sent)[VXLAN..], &vec![0; padding]].concat()
 }
@@ -74,7 +74,7 @@ fn reply(sequence: u32, nonce: u64, sent: u64) -> Vec<u8> {
     kind(inner(sequence, nonce, sent, 0), PROBE_REPLY)
 }
 
-/// As the answerer sends it back: the link's and the tunnel's ends are the other way round.
+/// The outer headers of a reply, with source and destination swapped.
 fn back() -> Tunnel {
     Tunnel {
         link: (HERE_MAC, NEXT_HOP_MAC),
@@ -91,7 +91,7 @@ fn unexpected() -> Fate {
 }
 
 #[test]
-fn a_request_is_answered_in_place() {
+fn probe_request_is_answered_by_ebpf() {
     let Some(mut bench) = Bench::on_devices() else { return };
     for padding in [0, 1, 1000, 3000] {
         grant(&mut bench);
@@ -123,7 +123,7 @@ fn a_request_is_answered_in_place() {
 }
 
 #[test]
-fn an_answer_is_as_any_tunnel_packet_of_ours() {
+fn probe_reply_has_normal_outer_headers() {
     let Some(bench) = bench() else { return };
     let mut frame = Tunnel { ecn: CE, ..tunnel() }.by_b(&asked(10));
     frame[22] = 1;
@@ -142,7 +142,7 @@ fn an_answer_is_as_any_tunnel_packet_of_ours() {
 }
 
 #[test]
-fn what_is_no_probe_is_dropped_by_name() {
+fn invalid_probes_are_dropped() {
     let Some(bench) = bench() else { return };
     let changed = |at: usize, byte: u8| {
         let mut inner = asked(0);
@@ -191,12 +191,12 @@ fn what_is_no_probe_is_dropped_by_name() {
         segment: 500,
         ..Context::default()
     };
-    let fate = bench.fate("from_underlay", "a super-packet", &frame, context);
+    let fate = bench.fate("from_underlay", "a GSO packet", &frame, context);
     assert_eq!(fate, malformed());
 }
 
 #[test]
-fn only_hosts_of_the_cluster_are_answered() {
+fn only_peers_get_probe_replies() {
     let Some(mut bench) = bench() else { return };
     let request = asked(0);
     let refused = |reason| Fate::Dropped(reason, 0, 0);
@@ -247,7 +247,7 @@ fn only_hosts_of_the_cluster_are_answered() {
     bench.forget_vtep(mapped(HOST_B_V4));
     let fate = bench.fate(
         "from_underlay",
-        "a host that is none any more",
+        "a removed peer",
         &tunnel().by_b(&request),
         Context::default(),
     );
@@ -255,7 +255,7 @@ fn only_hosts_of_the_cluster_are_answered() {
 }
 
 #[test]
-fn a_host_that_asks_too_much_is_not_answered_for_a_while() {
+fn probe_replies_are_rate_limited_per_peer() {
     let Some(bench) = bench() else { return };
     let frame = tunnel().by_b(&asked(0));
     let fates: Vec<Fate> = (0..4 * ANSWER_BURST)
@@ -272,15 +272,15 @@ fn a_host_that_asks_too_much_is_not_answered_for_a_while() {
     assert!(matches!(fate, Fate::Redirected(..)), "{fate:?}");
 }
 
-/// Answers that were noted for a host: number of the request and nanoseconds.
+/// The replies recorded for a host, as sequence number and RTT in nanoseconds.
 fn noted(bench: &mut Bench, host: Address) -> Vec<(u32, u32)> {
     let probed = probed(bench, host).expect("it is probed");
-    assert_eq!(probed.nonce, NONCE, "a program does not touch it");
+    assert_eq!(probed.nonce, NONCE, "eBPF must not change the nonce");
     let all = probed.echoes.into_iter().map(echoed);
     all.filter(|(sequence, _)| *sequence != 0).collect()
 }
 
-/// Sends an answer of host B's; it is taken, neither counted nor sent on.
+/// Sends a reply from host B and asserts that it is consumed, neither forwarded nor counted as a drop.
 fn take(bench: &Bench, sequence: u32, sent: u64) {
     let before = bench.drops();
     let frame = tunnel().by_b(&reply(sequence, NONCE, sent));
@@ -290,7 +290,7 @@ fn take(bench: &Bench, sequence: u32, sent: u64) {
 }
 
 #[test]
-fn an_answer_is_noted_for_who_asked() {
+fn probe_reply_is_recorded_with_its_rtt() {
     let Some(mut bench) = bench() else { return };
     let b = mapped(HOST_B_V4);
     probe(
@@ -320,12 +320,12 @@ fn an_answer_is_noted_for_who_asked() {
     assert_eq!(
         noted(&mut bench, b)[0],
         (17, 0),
-        "a late one does not overwrite a later one"
+        "a late reply does not overwrite a newer one"
     );
 }
 
 #[test]
-fn an_answer_that_nobody_asked_for() {
+fn unsolicited_probe_replies_are_dropped() {
     let Some(mut bench) = bench() else { return };
     let answer = |nonce| tunnel().by_b(&reply(1, nonce, 0));
     bench.table("from_underlay", vec![("nobody asked", answer(NONCE), unexpected())]);
@@ -356,7 +356,7 @@ fn an_answer_that_nobody_asked_for() {
 }
 
 #[test]
-fn a_workload_cannot_reach_the_vni_of_probes() {
+fn workload_cannot_send_on_probe_vni() {
     let Some(bench) = bench() else { return };
     let frame = ethernet(crate::book::WEB.mac, crate::book::DB.mac, 0x88b5, &asked(0)[14..]);
     let fate = bench.fate(

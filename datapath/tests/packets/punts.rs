@@ -1,4 +1,4 @@
-//! What user space gets, and what it has delivered.
+//! Punting packets to user space, and injecting packets from it.
 
 use std::thread;
 use std::time::Duration;
@@ -30,12 +30,12 @@ fn bench(action: u32) -> Option<Bench> {
         };
         bench.put("PUNT_RULES", key, PuntRule { kind: KIND, action });
     }
-    // What tests before this one left.
+    // Drain the punts that earlier tests left.
     punted(&mut bench);
     Some(bench)
 }
 
-/// All that user space has not seen: words of the header, and the frame.
+/// Drains the punt ring buffer, returning each record's header words and frame.
 fn punted(bench: &mut Bench) -> Vec<([u32; 6], Vec<u8>)> {
     let mut ring = RingBuf::<&mut MapData>::try_from(bench.map("PUNTS")).expect("a ring buffer");
     let mut all = Vec::new();
@@ -52,13 +52,13 @@ pub(crate) fn header(endpoint: u32, frame: &[u8]) -> [u32; 6] {
     [RED_DOMAIN, endpoint, RED, KIND, length, length]
 }
 
-/// As user space writes it.
+/// Builds the packet that user space injects to deliver a frame.
 pub(crate) fn injected(header: [u32; 6], frame: &[u8]) -> Vec<u8> {
     let header: Vec<u8> = header.into_iter().flat_map(u32::to_ne_bytes).collect();
     ethernet([0; 6], [0; 6], 0x0800, &[&header, frame].concat())
 }
 
-/// Whether a packet is taken: it goes nowhere, and is no drop.
+/// Runs a frame and returns whether it was consumed: neither forwarded nor counted as a drop.
 fn taken(bench: &Bench, frame: &[u8]) -> bool {
     let before = bench.drops();
     let (verdict, ..) = bench.run("from_endpoint", frame, Context::default()).unwrap();
@@ -66,7 +66,7 @@ fn taken(bench: &Bench, frame: &[u8]) -> bool {
 }
 
 #[test]
-fn user_space_gets_what_it_asks_for() {
+fn matching_packets_are_punted() {
     let Some(mut bench) = bench(PUNT_TAKE) else { return };
     let other = udp4_ports(&WEB, &API, (1, 54), b"");
     bench.table(
@@ -88,7 +88,7 @@ fn user_space_gets_what_it_asks_for() {
         assert!(taken(&bench, &frame));
         assert_eq!(punted(&mut bench), vec![(header(WEB.endpoint, &frame), frame)]);
     }
-    assert_eq!(bench.flows(), 1, "only of what it does not ask for");
+    assert_eq!(bench.flows(), 1, "only the unpunted flow is cached");
 
     let spoofed = udp4(&Workload { v4: DB.v4, ..WEB }, &API);
     bench.table(
@@ -99,7 +99,7 @@ fn user_space_gets_what_it_asks_for() {
     assert!(taken(&bench, &long));
     let [(header, frame)]: [_; 1] = punted(&mut bench).try_into().unwrap();
     assert_eq!((header[4], header[5]), (2542, PUNT_BYTES as u32));
-    assert_eq!(frame[..], long[..PUNT_BYTES], "as much as there is room for");
+    assert_eq!(frame[..], long[..PUNT_BYTES], "a long frame is truncated to PUNT_BYTES");
 
     rules(&mut bench, &[DENY], &[ALLOW]);
     bench.table(
@@ -116,19 +116,23 @@ fn user_space_gets_what_it_asks_for() {
 }
 
 #[test]
-fn a_copy_goes_its_way_as_well() {
+fn copied_packet_is_also_forwarded() {
     let Some(mut bench) = bench(PUNT_COPY) else { return };
     let frame = udp4(&WEB, &API);
     bench.table("from_endpoint", vec![("copied", frame.clone(), to_namespace(&frame))]);
     let record = (header(WEB.endpoint, &frame), frame.clone());
-    assert_eq!(punted(&mut bench), vec![record.clone(), record], "each of them");
+    assert_eq!(
+        punted(&mut bench),
+        vec![record.clone(), record],
+        "each packet is copied"
+    );
     bench.exhaust(WEB.endpoint, LIMIT_PUNT);
     bench.table("from_endpoint", vec![("too many", frame.clone(), to_namespace(&frame))]);
     assert_eq!(punted(&mut bench), vec![]);
 }
 
 #[test]
-fn what_user_space_has_delivered() {
+fn injected_packets_are_validated_and_delivered() {
     let Some(bench) = bench(PUNT_TAKE) else { return };
     let answer = udp4_ports(&API, &WEB, (53, 40_000), b"the answer");
     let to_web = |frame: &[u8]| injected(header(WEB.endpoint, frame), frame);
@@ -181,7 +185,7 @@ fn what_user_space_has_delivered() {
 }
 
 #[test]
-fn an_answer_is_one_and_all_else_is_asked_for() {
+fn injected_packets_are_subject_to_policy_and_conntrack() {
     let Some(mut bench) = bench(PUNT_TAKE) else { return };
     rules(&mut bench, &[ALLOW], &[DENY]);
     let answer = udp4_ports(&API, &WEB, (53, 40_000), b"the answer");
@@ -198,12 +202,12 @@ fn an_answer_is_one_and_all_else_is_asked_for() {
         ..book::port(RED, RED_DOMAIN)
     }));
     rules(&mut bench, &[DENY], &[DENY]);
-    bench.table("from_punt", vec![("denied since", packet, denied)]);
+    bench.table("from_punt", vec![("denied after a rule change", packet, denied)]);
 }
 
-/// Found: what was delivered counted for a station of that MAC address in the segment of the packet before it.
+/// Regression: an injected packet was charged to its source MAC address in the previous packet's segment.
 #[test]
-fn what_is_delivered_counts_for_its_own_sender() {
+fn injected_packet_is_charged_to_its_own_sender() {
     let Some(mut bench) = bench(PUNT_TAKE) else { return };
     let answer = udp4_ports(&API, &WEB, (54, 40_000), b"unasked");
     let packet = injected(header(WEB.endpoint, &answer), &answer);
@@ -229,7 +233,7 @@ fn what_is_delivered_counts_for_its_own_sender() {
 }
 
 #[test]
-fn by_the_channel() {
+fn punt_api_receives_and_delivers_packets() {
     let Some(mut bench) = Bench::new() else { return };
     let name = format!("punt{}", std::process::id());
     let mut punts = Punts::open(bench.ebpf_mut(), &name).unwrap();
@@ -242,7 +246,7 @@ fn by_the_channel() {
         kind: KIND,
         action: PUNT_TAKE,
     };
-    // What tests before this one left.
+    // Drain the punts that earlier tests left.
     while punts.receive().is_some() {}
     punts.ask(key, rule).unwrap();
     let frame = udp4(&WEB, &API);
@@ -278,11 +282,14 @@ fn by_the_channel() {
         thread::sleep(Duration::from_millis(10));
     }
     assert_eq!(heard, vec![answer.clone()]);
-    assert!(punts.deliver(to, &answer[..13]).is_err(), "no frame");
+    assert!(
+        punts.deliver(to, &answer[..13]).is_err(),
+        "shorter than an Ethernet header"
+    );
     drop(punts);
     bench.remembered(
         "from_endpoint",
-        vec![("nobody asks for it", frame.clone(), to_namespace(&frame))],
+        vec![("the punt rule is gone", frame.clone(), to_namespace(&frame))],
     );
 }
 

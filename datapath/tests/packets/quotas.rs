@@ -1,4 +1,4 @@
-//! What an endpoint may cause, and that it hurts nobody else when it wants more.
+//! Per-endpoint quotas, and that an endpoint that exceeds them does not affect others.
 
 use datapath_common::connection::State;
 use datapath_common::{
@@ -16,11 +16,11 @@ use crate::rules::{ALLOW, DENY, leaves, rules};
 const FIN: u8 = 0x01;
 const SYN: u8 = 0x02;
 const ACK: u8 = 0x10;
-/// Where the ports of UDP over IPv4 stand in a frame.
+/// The offset of the ports in an IPv4 frame.
 const PORTS: usize = 14 + 20;
-/// More than `HALF_OPEN` and `FLOWS` hold.
+/// More entries than `HALF_OPEN` and `FLOWS` hold.
 const MANY: u32 = 140_000;
-/// What a table holds here, and more than that.
+/// A reduced map size. `MORE` exceeds it.
 const FEW: u32 = 4096;
 const MORE: u16 = 6000;
 
@@ -29,7 +29,7 @@ fn back(inner: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn slow_path_runs_are_limited() {
+fn slow_path_is_rate_limited() {
     let Some(mut bench) = Bench::new() else { return };
     let frame = udp4(&WEB, &API);
     bench.remembered("from_endpoint", vec![("known", frame.clone(), to_namespace(&frame))]);
@@ -39,7 +39,7 @@ fn slow_path_runs_are_limited() {
         vec![
             ("a flow that is known", frame.clone(), to_namespace(&frame)),
             (
-                "one that is not",
+                "an uncached flow",
                 udp4_ports(&WEB, &API, (1, 2), b""),
                 dropped(Reason::RateLimit),
             ),
@@ -48,13 +48,13 @@ fn slow_path_runs_are_limited() {
 }
 
 #[test]
-fn beyond_the_fair_rate() {
+fn connections_above_rate_go_to_overflow_table() {
     let Some(mut bench) = Bench::new() else { return };
     bench.exhaust(WEB.endpoint, LIMIT_CONNECTIONS);
     let tuple = key(17, &WEB, &DB, (5000, 53));
     let question = udp4_ports(&WEB, &DB, (5000, 53), b"?");
     for what in ["the first", "the second"] {
-        assert!(leaves(&bench, what, &question), "{what}: nobody is refused");
+        assert!(leaves(&bench, what, &question), "{what}: the packet is still forwarded");
         assert_eq!(bench.trace().fast, 0, "{what}: nothing is cached");
     }
     let crowded = bench.connection_in("CROWDED", tuple).unwrap();
@@ -71,22 +71,22 @@ fn beyond_the_fair_rate() {
     assert_eq!(bench.connection_in("CROWDED", tuple), None);
     for fast in [0, 1] {
         assert!(leaves(&bench, "the next question", &question));
-        assert_eq!(bench.trace().fast, fast, "cached, since both ends took part");
+        assert_eq!(bench.trace().fast, fast, "cached once the connection is established");
     }
 
-    // A remote one's share is its own.
+    // A remote sender has its own quota.
     let inward = udp4_ports(&DB, &WEB, (7, 8), b"?");
     let station = bench.remote_station(RED, DB.mac);
     bench.exhaust(station, LIMIT_CONNECTIONS);
     bench.table(
         "from_underlay",
-        vec![("of a station elsewhere", back(&inward), to_namespace(&inward))],
+        vec![("from a remote sender", back(&inward), to_namespace(&inward))],
     );
     assert!(bench.connection_in("CROWDED", key(17, &DB, &WEB, (7, 8))).is_some());
 }
 
 #[test]
-fn a_crowded_handshake_comes_through() {
+fn handshake_completes_from_overflow_table() {
     let Some(mut bench) = Bench::new() else { return };
     bench.exhaust(WEB.endpoint, LIMIT_CONNECTIONS);
     let tuple = key(6, &WEB, &DB, (40_001, 80));
@@ -107,7 +107,7 @@ fn a_crowded_handshake_comes_through() {
 }
 
 #[test]
-fn a_crowded_connection_comes_after_one_of_the_same_ports() {
+fn overflow_connection_replaces_expired_one_with_same_tuple() {
     let Some(mut bench) = Bench::new() else { return };
     let tuple = key(6, &WEB, &DB, (40_001, 80));
     let ended = Connection {
@@ -128,7 +128,7 @@ fn a_crowded_connection_comes_after_one_of_the_same_ports() {
 }
 
 #[test]
-fn what_ended_is_not_cached_anew() {
+fn closed_connection_is_not_cached_again() {
     let Some(mut bench) = Bench::new() else { return };
     let tuple = key(6, &WEB, &DB, (40_001, 80));
     assert!(leaves(&bench, "SYN", &tcp4_flags(&WEB, &DB, SYN)));
@@ -143,7 +143,7 @@ fn what_ended_is_not_cached_anew() {
         bench.connection_in("CROWDED", tuple).unwrap().state,
         State::Closed as u32
     );
-    assert_eq!(bench.flows(), 1, "whose FIN was the last sends no more");
+    assert_eq!(bench.flows(), 1, "the last FIN removes its sender's flow");
     bench.forget_flows();
     let last = tcp4_back(&DB, &WEB, ACK);
     bench.table(
@@ -153,7 +153,7 @@ fn what_ended_is_not_cached_anew() {
     assert_eq!(bench.flows(), 0);
 }
 
-/// A connection from one to the other, as far as a FIN of `first`; ready for the other's.
+/// Opens a connection from `opener` between `WEB` and `DB`, and half-closes it with a FIN from `first`.
 fn half_closed(bench: &Bench, opener: &Workload, first: &Workload) {
     let web = |what: &str, flags: u8| {
         let frame = if opener.endpoint == WEB.endpoint {
@@ -188,7 +188,7 @@ fn half_closed(bench: &Bench, opener: &Workload, first: &Workload) {
 }
 
 #[test]
-fn who_closes_pays_nothing() {
+fn closing_a_connection_costs_no_token() {
     let Some(mut bench) = Bench::new() else { return };
     half_closed(&bench, &DB, &DB);
     let tuple = key(6, &DB, &WEB, (40_001, 80));
@@ -225,12 +225,16 @@ fn who_closes_pays_nothing() {
         State::Closed as u32
     );
     assert_eq!(bench.connection_in("HALF_OPEN", tuple), None);
-    assert_eq!(bench.limit(theirs).unwrap().tokens, 5000, "who closed");
-    assert_eq!(bench.limit(ours).unwrap().tokens, 4000, "who opened, once");
+    assert_eq!(
+        bench.limit(theirs).unwrap().tokens,
+        5000,
+        "the closing end pays nothing"
+    );
+    assert_eq!(bench.limit(ours).unwrap().tokens, 4000, "the opening end pays once");
 }
 
 #[test]
-fn what_is_closed_leaves_those_alone_that_open() {
+fn closed_connections_do_not_evict_half_open_ones() {
     let Some(mut bench) = Bench::sized(&[("HALF_OPEN", FEW), ("CROWDED", FEW)]) else {
         return;
     };
@@ -252,12 +256,12 @@ fn what_is_closed_leaves_those_alone_that_open() {
     }
     assert!(
         bench.connection_in("HALF_OPEN", key(17, &DB, &WEB, (7, 8))).is_some(),
-        "what they began is there"
+        "the other sender's half-open connection survives"
     );
 }
 
 #[test]
-fn the_tuple_of_what_was_closed_opens_another_one() {
+fn closed_connections_tuple_can_be_reused() {
     let Some(bench) = Bench::new() else { return };
     half_closed(&bench, &WEB, &WEB);
     let finish = tcp4_back(&DB, &WEB, FIN | ACK);
@@ -278,7 +282,7 @@ fn the_tuple_of_what_was_closed_opens_another_one() {
 }
 
 #[test]
-fn those_that_stay_are_counted() {
+fn established_connections_count_against_quota() {
     let Some(mut bench) = Bench::new() else { return };
     rules(&mut bench, &[ALLOW], &[ALLOW]);
     let most = u64::from(ESTABLISHED_MAX);
@@ -306,18 +310,25 @@ fn those_that_stay_are_counted() {
     );
     assert!(leaves(&bench, "its answer", &udp4_ports(&WEB, &DB, (8, 7), b"!")));
     assert!(bench.permanent(key(17, &DB, &WEB, (7, 8))));
-    assert_eq!(bench.established(WEB.endpoint), 1, "they count where they were opened");
+    assert_eq!(
+        bench.established(WEB.endpoint),
+        1,
+        "incoming connections do not use the outgoing quota"
+    );
 
     bench.put("ESTABLISHED", WEB.endpoint, most);
     let beyond = open(&mut bench, 1001);
-    assert!(!bench.permanent(beyond), "no room, and not refused");
+    assert!(
+        !bench.permanent(beyond),
+        "over quota, the connection is forwarded but stays out of CONNECTIONS"
+    );
     bench.forget_flows();
     assert!(leaves(
         &bench,
-        "decided once more",
+        "on the slow path again",
         &udp4_ports(&WEB, &DB, (1001, 53), b"?")
     ));
-    assert!(!bench.permanent(beyond), "it goes on without");
+    assert!(!bench.permanent(beyond), "the connection stays out of CONNECTIONS");
     assert_eq!(
         bench.connection_in("HALF_OPEN", beyond).unwrap().state,
         State::TwoWay as u32
@@ -330,38 +341,41 @@ fn those_that_stay_are_counted() {
     assert_eq!(bench.established(WEB.endpoint), most);
     rules(&mut bench, &[DENY], &[ALLOW]);
     assert!(!leaves(&bench, "denied", &udp4_ports(&WEB, &DB, (1002, 53), b"?")));
-    assert!(bench.permanent(last), "else its other end's packet would open one");
+    assert!(
+        bench.permanent(last),
+        "the entry stays, so that a reply cannot open a reversed connection"
+    );
     assert_eq!(bench.established(WEB.endpoint), most);
 }
 
-/// Both ports of the packet with this number; none is a server's.
+/// Unique source and destination ports for a packet number. The destination is never a well-known port.
 fn ports(number: u32) -> [u8; 4] {
     ((number >> 15) << 16 | 0x8000 | number & 0x7fff).to_be_bytes()
 }
 
 #[test]
-fn a_scan_leaves_others_alone() {
+fn port_scan_does_not_evict_other_senders() {
     let Some(mut bench) = Bench::new() else { return };
-    // Host B's workload has begun a connection, and a flow of it is known.
+    // Host B's workload has a half-open connection and a cached flow.
     let theirs = udp4_ports(&DB, &WEB, (7, 8), b"?");
     bench.remembered("from_underlay", vec![("before", back(&theirs), to_namespace(&theirs))]);
     let mut frame = udp4_ports(&WEB, &API, (0, 0), b"");
     for number in 0..MANY {
         if u64::from(number) == RATE_CONNECTIONS.burst {
-            // An emulated machine is slower than the rate at which the bucket fills.
+            // Under emulation, the bucket refills faster than the test can empty it.
             bench.exhaust(WEB.endpoint, LIMIT_CONNECTIONS);
         }
         frame[PORTS..PORTS + 4].copy_from_slice(&ports(number));
         let (verdict, ..) = bench.run("from_endpoint", &frame, Context::default()).unwrap();
-        assert_eq!(verdict, 7, "nobody is refused: {number}");
+        assert_eq!(verdict, 7, "packet {number} is forwarded");
     }
     let tuple = key(17, &DB, &WEB, (7, 8));
     assert!(
         bench.connection_in("HALF_OPEN", tuple).is_some(),
-        "their connection is there"
+        "the other sender's connection survives"
     );
     bench.table("from_underlay", vec![("after", back(&theirs), to_namespace(&theirs))]);
-    assert_eq!(bench.trace().fast, 1, "and so is their flow");
+    assert_eq!(bench.trace().fast, 1, "the other sender's flow stays cached");
     let [a, b, c, d] = ports(MANY - 1);
     let crowded = key(17, &WEB, &API, (u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d])));
     assert!(

@@ -1,5 +1,5 @@
-//! Elements of maps that belong to somebody else by the time they are read. The kernel gives an element that left a hash to
-//! another key at once; what a program finds in it must say itself whose it is.
+//! Hash element reuse. The kernel immediately reuses a removed element for another key, so a program must verify that a
+//! flow cache entry belongs to its packet.
 
 use aya::maps::{HashMap, MapData};
 use datapath_common::{FLOW_ENCAPSULATE, Flow, FlowKey};
@@ -9,13 +9,13 @@ use crate::book::{API, BLUE_DOMAIN, HOST_B, LOST, VM, WEB};
 use crate::fate::to_namespace;
 use crate::frames::{udp4, udp6};
 
-/// All decisions that are remembered.
+/// All flow cache entries.
 fn remembered(bench: &mut Bench) -> Vec<(FlowKey, Flow)> {
     let map = HashMap::<&mut MapData, FlowKey, Flow>::try_from(bench.map("FLOWS")).expect("flows");
     map.iter().map(|entry| entry.expect("the map can be read")).collect()
 }
 
-/// The decision for a frame of `WEB`, which is the only one.
+/// Clears the flow cache, runs a frame from `WEB` and returns the resulting entry.
 fn decided(bench: &mut Bench, frame: &[u8]) -> (FlowKey, Flow) {
     bench.forget_flows();
     let _ = bench.fate("from_endpoint", "it is decided", frame, Context::default());
@@ -25,7 +25,7 @@ fn decided(bench: &mut Bench, frame: &[u8]) -> (FlowKey, Flow) {
 }
 
 #[test]
-fn a_decision_for_another_flow_is_not_followed() {
+fn entry_of_another_flow_is_rejected() {
     let Some(mut bench) = Bench::new() else { return };
     for (frame, others) in [
         (udp4(&WEB, &API), [udp4(&WEB, &VM), udp4(&WEB, &LOST), udp6(&WEB, &API)]),
@@ -34,7 +34,7 @@ fn a_decision_for_another_flow_is_not_followed() {
         let (key, own) = decided(&mut bench, &frame);
         for other in others {
             let (_, theirs) = decided(&mut bench, &other);
-            // And once more as if both had been read in part: each part alone is what some CPU wrote.
+            // Also test torn reads, which mix fields of two valid entries.
             for taken in [
                 theirs,
                 Flow {
@@ -55,7 +55,7 @@ fn a_decision_for_another_flow_is_not_followed() {
                     continue;
                 }
                 bench.put("FLOWS", key, taken);
-                let fate = bench.fate("from_endpoint", "another's decision", &frame, Context::default());
+                let fate = bench.fate("from_endpoint", "another flow's entry", &frame, Context::default());
                 assert_eq!((fate, bench.trace().fast), (to_namespace(&frame), 0), "{taken:?}");
             }
         }
@@ -65,7 +65,7 @@ fn a_decision_for_another_flow_is_not_followed() {
 }
 
 #[test]
-fn a_decision_that_was_half_replaced_is_not_followed() {
+fn partly_overwritten_entry_is_rejected() {
     let Some(mut bench) = Bench::new() else { return };
     let frame = udp4(&WEB, &API);
     let (key, whole) = decided(&mut bench, &frame);
@@ -141,7 +141,7 @@ fn a_decision_that_was_half_replaced_is_not_followed() {
         let fate = bench.fate("from_endpoint", what, &frame, Context::default());
         assert_eq!((fate, bench.trace().fast), (to_namespace(&frame), 0), "{what}");
     }
-    // When its connection was told is not what it says.
+    // The keyed checksum does not cover the time of the last conntrack refresh.
     bench.put(
         "FLOWS",
         key,
@@ -150,6 +150,6 @@ fn a_decision_that_was_half_replaced_is_not_followed() {
             ..whole
         },
     );
-    let fate = bench.fate("from_endpoint", "told long ago", &frame, Context::default());
+    let fate = bench.fate("from_endpoint", "an old refresh time", &frame, Context::default());
     assert_eq!((fate, bench.trace().fast), (to_namespace(&frame), 1));
 }

@@ -1,4 +1,4 @@
-//! What the router says itself: echo replies, ARP and ND, ICMP errors.
+//! Packets that the router generates: echo replies, ARP and ND replies, and ICMP errors.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::frames::{
 };
 use crate::routes::{bench, with_router};
 
-/// What the router says about a frame of `WEB`.
+/// The outcome in which the router answers a frame from `WEB` with an ICMP error of the given type and code.
 pub(crate) fn says(reason: Reason, frame: &[u8], v4: (u8, u8), v6: (u8, u8), rest: u32) -> Fate {
     let (router, kind) = if frame[12..14] == [0x08, 0] {
         (mapped(GATEWAY.v4), v4)
@@ -27,7 +27,7 @@ pub(crate) fn says(reason: Reason, frame: &[u8], v4: (u8, u8), v6: (u8, u8), res
 }
 
 #[test]
-fn the_router_answers_echoes_to_all_its_addresses() {
+fn router_answers_pings_to_all_its_addresses() {
     let Some(bench) = bench() else { return };
     let answered = |to: Workload| {
         let request = with_ttl(&echo4(&WEB, &to, 8, 9), 1);
@@ -76,7 +76,7 @@ fn the_router_answers_echoes_to_all_its_addresses() {
 }
 
 #[test]
-fn the_router_is_a_neighbour() {
+fn router_answers_arp_and_nd() {
     let Some(bench) = bench() else { return };
     let who_has = arp(
         (WEB.mac, book::BROADCAST),
@@ -102,12 +102,12 @@ fn the_router_is_a_neighbour() {
                 to_host_side(&advertisement),
             ),
             (
-                "nobody takes the router's address",
+                "spoofing the router's address",
                 udp4(&WEB.with(GATEWAY.v4, GATEWAY.v6), &API),
                 dropped(Reason::SourceAddress),
             ),
             (
-                "nor its address in another segment",
+                "spoofing its address in another segment",
                 udp4(&WEB.with(FAR_GATEWAY.v4, FAR_GATEWAY.v6), &API),
                 dropped(Reason::SourceAddress),
             ),
@@ -116,8 +116,8 @@ fn the_router_is_a_neighbour() {
 }
 
 #[test]
-fn what_goes_nowhere_is_said() {
-    // By interfaces it would be more errors than an endpoint is sent in a second.
+fn unroutable_packets_cause_icmp_errors() {
+    // Do not use real interfaces: the repeats would exceed the endpoint's ICMP error rate limit.
     let Some(mut bench) = with_router(Bench::new()) else {
         return;
     };
@@ -188,7 +188,7 @@ fn what_goes_nowhere_is_said() {
 }
 
 #[test]
-fn no_error_is_said_about_an_error() {
+fn icmp_errors_do_not_trigger_icmp_errors() {
     let Some(bench) = bench() else { return };
     let nowhere = VACANT
         .routed()
@@ -212,11 +212,11 @@ fn no_error_is_said_about_an_error() {
 }
 
 #[test]
-fn errors_are_rationed() {
+fn icmp_errors_are_rate_limited() {
     let Some(bench) = bench() else { return };
     let frame = with_ttl(&udp4(&WEB, &APP.routed()), 1);
     let mut fates = BTreeMap::new();
-    // Emulated, tokens come while packets are sent.
+    // Allow many attempts, because under emulation the bucket refills during the loop.
     for _ in 0..4000 {
         if fates.get(&false) >= Some(&100) {
             break;
@@ -229,11 +229,14 @@ fn errors_are_rationed() {
         *fates.entry(said).or_insert(0) += 1;
     }
     assert!(fates[&true] >= 100, "the burst: {fates:?}");
-    assert!(fates.get(&false) >= Some(&100), "beyond it, only the drop: {fates:?}");
+    assert!(
+        fates.get(&false) >= Some(&100),
+        "above the burst, packets are dropped silently: {fates:?}"
+    );
 }
 
 #[test]
-fn sizes_of_the_segment_it_leaves_in() {
+fn router_enforces_egress_segment_mtu() {
     let Some(mut bench) = bench() else { return };
     let segment = Segment {
         mtu: 1300,
@@ -261,11 +264,7 @@ fn sizes_of_the_segment_it_leaves_in() {
         "from_endpoint",
         vec![
             ("one byte more", sized(&app, 1301), too_big(&sized(&app, 1301), 1300)),
-            (
-                "that routers may cut up",
-                may_be_cut.clone(),
-                too_big(&may_be_cut, 1300),
-            ),
+            ("without DF", may_be_cut.clone(), too_big(&may_be_cut, 1300)),
             (
                 "one byte more over IPv6",
                 sized6(&app, 1301),
@@ -301,12 +300,12 @@ fn sizes_of_the_segment_it_leaves_in() {
 }
 
 #[test]
-fn a_segment_without_a_router_has_none() {
+fn missing_router_and_echoes_with_options_get_no_reply() {
     let Some(mut bench) = Bench::on_devices() else { return };
     bench.table(
         "from_endpoint",
         vec![(
-            "its MAC is nobody's",
+            "the router's MAC address is unknown",
             udp4(&WEB, &APP.routed()),
             dropped(Reason::UnknownDestination),
         )],

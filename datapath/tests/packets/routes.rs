@@ -1,4 +1,4 @@
-//! Routing: where packets for the router's MAC address go.
+//! Routing of packets that are sent to the router's MAC address.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use crate::fate::{Fate, to_namespace};
 use crate::frames::{echo4, routed, tcp4, udp4, udp4_ports, udp6, with_ttl};
 use crate::router::says;
 
-/// With red's router.
+/// A harness with real interfaces and red's router.
 pub(crate) fn bench() -> Option<Bench> {
     with_router(Bench::on_devices())
 }
 
-/// As [`bench`], on a bench that is there.
+/// Adds red's router to an existing harness.
 pub(crate) fn with_router(bench: Option<Bench>) -> Option<Bench> {
     let mut bench = bench?;
     bench.router();
@@ -23,7 +23,7 @@ pub(crate) fn with_router(bench: Option<Bench>) -> Option<Bench> {
 }
 
 #[test]
-fn to_a_workload_of_the_other_segment_here() {
+fn routes_to_local_workload() {
     let Some(mut bench) = bench() else { return };
     bench.establish((mapped(WEB.v4), mapped(APP.v4)), (40_001, 80));
     let frames = [
@@ -49,7 +49,7 @@ fn to_a_workload_of_the_other_segment_here() {
 }
 
 #[test]
-fn to_a_workload_of_the_other_segment_on_another_host() {
+fn routes_to_remote_workload() {
     let Some(bench) = bench() else { return };
     for (what, frame) in [
         ("IPv4", udp4(&WEB, &STORE.routed())),
@@ -72,7 +72,7 @@ fn to_a_workload_of_the_other_segment_on_another_host() {
 }
 
 #[test]
-fn a_route_by_stations_spreads_flows_over_them() {
+fn ecmp_route_spreads_flows_over_next_hops() {
     let Some(mut bench) = bench() else { return };
     let outside = VACANT.routed().with(
         [192, 0, 2, 200],
@@ -109,7 +109,11 @@ fn a_route_by_stations_spreads_flows_over_them() {
     }
     assert_eq!(hops.len(), 2, "{hops:?}");
     assert!(hops.values().all(|flows| *flows > 60), "{hops:?}");
-    assert_eq!(bench.flows(), 200, "whatever the address, it is known who gets it");
+    assert_eq!(
+        bench.flows(),
+        200,
+        "flows to any address are cached, since the next hop is known"
+    );
 
     let owner = Neighbour {
         mac: STORE.mac,
@@ -169,11 +173,11 @@ fn a_route_by_stations_spreads_flows_over_them() {
             ..via
         },
     );
-    bench.table("from_endpoint", vec![("nobody is the hop", frame, unknown)]);
+    bench.table("from_endpoint", vec![("an unassigned next hop", frame, unknown)]);
 }
 
 #[test]
-fn a_prefix_inside_a_subnet_is_reached_at_its_station() {
+fn allowed_prefix_in_subnet_is_routed_to_its_owner() {
     let Some(mut bench) = bench() else { return };
     let inside = APP.with([10, 0, 1, 130], VACANT.v6);
     let owner = Neighbour { mac: APP.mac, flags: 0 };
@@ -186,7 +190,7 @@ fn a_prefix_inside_a_subnet_is_reached_at_its_station() {
 }
 
 #[test]
-fn a_half_applied_change_leads_into_no_other_domain() {
+fn half_applied_change_never_routes_into_another_domain() {
     let Some(mut bench) = bench() else { return };
     bench.segment(GREEN, book::segment(BLUE_DOMAIN));
     bench.bump(slot::domain(RED_DOMAIN));

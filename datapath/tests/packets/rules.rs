@@ -1,4 +1,4 @@
-//! The rules: which match, and which of them decides.
+//! Policy rules: matching, order and concurrent versions.
 
 use datapath_common::{
     ACTION_ALLOW, ACTION_AUDIT, ACTION_DENY, ANY, DOMAIN_ALLOW, Domain, ICMP_OF_FAMILY, MemberKey, PREFIX4, PREFIX6,
@@ -10,12 +10,12 @@ use crate::book::{API, DB, RED, RED_DOMAIN, VM, WEB};
 use crate::connections::key;
 use crate::fate::Fate;
 use crate::frames::{echo4, echo6, ip4, tcp4, udp4, udp4_ports, udp6};
-/// Groups that the workloads of these tests are in.
+/// The policy groups of the test workloads.
 const WEBS: u16 = 0;
 const APIS: u16 = 65;
 const DBS: u16 = 255;
 
-/// Any connection.
+/// Allows any connection.
 pub(crate) const ALLOW: Rule = Rule {
     policy: 1,
     version: 0,
@@ -38,7 +38,7 @@ const AUDIT: Rule = Rule {
     ..ALLOW
 };
 
-/// Red's rules; without a match it denies.
+/// Sets red's rules, with default deny.
 pub(crate) fn rules(bench: &mut Bench, egress: &[Rule], ingress: &[Rule]) {
     rules_or(bench, 0, egress, ingress);
 }
@@ -65,7 +65,7 @@ fn rules_or(bench: &mut Bench, flags: u32, egress: &[Rule], ingress: &[Rule]) {
     }
 }
 
-/// Whether a packet of `WEB` gets out.
+/// Runs a frame from `WEB`. Returns true if it is forwarded, and false if the policy drops it.
 pub(crate) fn leaves(bench: &Bench, what: &str, frame: &[u8]) -> bool {
     match bench.fate("from_endpoint", what, frame, Context::default()) {
         Fate::Redirected(..) => true,
@@ -75,7 +75,7 @@ pub(crate) fn leaves(bench: &Bench, what: &str, frame: &[u8]) -> bool {
 }
 
 #[test]
-fn what_rules_say() {
+fn rules_match_groups_prefixes_protocols_and_ports() {
     let Some(mut bench) = Bench::new() else { return };
     let to = |port| udp4_ports(&WEB, &DB, (9, port), b"");
     let prefix4 = |address: [u8; 4], length: u32| Rule {
@@ -172,7 +172,7 @@ fn what_rules_say() {
 }
 
 #[test]
-fn the_first_rule_that_matches_decides_and_audits_do_not() {
+fn first_matching_rule_decides_and_audit_rules_only_count() {
     let Some(mut bench) = Bench::new() else { return };
     let frame = udp4(&WEB, &DB);
     let mut many = vec![Rule { subject: APIS, ..DENY }; 500];
@@ -188,18 +188,18 @@ fn the_first_rule_that_matches_decides_and_audits_do_not() {
     }
     rules(&mut bench, &[AUDIT, Rule { subject: APIS, ..AUDIT }, ALLOW, AUDIT], &[]);
     assert!(leaves(&bench, "audited", &frame));
-    assert!(leaves(&bench, "remembered", &frame));
+    assert!(leaves(&bench, "cached", &frame));
     assert_eq!(
         bench.audits(),
         [((1, 0), 1)].into(),
-        "counted once, where it matched before the decision"
+        "only audit rules before the deciding rule count, once per flow"
     );
     rules(&mut bench, &[AUDIT], &[]);
     assert!(!leaves(&bench, "an audit allows nothing", &frame));
 }
 
 #[test]
-fn versions_of_a_policy_decide_together() {
+fn concurrent_policy_versions_must_all_allow() {
     let Some(mut bench) = Bench::new() else { return };
     let frame = udp4(&WEB, &DB);
     let of = |version, rule: Rule| Rule {
@@ -246,14 +246,14 @@ fn versions_of_a_policy_decide_together() {
 }
 
 #[test]
-fn both_ends_of_a_host_have_a_say() {
+fn local_traffic_needs_egress_and_ingress_approval() {
     let Some(mut bench) = Bench::new() else { return };
     let rows = [
         ("both allow", ALLOW, ALLOW, true),
         ("the sender denies", DENY, ALLOW, false),
         ("the receiver denies", ALLOW, DENY, false),
         (
-            "egress of whom it is from",
+            "an egress rule for the sender",
             Rule {
                 subject: WEBS,
                 peer: APIS,
@@ -263,7 +263,7 @@ fn both_ends_of_a_host_have_a_say() {
             true,
         ),
         (
-            "ingress of whom it is for",
+            "an ingress rule for the receiver",
             ALLOW,
             Rule {
                 subject: APIS,
@@ -273,7 +273,7 @@ fn both_ends_of_a_host_have_a_say() {
             true,
         ),
         (
-            "ingress of whom it is from",
+            "an ingress rule for the sender",
             ALLOW,
             Rule {
                 subject: WEBS,
@@ -294,7 +294,7 @@ fn both_ends_of_a_host_have_a_say() {
 }
 
 #[test]
-fn a_set_of_rules_that_is_not_whole_allows_nothing() {
+fn incomplete_rule_set_denies_everything() {
     let Some(mut bench) = Bench::new() else { return };
     rules_or(&mut bench, DOMAIN_ALLOW, &[Rule { subject: APIS, ..DENY }], &[]);
     assert!(leaves(&bench, "whole", &udp4(&WEB, &DB)));
@@ -308,6 +308,6 @@ fn a_set_of_rules_that_is_not_whole_allows_nothing() {
     bench.domain(RED_DOMAIN, domain);
     bench.bump(slot::domain(RED_DOMAIN));
     assert!(!leaves(&bench, "its rules are gone", &udp4(&WEB, &DB)));
-    assert!(bench.connection(tuple).is_some(), "which says nothing of what is open");
-    assert!(!leaves(&bench, "of another kind", &udp4(&WEB, &VM)));
+    assert!(bench.connection(tuple).is_some(), "the connection's entry stays");
+    assert!(!leaves(&bench, "another flow", &udp4(&WEB, &VM)));
 }

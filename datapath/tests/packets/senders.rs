@@ -1,4 +1,4 @@
-//! Third-party functions are told of the packet that they are asked about, whatever the CPU had before it.
+//! A function's context describes the current packet, never the previous packet on the same CPU.
 
 use datapath_common::DOMAIN_ALLOW;
 
@@ -10,7 +10,7 @@ use crate::frames::{Tunnel, ethernet, udp4_ports};
 use crate::punts;
 
 #[test]
-fn what_is_for_one_is_told_of_its_own_sender() {
+fn function_context_names_the_current_sender() {
     let Some(mut bench) = Bench::new() else { return };
     bench.members(RED, book::segment(RED_DOMAIN), &[&WEB, &API, &VM].map(book::member));
     let mut count = Loaded::new("count");
@@ -25,7 +25,7 @@ fn what_is_for_one_is_told_of_its_own_sender() {
     let delivered = punts::injected(punts::header(WEB.endpoint, &answer), &answer);
     for (what, before, program, frame, direction, endpoint) in [
         (
-            "sent to one here",
+            "unicast to a local workload",
             ("from_underlay", &received),
             "from_endpoint",
             strange(&WEB, API.mac),
@@ -33,7 +33,7 @@ fn what_is_for_one_is_told_of_its_own_sender() {
             WEB.endpoint,
         ),
         (
-            "sent to one elsewhere",
+            "unicast to a remote workload",
             ("from_underlay", &received),
             "from_endpoint",
             strange(&WEB, DB.mac),
@@ -41,7 +41,7 @@ fn what_is_for_one_is_told_of_its_own_sender() {
             WEB.endpoint,
         ),
         (
-            "received for one",
+            "unicast from a tunnel",
             ("from_endpoint", &sent),
             "from_underlay",
             Tunnel::inbound(RED).by_b(&strange(&DB, API.mac)),
@@ -49,7 +49,7 @@ fn what_is_for_one_is_told_of_its_own_sender() {
             0,
         ),
         (
-            "of user space",
+            "injected by user space",
             ("from_endpoint", &sent),
             "from_punt",
             delivered,

@@ -1,5 +1,5 @@
-//! How much of `FLOWS` one workload can fill, whatever he sends and with whomever he agrees: a burst and a rate of
-//! decisions that are remembered for the first time. Whoever has that much is decided about packet by packet.
+//! Flow cache fairness: a token bucket limits each sender's new `FLOWS` entries, even if two workloads cooperate. Flows
+//! above the quota stay on the slow path.
 
 use aya::maps::Map;
 use datapath_common::{Bucket, LIMIT_FLOWS, LimitKey, RATE_CONNECTIONS, RATE_FLOWS, Rate};
@@ -11,18 +11,18 @@ use crate::frames::{Tunnel, tcp4_flags, udp4_ports};
 use crate::rules::leaves;
 
 const SYN: u8 = 0x02;
-/// Where the ports of UDP over IPv4 stand in a frame.
+/// The offset of the ports in an IPv4 frame.
 const PORTS: usize = 14 + 20;
-/// Another station of host B.
+/// Another workload on host B.
 const NEIGHBOUR: Workload = Workload {
     mac: [0x02, 0xaa, 0, 0, 0, 0x2f],
     v4: [10, 0, 0, 0x2f],
     ..DB
 };
-/// Connections that a workload and the one that he agrees with make.
+/// The number of connections that a flooding workload opens.
 const MANY: u16 = 30_000;
 
-/// Sends so many UDP packets with ports of their own.
+/// Sends UDP packets with distinct ports. `inner` is the inner frame's offset, and `back` swaps the ports.
 fn spray(bench: &Bench, program: &str, frame: &[u8], inner: usize, packets: u16, back: bool) {
     let mut frame = frame.to_vec();
     for number in 0..packets {
@@ -32,11 +32,11 @@ fn spray(bench: &Bench, program: &str, frame: &[u8], inner: usize, packets: u16,
         frame[at..at + 2].copy_from_slice(&ports[0].to_be_bytes());
         frame[at + 2..at + 4].copy_from_slice(&ports[1].to_be_bytes());
         let (verdict, ..) = bench.run(program, &frame, Context::default()).unwrap();
-        assert_eq!(verdict, REDIRECTED, "nobody is refused");
+        assert_eq!(verdict, REDIRECTED, "every packet is forwarded");
     }
 }
 
-/// Most that a rate gave out since it was this much, at `begun` seconds of the bench's clock.
+/// An upper bound on the tokens spent from a bucket that held `had` at the time `begun`, in seconds.
 fn most(bench: &Bench, rate: Rate, had: u64, begun: u32) -> u64 {
     had + rate.second * u64::from(bench.seconds() - begun + 2)
 }
@@ -49,7 +49,7 @@ fn share(endpoint: u32) -> LimitKey {
 }
 
 #[test]
-fn questions_alone_are_a_burst_of_connections() {
+fn unanswered_flows_are_limited_by_connection_rate() {
     let Some(mut bench) = Bench::new() else { return };
     let begun = bench.seconds();
     let frame = udp4_ports(&WEB, &API, (1, 1), b"?");
@@ -63,7 +63,7 @@ fn questions_alone_are_a_burst_of_connections() {
 }
 
 #[test]
-fn openings_of_tcp_are_not_remembered() {
+fn tcp_syns_are_not_cached() {
     let Some(mut bench) = Bench::new() else { return };
     let mut frame = tcp4_flags(&WEB, &API, SYN);
     for port in 1000..3000_u16 {
@@ -74,9 +74,9 @@ fn openings_of_tcp_are_not_remembered() {
 }
 
 #[test]
-fn two_that_agree_hold_no_more_than_two_shares() {
+fn cooperating_workloads_get_at_most_two_quotas() {
     let Some(mut bench) = Bench::new() else { return };
-    // Most of both shares is gone.
+    // Start with both quotas almost used up.
     let left = 1000;
     let station = bench.remote_station(RED, DB.mac);
     for sender in [WEB.endpoint, station] {
@@ -87,22 +87,22 @@ fn two_that_agree_hold_no_more_than_two_shares() {
         bench.put("LIMITS", share(sender), bucket);
     }
     let begun = bench.seconds();
-    // Here the workload, elsewhere who answers him: every connection is one that both ends took part in.
+    // The remote workload answers the local one, so every connection is established.
     let question = udp4_ports(&WEB, &DB, (1, 1), b"?");
     let answer = Tunnel::inbound(RED).by_b(&udp4_ports(&DB, &WEB, (1, 1), b"!"));
     spray(&bench, "from_endpoint", &question, 0, MANY, false);
     spray(&bench, "from_underlay", &answer, 50, MANY, true);
     spray(&bench, "from_endpoint", &question, 0, MANY, false);
     let (flows, bound) = (bench.flows() as u64, most(&bench, RATE_FLOWS, left, begun));
-    assert!(flows <= 2 * bound, "{flows} of two senders, not up to {bound} of each");
-    assert!(flows >= 2 * left, "{flows}: what is left of the shares can be had");
+    assert!(flows <= 2 * bound, "{flows} flows exceed two quotas of {bound}");
+    assert!(flows >= 2 * left, "{flows}: the remaining quota is usable");
 
-    // He goes on, packet by packet; somebody else is remembered at once.
+    // The sender continues on the slow path, while another sender's flow is cached immediately.
     bench.exhaust(WEB.endpoint, LIMIT_FLOWS);
     let frame = udp4_ports(&WEB, &DB, (7, 7), b"?");
     for what in ["the first", "the second"] {
         assert!(leaves(&bench, what, &frame));
-        assert_eq!(bench.trace().fast, 0, "{what}: nothing more of his is remembered");
+        assert_eq!(bench.trace().fast, 0, "{what}: not cached above the quota");
     }
     bench.exhaust(station, LIMIT_FLOWS);
     let mine = udp4_ports(&NEIGHBOUR, &VM, (9, 9), b"?");
@@ -112,12 +112,12 @@ fn two_that_agree_hold_no_more_than_two_shares() {
 }
 
 #[test]
-fn a_share_begins_with_a_quarter_of_the_table() {
+fn flow_quota_burst_is_a_quarter_of_the_cache() {
     let Some(bench) = Bench::new() else { return };
     let frame = udp4_ports(&WEB, &API, (5, 5), b"?");
     bench.remembered("from_endpoint", vec![("a flow", frame.clone(), to_namespace(&frame))]);
     let held = bench.limit(share(WEB.endpoint)).unwrap().tokens;
-    assert_eq!(held, (RATE_FLOWS.burst - 1) * 1000, "one is gone");
+    assert_eq!(held, (RATE_FLOWS.burst - 1) * 1000, "one token is spent");
     let table = bench.loaded().map("FLOWS").map(|map| match map {
         Map::LruHashMap(map) => map.info().unwrap().max_entries(),
         other => panic!("{other:?}"),
@@ -126,13 +126,13 @@ fn a_share_begins_with_a_quarter_of_the_table() {
 }
 
 #[test]
-fn what_is_remembered_may_be_remembered_anew() {
+fn invalidated_flow_is_recached_without_a_token() {
     let Some(mut bench) = Bench::new() else { return };
     let frame = udp4_ports(&WEB, &API, (5, 5), b"?");
     let row = || vec![("a known flow", frame.clone(), to_namespace(&frame))];
     bench.remembered("from_endpoint", row());
     bench.exhaust(WEB.endpoint, LIMIT_FLOWS);
-    // A change voids the decision: the next one takes its place and pushes nobody out.
+    // A change invalidates the entry. The new one replaces it in place and evicts nothing.
     bench.bump(datapath_common::slot::domain(crate::book::RED_DOMAIN));
     bench.remembered("from_endpoint", row());
     let other = udp4_ports(&WEB, &API, (6, 6), b"?");
@@ -145,7 +145,7 @@ fn what_is_remembered_may_be_remembered_anew() {
 }
 
 #[test]
-fn a_sender_elsewhere_has_a_share_of_his_own() {
+fn remote_sender_has_its_own_flow_quota() {
     let Some(mut bench) = Bench::new() else { return };
     let inner = udp4_ports(&DB, &API, (5, 5), b"?");
     let packet = Tunnel::inbound(RED).by_b(&inner);

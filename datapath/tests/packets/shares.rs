@@ -1,5 +1,5 @@
-//! Shares of tables that fill: connections by whom they are opened to and by domain, fragments, and what a super-packet for
-//! many costs.
+//! Quotas on shared maps: connections per responder and per domain, and fragment state. Also the rate limit cost of
+//! flooded GSO packets.
 
 use datapath_common::connection::State;
 use datapath_common::{
@@ -19,7 +19,7 @@ use crate::rules::leaves;
 const FIN: u8 = 0x01;
 const SYN: u8 = 0x02;
 const ACK: u8 = 0x10;
-/// What a table of fragments holds here, and more than that.
+/// A reduced size for the fragment maps. `MORE` exceeds it.
 const FEW: u32 = 4096;
 const MORE: u16 = 6000;
 
@@ -28,7 +28,7 @@ fn arrives(bench: &Bench, what: &str, frame: &[u8]) {
     bench.table("from_underlay", vec![(what, inside, to_namespace(frame))]);
 }
 
-/// A connection over UDP that another host's workload opens to `WEB`.
+/// Establishes a UDP connection from a remote workload to `WEB`.
 fn opened_to_us(bench: &mut Bench, port: u16) -> ConnectionKey {
     arrives(bench, "a question", &udp4_ports(&DB, &WEB, (port, 8), b"?"));
     assert!(leaves(bench, "its answer", &udp4_ports(&WEB, &DB, (8, port), b"!")));
@@ -37,14 +37,14 @@ fn opened_to_us(bench: &mut Bench, port: u16) -> ConnectionKey {
     tuple
 }
 
-/// One that `WEB` opens.
+/// Establishes a UDP connection from `WEB` to a remote workload.
 fn opened_by_us(bench: &mut Bench, port: u16) -> ConnectionKey {
     let tuple = exchanged(bench, port);
     bench.continue_flow(tuple, "from_endpoint", &udp4_ports(&WEB, &DB, (port, 53), b"?"));
     tuple
 }
 
-/// A query of `WEB` with its answer.
+/// Sends one query from `WEB` and its reply.
 fn exchanged(bench: &Bench, port: u16) -> ConnectionKey {
     assert!(leaves(bench, "a question", &udp4_ports(&WEB, &DB, (port, 53), b"?")));
     arrives(bench, "its answer", &udp4_ports(&DB, &WEB, (53, port), b"!"));
@@ -62,7 +62,7 @@ fn refused(bench: &Bench) -> u64 {
 }
 
 #[test]
-fn what_others_open_counts_for_whom_they_open_it_to() {
+fn incoming_connections_count_against_responder_quota() {
     let Some(mut bench) = Bench::new() else { return };
     let theirs = WEB.endpoint | LIMIT_REMOTE;
     let first = opened_to_us(&mut bench, 1000);
@@ -75,10 +75,13 @@ fn what_others_open_counts_for_whom_they_open_it_to() {
     assert_eq!(
         bench.connection_in("HALF_OPEN", beyond).unwrap().state,
         State::TwoWay as u32,
-        "it goes on, apart from those that stay"
+        "over quota, the connection continues in HALF_OPEN"
     );
     assert!(!bench.permanent(beyond) && refused(&bench) > before);
-    assert!(is_permanent(&mut bench, opened_by_us, 1002), "its own share is another");
+    assert!(
+        is_permanent(&mut bench, opened_by_us, 1002),
+        "outgoing connections have a separate quota"
+    );
 
     bench.put("ESTABLISHED", theirs, u64::from(ESTABLISHED_MAX - 1));
     assert!(is_permanent(&mut bench, opened_to_us, 1003));
@@ -86,7 +89,7 @@ fn what_others_open_counts_for_whom_they_open_it_to() {
 }
 
 #[test]
-fn what_others_opened_is_given_back_when_it_is_closed() {
+fn closing_incoming_connection_releases_quota() {
     let Some(bench) = Bench::new() else { return };
     let counted = |bench: &Bench| {
         [
@@ -120,13 +123,13 @@ fn finished_udp_exchanges_leave_the_quota_to_connections() {
     bench.put("ESTABLISHED", WEB.endpoint, u64::from(ESTABLISHED_MAX / 8 - 1));
     assert!(bench.permanent(exchanged(&bench, 1000)));
     assert!(!bench.permanent(exchanged(&bench, 1001)));
-    assert_eq!(refused(&bench), 0, "that is no pressure");
+    assert_eq!(refused(&bench), 0, "this does not count as a full table");
     let lasting = opened_by_us(&mut bench, 1002);
     assert!(bench.permanent(lasting));
 }
 
 #[test]
-fn a_domain_leaves_as_much_as_it_takes() {
+fn domain_holds_no_more_connections_than_are_free() {
     let Some(mut bench) = Bench::new() else { return };
     let (domain, all) = (ESTABLISHED_DOMAIN | RED_DOMAIN, ESTABLISHED_DOMAIN);
     let held = |bench: &mut Bench, of_domain: u32, free: u32| {
@@ -149,7 +152,7 @@ fn a_domain_leaves_as_much_as_it_takes() {
 }
 
 #[test]
-fn a_domain_with_few_has_room_whatever_others_take() {
+fn domain_below_its_floor_may_use_the_reserve() {
     let Some(mut bench) = Bench::new() else { return };
     let (domain, all) = (ESTABLISHED_DOMAIN | RED_DOMAIN, ESTABLISHED_DOMAIN);
     for (port, of_domain, free, fits) in [
@@ -166,7 +169,8 @@ fn a_domain_with_few_has_room_whatever_others_take() {
     }
 }
 
-/// Domains that take one by one in turn, until nobody gets any more; what each has, and what one has that comes then.
+/// Lets domains add connections in turn until none may. Returns their counts, and the count that a later domain
+/// reaches.
 fn taken(domains: usize) -> (Vec<u64>, u64) {
     let most = u64::from(CONNECTIONS_MAX);
     let mut held = vec![0_u64; domains + 1];
@@ -187,7 +191,7 @@ fn taken(domains: usize) -> (Vec<u64>, u64) {
 }
 
 #[test]
-fn shares_are_as_documented() {
+fn domain_quotas_match_the_documentation() {
     assert_eq!(taken(1).0, [98_304], "three eighths");
     assert_eq!(taken(2).0, [65_536, 65_536], "a quarter each");
     for domains in [3, 16, 64] {
@@ -196,7 +200,7 @@ fn shares_are_as_documented() {
     }
 }
 
-/// What the first fragment of a packet between two is remembered as.
+/// The key of a datagram's fragment state.
 fn named(ingress: u32, from: &Workload, to: &Workload, identification: u16) -> FragmentKey {
     FragmentKey {
         domain: RED_DOMAIN,
@@ -210,12 +214,12 @@ fn named(ingress: u32, from: &Workload, to: &Workload, identification: u16) -> F
 
 fn identified(mut frame: Vec<u8>, identification: u16) -> Vec<u8> {
     frame[18..20].copy_from_slice(&identification.to_be_bytes());
-    // The header's sum is nobody's business here.
+    // The header checksum is stale, but nothing verifies it.
     frame
 }
 
 #[test]
-fn fragments_beyond_the_fair_rate_leave_others_alone() {
+fn fragment_flood_does_not_evict_other_senders() {
     let Some(mut bench) = Bench::sized(&[("FRAGMENTS", FEW), ("CROWDED_FRAGMENTS", FEW)]) else {
         return;
     };
@@ -230,7 +234,7 @@ fn fragments_beyond_the_fair_rate_leave_others_alone() {
     for number in 0..MORE {
         let frame = identified(fragment.clone(), number);
         let (verdict, ..) = bench.run("from_endpoint", &frame, Context::default()).unwrap();
-        assert_eq!(verdict, 7, "nobody is refused: {number}");
+        assert_eq!(verdict, 7, "fragment {number} is forwarded");
     }
     arrives(&bench, "their later one", &later);
     let rest = fragment4(&WEB, &API, 17, false, 40, &many[34 + 40..]);
@@ -242,7 +246,7 @@ fn fragments_beyond_the_fair_rate_leave_others_alone() {
 }
 
 #[test]
-fn the_newer_of_two_first_fragments_speaks() {
+fn newer_first_fragment_replaces_older_state() {
     let Some(mut bench) = Bench::new() else { return };
     let name = named(WEB.endpoint, &WEB, &API, 0);
     let ports = |bench: &Bench| {
@@ -253,23 +257,23 @@ fn the_newer_of_two_first_fragments_speaks() {
         let whole = udp4_ports(&WEB, &API, ports, &[7; 64]);
         fragment4(&WEB, &API, 17, true, 0, &whole[34..34 + 40])
     };
-    assert!(leaves(&bench, "a fair one", &first((1, 2))));
+    assert!(leaves(&bench, "within the quota", &first((1, 2))));
     assert_eq!(ports(&bench), [Some(1 << 16 | 2), None]);
     let limit = LimitKey {
         endpoint: WEB.endpoint,
         kind: LIMIT_FRAGMENTS,
     };
-    let bucket = bench.limit(limit).expect("it was counted");
+    let bucket = bench.limit(limit).expect("the bucket exists");
     bench.exhaust(WEB.endpoint, LIMIT_FRAGMENTS);
-    assert!(leaves(&bench, "one beyond", &first((3, 4))));
+    assert!(leaves(&bench, "above the quota", &first((3, 4))));
     assert_eq!(ports(&bench), [None, Some(3 << 16 | 4)]);
     bench.put("LIMITS", limit, bucket);
-    assert!(leaves(&bench, "a fair one again", &first((5, 6))));
+    assert!(leaves(&bench, "within the quota again", &first((5, 6))));
     assert_eq!(ports(&bench), [Some(5 << 16 | 6), None]);
 }
 
 #[test]
-fn a_super_packet_for_many_costs_what_its_segments_would() {
+fn flooded_gso_packet_costs_one_token_per_segment() {
     let Some(mut bench) = Bench::new() else { return };
     bench.members(RED, book::segment(RED_DOMAIN), &[member(&WEB), member(&API)]);
     let everybody = Workload {
@@ -281,7 +285,7 @@ fn a_super_packet_for_many_costs_what_its_segments_would() {
         endpoint: WEB.endpoint,
         kind: LIMIT_BROADCAST,
     };
-    let left = |bench: &Bench| bench.limit(limit).expect("it was counted").tokens / 1000;
+    let left = |bench: &Bench| bench.limit(limit).expect("the bucket exists").tokens / 1000;
     let frame = udp4_ports(&WEB, &everybody, (1, 2), &[7; 1200]);
     let sent = |bench: &Bench, segment| {
         let context = Context {
@@ -290,7 +294,7 @@ fn a_super_packet_for_many_costs_what_its_segments_would() {
         };
         bench.run("from_endpoint", &frame, context).unwrap().0
     };
-    // Copies go; the frame itself ends.
+    // Flooding sends copies and then drops the original.
     assert_eq!(sent(&bench, 100), DROPPED);
     let length = u64::try_from(frame.len()).unwrap();
     assert_eq!(left(&bench), RATE_BROADCAST.burst - length.div_ceil(100));
@@ -302,8 +306,8 @@ fn a_super_packet_for_many_costs_what_its_segments_would() {
     bucket.tokens = 12_000;
     bench.put("LIMITS", limit, bucket);
     assert_eq!(sent(&bench, 100), DROPPED);
-    assert_eq!(bench.drops()[&cut].0, 1, "thirteen are more than twelve");
-    assert_eq!(left(&bench), 12, "what does not go costs nothing");
+    assert_eq!(bench.drops()[&cut].0, 1, "13 segments exceed 12 tokens");
+    assert_eq!(left(&bench), 12, "a dropped packet costs no tokens");
     bench.table(
         "from_endpoint",
         vec![("to one", udp4(&WEB, &API), to_namespace(&udp4(&WEB, &API)))],

@@ -1,4 +1,4 @@
-//! Whose a source address is: extra prefixes, and routed frames from tunnels.
+//! Address ownership checks for extra prefixes and for routed frames from tunnels.
 
 use datapath_common::{
     ACTION_ALLOW, ANY, Domain, Hop, MemberKey, Neighbour, ROUTE_VIA, Reason, Route, Rule, mapped, slot,
@@ -13,13 +13,13 @@ use crate::fate::{Fate, dropped, to_host_side, to_namespace};
 use crate::frames::{Tunnel, arp, tcp4_flags, udp4, udp6};
 use crate::routes::bench;
 
-/// As host B sends `WEB` a routed packet of `from`.
+/// Builds the inner frame of a packet from `from` that host B routed to `WEB`.
 fn from_b(from: &Workload, build: impl Fn(&Workload, &Workload) -> Vec<u8>) -> Vec<u8> {
     build(&from.routed(), &WEB)
 }
 
 #[test]
-fn extra_prefixes_are_sources_of_their_station_only() {
+fn extra_prefixes_are_valid_sources_only_for_their_owner() {
     let Some(mut bench) = Bench::on_devices() else { return };
     let owner = |workload: Workload| Neighbour {
         mac: workload.mac,
@@ -80,7 +80,7 @@ fn extra_prefixes_are_sources_of_their_station_only() {
 }
 
 #[test]
-fn routed_frames_from_a_tunnel_belong_to_where_their_source_lives() {
+fn routed_frames_must_come_from_the_sources_host() {
     let Some(mut bench) = bench() else { return };
     let wrong = Fate::Dropped(Reason::WrongVtep, RED_DOMAIN, 0);
     let tunnel = Tunnel::inbound(RED);
@@ -109,7 +109,7 @@ fn routed_frames_from_a_tunnel_belong_to_where_their_source_lives() {
             ("of nobody", tunnel.by_b(&from_b(&VACANT, udp4)), wrong.clone()),
             ("of the router", tunnel.by_b(&from_b(&FAR_GATEWAY, udp4)), wrong.clone()),
             (
-                "of beyond",
+                "from an address outside the domain",
                 tunnel.by_b(&from_b(&VACANT.with([192, 0, 2, 200], VACANT.v6), udp4)),
                 wrong.clone(),
             ),
@@ -120,7 +120,7 @@ fn routed_frames_from_a_tunnel_belong_to_where_their_source_lives() {
             ),
         ],
     );
-    // A route by stations: what they may send for others.
+    // A route's next hops may forward from other addresses, but only from prefixes that they own.
     let via = Route {
         kind: ROUTE_VIA,
         vni: 0,
@@ -141,7 +141,7 @@ fn routed_frames_from_a_tunnel_belong_to_where_their_source_lives() {
     let beyond = from_b(&VACANT.with([192, 0, 2, 200], VACANT.v6), udp4);
     bench.table(
         "from_underlay",
-        vec![("nobody may send it", tunnel.by_b(&beyond), wrong.clone())],
+        vec![("no next hop owns the prefix", tunnel.by_b(&beyond), wrong.clone())],
     );
     let owner = Neighbour {
         mac: SHOP.mac,
@@ -159,7 +159,7 @@ fn routed_frames_from_a_tunnel_belong_to_where_their_source_lives() {
 }
 
 #[test]
-fn a_frame_for_one_is_not_for_another() {
+fn destination_ip_must_not_belong_to_another_endpoint() {
     let Some(mut bench) = bench() else { return };
     let astray = Fate::Dropped(Reason::DestinationAddress, RED_DOMAIN, WEB.endpoint);
     let tunnel = Tunnel::inbound(RED);
@@ -168,7 +168,7 @@ fn a_frame_for_one_is_not_for_another() {
     let mut table = vec![("nobody's address", tunnel.by_b(&nobody), to_namespace(&nobody))];
     for (what, of) in [
         ("a namespace's", API),
-        ("one's elsewhere", LOST),
+        ("a remote endpoint's", LOST),
         ("the router's", book::GATEWAY),
     ] {
         let to = for_web(&of);
@@ -181,7 +181,7 @@ fn a_frame_for_one_is_not_for_another() {
         }
     }
     bench.table("from_underlay", table);
-    // A route says that it goes by this one first.
+    // A route makes `WEB` the next hop for `API`'s address.
     let hop = Hop {
         vni: RED,
         address: mapped(WEB.v4),
@@ -199,7 +199,7 @@ fn a_frame_for_one_is_not_for_another() {
         "from_underlay",
         vec![("which the router sends on", tunnel.by_b(&by_web), to_namespace(&by_web))],
     );
-    // Whoever has the address behind it, or nobody.
+    // The same holds for a routed prefix whose addresses no endpoint owns.
     bench.route(4, mapped([198, 51, 100, 0]), 96 + 24, via);
     let behind = from_b(&STORE, |from, _| udp4(from, &WEB.with([198, 51, 100, 1], WEB.v6)));
     bench.remembered(
@@ -227,7 +227,7 @@ fn a_frame_for_one_is_not_for_another() {
 }
 
 #[test]
-fn rules_see_the_owner_of_a_routed_source() {
+fn rules_match_the_owner_of_a_routed_source() {
     let Some(mut bench) = bench() else { return };
     let allow = Rule {
         policy: 1,

@@ -1,4 +1,4 @@
-//! Filling the maps of a bench, and looking into them.
+//! Harness methods that fill and inspect the maps.
 
 use std::collections::BTreeMap;
 
@@ -16,22 +16,22 @@ use crate::bench::{Bench, Context, PEERS_USED};
 use crate::book::{self, Workload};
 
 impl Bench {
-    /// Forgets all decisions, so that each is made again.
+    /// Clears the flow cache.
     pub(crate) fn forget_flows(&mut self) {
         self.empty::<FlowKey, Flow>("FLOWS");
     }
 
-    /// Changes every decision that is remembered.
+    /// Modifies every flow cache entry.
     pub(crate) fn change_flows(&mut self, change: impl Fn(&mut Flow)) {
         let mut map = HashMap::<&mut MapData, FlowKey, Flow>::try_from(self.map("FLOWS")).expect("flows");
         let all: Vec<_> = map.iter().map(|entry| entry.expect("the map can be read")).collect();
         for (key, mut flow) in all {
             change(&mut flow);
-            map.insert(key, flow, 0).expect("the map takes it");
+            map.insert(key, flow, 0).expect("map update");
         }
     }
 
-    /// Forgets all connections, and the decisions that rest on them.
+    /// Clears the conntrack maps and the flow cache.
     pub(crate) fn forget_connections(&mut self) {
         self.forget_flows();
         self.empty::<ConnectionKey, Connection>("CONNECTIONS");
@@ -39,29 +39,29 @@ impl Bench {
         self.empty::<ConnectionKey, Connection>("CROWDED");
     }
 
-    /// Changes what all first fragments left behind.
+    /// Modifies every entry of `FRAGMENTS`.
     pub(crate) fn change_fragments(&mut self, change: impl Fn(&mut FragmentState)) {
         let map = self.map("FRAGMENTS");
         let mut map = HashMap::<&mut MapData, FragmentKey, FragmentState>::try_from(map).expect("fragments");
         let all: Vec<_> = map.iter().map(|entry| entry.expect("the map can be read")).collect();
         for (key, mut state) in all {
             change(&mut state);
-            map.insert(key, state, 0).expect("the map takes it");
+            map.insert(key, state, 0).expect("map update");
         }
     }
 
-    /// What a hash has under a key.
+    /// Looks up a key in a hash map.
     pub(crate) fn value<K: Pod, V: Pod>(&self, map: &str, key: &K) -> Option<V> {
         self.get(map, key)
     }
 
-    /// The tunnel with a number.
+    /// Reads a `PEERS` entry.
     pub(crate) fn peer_of(&mut self, number: u32) -> Peer {
         let map = Array::<&mut MapData, Peer>::try_from(self.map("PEERS")).expect("peers");
-        map.get(&number, 0).expect("it is there")
+        map.get(&number, 0).expect("exists")
     }
 
-    /// A bucket.
+    /// Reads a token bucket.
     pub(crate) fn limit(&self, key: LimitKey) -> Option<Bucket> {
         self.get("LIMITS", &key)
     }
@@ -72,35 +72,35 @@ impl Bench {
         map.get(key, 0).ok()
     }
 
-    /// The connection with this tuple, wherever it is.
+    /// Looks up a connection in all conntrack maps.
     pub(crate) fn connection(&self, tuple: ConnectionKey) -> Option<Connection> {
         self.get("CONNECTIONS", &tuple)
             .or_else(|| self.get("HALF_OPEN", &tuple))
             .or_else(|| self.get("CROWDED", &tuple))
     }
 
-    /// Whether a connection is where only those are that both ends took part in.
+    /// Whether a connection is in `CONNECTIONS`, the map of established connections.
     pub(crate) fn permanent(&self, tuple: ConnectionKey) -> bool {
         self.get::<_, Connection>("CONNECTIONS", &tuple).is_some()
     }
 
-    /// The connection with this tuple in one of the maps of connections.
+    /// Looks up a connection in one conntrack map.
     pub(crate) fn connection_in(&self, map: &str, tuple: ConnectionKey) -> Option<Connection> {
         self.get(map, &tuple)
     }
 
-    /// How many connections of an endpoint stay.
+    /// An endpoint's count of entries in `CONNECTIONS`.
     pub(crate) fn established(&self, endpoint: u32) -> u64 {
         self.get("ESTABLISHED", &endpoint).unwrap_or(0)
     }
 
-    /// The clock of `Connection::seen`.
+    /// The current time on the clock of `Connection::seen`.
     pub(crate) fn seconds(&self) -> u32 {
         let now = nix::time::clock_gettime(nix::time::ClockId::CLOCK_MONOTONIC_COARSE).expect("a clock");
-        u32::try_from(now.tv_sec()).expect("a machine that is not up for a century")
+        u32::try_from(now.tv_sec()).expect("uptime fits in 32 bits")
     }
 
-    /// Empties a token bucket for good.
+    /// Empties a token bucket and stops it from refilling.
     pub(crate) fn exhaust(&mut self, endpoint: u32, kind: u32) {
         let never = Bucket {
             tokens: 0,
@@ -109,18 +109,18 @@ impl Bench {
         self.put("LIMITS", LimitKey { endpoint, kind }, never);
     }
 
-    /// Whom `LIMITS` knows a station of another host as.
+    /// The ID under which `LIMITS` tracks a remote FDB entry.
     pub(crate) fn remote_station(&mut self, vni: u32, mac: [u8; 6]) -> u32 {
         let mut map = Array::<&mut MapData, Factors>::try_from(self.map("SECRETS")).expect("secrets");
-        let mut factors = map.get(&0, 0).expect("it is there");
+        let mut factors = map.get(&0, 0).expect("exists");
         if factors[0] == 0 {
             factors = std::array::from_fn(|index| 0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(2 * index as u64 + 1));
-            map.set(0, factors, 0).expect("the map takes it");
+            map.set(0, factors, 0).expect("map update");
         }
         remote_station(&factors, vni, mac)
     }
 
-    /// Says who gets a segment's group frames.
+    /// Writes a segment with these flood targets.
     pub(crate) fn members(&mut self, vni: u32, segment: Segment, members: &[FloodTarget]) {
         for (index, member) in (0..).zip(members) {
             let key = MemberKey {
@@ -131,13 +131,13 @@ impl Bench {
         }
         let segment = Segment {
             flood: book::FLOOD_SET,
-            flood_targets: u32::try_from(members.len()).expect("few"),
+            flood_targets: u32::try_from(members.len()).expect("small count"),
             ..segment
         };
         self.segment(vni, segment);
     }
 
-    /// Makes a connection over TCP that both ends took part in, from `from` to `to`.
+    /// Inserts an established TCP connection.
     pub(crate) fn establish(&mut self, addresses: (Address, Address), ports: (u16, u16)) {
         let tuple = ConnectionKey {
             domain: book::RED_DOMAIN,
@@ -154,7 +154,7 @@ impl Bench {
         self.put("CONNECTIONS", tuple, connection);
     }
 
-    /// Sends a UDP flow's next packet a second after its last one, which makes it more than a single exchange.
+    /// Sends a UDP flow's next packet as if a second had passed, so that it counts as more than a single exchange.
     pub(crate) fn continue_flow(&mut self, tuple: ConnectionKey, hook: &str, frame: &[u8]) {
         if let Some(connection) = self.connection_in("HALF_OPEN", tuple) {
             self.put_half_open(
@@ -165,26 +165,26 @@ impl Bench {
                 },
             );
             self.change_flows(|flow| flow.told -= 1);
-            self.run(hook, frame, Context::default()).expect("it runs");
+            self.run(hook, frame, Context::default()).expect("test run");
         }
     }
 
-    /// Makes a connection that is half open.
+    /// Inserts a connection into `HALF_OPEN`.
     pub(crate) fn put_half_open(&mut self, tuple: ConnectionKey, connection: Connection) {
         self.put("HALF_OPEN", tuple, connection);
     }
 
-    /// Removes a connection, wherever it is.
+    /// Removes a connection from all conntrack maps.
     pub(crate) fn remove_connection(&mut self, tuple: ConnectionKey) {
         for map in ["CONNECTIONS", "HALF_OPEN", "CROWDED"] {
             let mut map =
                 HashMap::<&mut MapData, ConnectionKey, Connection>::try_from(self.map(map)).expect("connections");
-            // It is in one of them.
+            // The entry is missing from all but one of the maps.
             let _ = map.remove(&tuple);
         }
     }
 
-    /// How many decisions are remembered.
+    /// The number of flow cache entries.
     pub(crate) fn flows(&mut self) -> usize {
         let map = HashMap::<&mut MapData, FlowKey, Flow>::try_from(self.map("FLOWS")).expect("flows");
         map.keys().count()
@@ -192,10 +192,10 @@ impl Bench {
 
     pub(crate) fn put<K: Pod, V: Pod>(&mut self, map: &str, key: K, value: V) {
         let mut map = HashMap::<&mut MapData, K, V>::try_from(self.map(map)).expect("a hash of these types");
-        map.insert(key, value, 0).expect("the map takes it");
+        map.insert(key, value, 0).expect("map update");
     }
 
-    /// Puts a workload into a segment, with all its addresses.
+    /// Adds a workload's FDB and neighbour entries to a segment.
     pub(crate) fn station(&mut self, vni: u32, workload: Workload) {
         self.station_of(vni, workload, [0; 4]);
         for address in workload.addresses() {
@@ -231,7 +231,7 @@ impl Bench {
         );
     }
 
-    /// Joins red's segments by a router, with routes of each kind.
+    /// Connects red's two segments with a router, and adds the second segment's workloads.
     pub(crate) fn router(&mut self) {
         for (vni, gateway) in [(book::RED, book::GATEWAY), (book::GREEN, book::FAR_GATEWAY)] {
             self.station(vni, gateway);
@@ -267,7 +267,7 @@ impl Bench {
         self.bump(slot::domain(book::RED_DOMAIN));
     }
 
-    /// A route of red's router.
+    /// Adds a route to red's router.
     pub(crate) fn route(&mut self, family: u32, address: Address, length: u32, route: Route) {
         let key = RouteKey {
             router: book::ROUTER_NUMBER.to_be_bytes(),
@@ -276,12 +276,11 @@ impl Bench {
         };
         let map = self.map("ROUTES");
         let mut map = LpmTrie::<&mut MapData, RouteKey, Route>::try_from(map).expect("routes");
-        map.insert(&Key::new(64 + length, key), route, 0)
-            .expect("the map takes it");
+        map.insert(&Key::new(64 + length, key), route, 0).expect("map update");
         self.bump(slot::domain(book::RED_DOMAIN));
     }
 
-    /// A prefix that a workload may use without answering for it.
+    /// Adds an extra prefix that a workload may use. The datapath does not answer ARP or ND for it.
     pub(crate) fn prefix(&mut self, vni: u32, family: u32, address: Address, length: u32, owner: Neighbour) {
         let key = PrefixKey {
             vni: vni.to_be_bytes(),
@@ -290,12 +289,11 @@ impl Bench {
         };
         let map = self.map("PREFIXES");
         let mut map = LpmTrie::<&mut MapData, PrefixKey, Neighbour>::try_from(map).expect("prefixes");
-        map.insert(&Key::new(64 + length, key), owner, 0)
-            .expect("the map takes it");
+        map.insert(&Key::new(64 + length, key), owner, 0).expect("map update");
         self.bump(slot::station(vni, owner.mac));
     }
 
-    /// Puts a workload of a segment into groups.
+    /// Sets a workload's policy groups.
     pub(crate) fn groups(&mut self, vni: u32, workload: Workload, groups: &[u16]) {
         let mut bits = [0_u64; 4];
         for group in groups {
@@ -305,7 +303,7 @@ impl Bench {
         self.bump(slot::station(vni, workload.mac));
     }
 
-    /// How often each rule with the action audit matched, by set and index.
+    /// The match counts of audit rules, by set and index.
     pub(crate) fn audits(&self) -> BTreeMap<(u32, u32), u64> {
         let map = self.loaded().map("AUDITS").expect("the map exists");
         let map = PerCpuHashMap::<&MapData, MemberKey, Count>::try_from(map).expect("counters");
@@ -317,25 +315,25 @@ impl Bench {
             .collect()
     }
 
-    /// Says what a VNI is.
+    /// Writes a `SEGMENTS` entry.
     pub(crate) fn segment(&mut self, vni: u32, segment: Segment) {
         self.put("SEGMENTS", vni, segment);
     }
 
-    /// Says what a domain does.
+    /// Writes a `DOMAINS` entry.
     pub(crate) fn domain(&mut self, number: u32, domain: Domain) {
         self.put("DOMAINS", number, domain);
     }
 
-    /// Says that something with this slot of `GENERATIONS` has changed.
+    /// Increments a generation, which invalidates the cached flows that depend on it.
     pub(crate) fn bump(&mut self, slot: u32) {
         let map = self.map("GENERATIONS");
         let mut map = Array::<&mut MapData, u32>::try_from(map).expect("generations");
-        let generation = map.get(&slot, 0).expect("it is there");
-        map.set(slot, generation.wrapping_add(1), 0).expect("the map takes it");
+        let generation = map.get(&slot, 0).expect("exists");
+        map.set(slot, generation.wrapping_add(1), 0).expect("map update");
     }
 
-    /// Says how to reach a host.
+    /// Writes a `PEERS` entry.
     pub(crate) fn peer(&mut self, host: u32, peer: Peer) {
         assert!(host != HERE && host < PEERS_USED);
         self.set_peer(host, peer);
@@ -348,32 +346,32 @@ impl Bench {
         };
         let map = self.map("PEERS");
         let mut map = Array::<&mut MapData, Peer>::try_from(map).expect("an array of peers");
-        map.set(number, peer, 0).expect("the map takes it");
+        map.set(number, peer, 0).expect("map update");
     }
 
-    /// Takes back that tunnels may come from an address.
+    /// Removes an address from the accepted tunnel sources.
     pub(crate) fn forget_vtep(&mut self, address: Address) {
         let map = self.map("VTEPS");
         let mut map = HashMap::<&mut MapData, Address, u32>::try_from(map).expect("a hash of peers");
-        map.remove(&address).expect("it was there");
+        map.remove(&address).expect("remove the entry");
     }
 
-    /// Says what is behind the interface by which packets of `WEB` come, or that nothing is.
+    /// Sets or removes the port of the interfaces on which `WEB`'s packets arrive.
     pub(crate) fn port(&mut self, port: Option<Port>) {
         let entries = self.entries();
         let mut map = HashMap::<&mut MapData, u32, Port>::try_from(self.map("PORTS")).expect("a hash of ports");
         for ifindex in entries {
             match port {
-                Some(port) => map.insert(ifindex, port, 0).expect("the map takes it"),
-                None => map.remove(&ifindex).expect("it was there"),
+                Some(port) => map.insert(ifindex, port, 0).expect("map update"),
+                None => map.remove(&ifindex).expect("remove the entry"),
             }
         }
     }
 
-    /// Sets the settings.
+    /// Writes the `SETTINGS` map.
     pub(crate) fn settings(&mut self, settings: Settings) {
         let map = self.map("SETTINGS");
         let mut map = Array::<&mut MapData, Settings>::try_from(map).expect("an array of settings");
-        map.set(0, settings, 0).expect("the map takes it");
+        map.set(0, settings, 0).expect("map update");
     }
 }

@@ -37,7 +37,7 @@ struct Chain {
 }
 
 impl Chain {
-    /// There is a step for each set of `STEP_*` flags.
+    /// Builds a chain with one step for each set of `STEP_*` flags.
     fn of(endpoint: &Workload, flags: &[u32]) -> Option<Self> {
         let (mut bench, mut functions, mut list) = (Bench::sized(&[])?, Vec::new(), StepList::default());
         let bpffs = Bpffs::mount();

@@ -1,4 +1,4 @@
-//! Every truncation of a valid frame: never forwarded, always counted.
+//! Truncates valid frames at every length and checks that none is forwarded.
 
 use datapath_common::Reason;
 
@@ -7,7 +7,7 @@ use crate::book::{API, BROADCAST, DB, RED, WEB};
 use crate::fate::{Fate, dropped};
 use crate::frames::{Tunnel, arp, solicitation, tcp4, udp4, udp6};
 
-/// What the facility takes at least, by ethertype.
+/// The minimum frame size that `BPF_PROG_TEST_RUN` accepts for the frame's EtherType.
 fn least(frame: &[u8]) -> usize {
     match frame[12..14] {
         [0x08, 0x00] => 34,
@@ -17,7 +17,7 @@ fn least(frame: &[u8]) -> usize {
 }
 
 #[test]
-fn from_a_workload() {
+fn truncated_workload_frames_are_dropped() {
     let Some(bench) = Bench::new() else { return };
     let who_has = arp(
         (WEB.mac, BROADCAST),
@@ -47,7 +47,7 @@ fn from_a_workload() {
 }
 
 #[test]
-fn from_the_underlay() {
+fn truncated_tunnel_packets_are_never_delivered() {
     let Some(bench) = Bench::new() else { return };
     let tunnel = Tunnel::inbound(RED);
     for (what, frame, udp) in [
@@ -66,9 +66,9 @@ fn from_the_underlay() {
             }
             let fate = bench.fate("from_underlay", &what, &frame[..length], Context::default());
             let expected = match length - udp {
-                // Without a port nobody can say whose it is.
+                // Without a complete UDP header, the packet is not recognized as a tunnel packet.
                 ..8 => Fate::Passed,
-                // The outer IP header says that there was more.
+                // The frame is shorter than the outer IP header's length.
                 _ => Fate::Dropped(Reason::Truncated, 0, 0),
             };
             assert_eq!(fate, expected, "{what}");

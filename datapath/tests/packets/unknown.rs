@@ -1,4 +1,4 @@
-//! Frames to nobody that is known: unicast, frames that are not IP, and neighbours' questions and answers.
+//! Unknown unicast, non-IP unicast, and ARP and ND for addresses that the datapath does not know.
 
 use datapath_common::{Port, Reason, mapped};
 use etherparse::ArpOperation;
@@ -13,7 +13,7 @@ use crate::frames::{Tunnel, arp, icmp6, link_option, neighbour, solicitation, ud
 use crate::rules::{ALLOW, DENY, rules};
 
 #[test]
-fn unknown_unicast() {
+fn unknown_unicast_is_flooded_only_if_enabled() {
     let Some(mut bench) = bench() else { return };
     let unknown = Outcome::Dropped(Reason::UnknownDestination);
     expect(&bench, "IPv4", &udp4(&WEB, &NOBODY), unknown);
@@ -39,12 +39,12 @@ fn unknown_unicast() {
         Outcome::Dropped(Reason::UnknownDestination),
     );
     rules(&mut bench, &[ALLOW], &[DENY]);
-    let (outcome, ..) = send(&bench, "from_endpoint", "rules are asked", &udp4(&WEB, &NOBODY));
+    let (outcome, ..) = send(&bench, "from_endpoint", "rules apply", &udp4(&WEB, &NOBODY));
     assert_eq!(outcome, Outcome::Copies(ONLY_B));
 }
 
 #[test]
-fn frames_that_are_not_ip_to_one() {
+fn non_ip_unicast_is_switched() {
     let Some(mut bench) = bench() else { return };
     let near = strange(&WEB, API.mac);
     expect(&bench, "to a workload here", &near, Outcome::One(near.clone(), MARK));
@@ -73,7 +73,7 @@ fn frames_that_are_not_ip_to_one() {
     expect(&bench, "to the router", &router, Outcome::Dropped(Reason::RouterPort));
 }
 
-/// An address that only `DB`, or `WEB`, may have, and nobody answers for.
+/// An extra address that `DB` or `WEB` is allowed to use. The datapath does not answer ARP for it.
 const EXTRA: [u8; 4] = [10, 0, 0, 200];
 
 fn extra(bench: &mut Bench, owner: &Workload) {
@@ -85,7 +85,7 @@ fn extra(bench: &mut Bench, owner: &Workload) {
 }
 
 #[test]
-fn arp_of_what_is_not_known() {
+fn arp_for_unknown_addresses_is_flooded_if_enabled() {
     let Some(mut bench) = bench() else { return };
     let ask = |from: &Workload, target| {
         arp(
@@ -150,18 +150,18 @@ fn arp_of_what_is_not_known() {
     let answer = tell(&DB, WEB.mac);
     expect_inside(
         &bench,
-        "his answer",
+        "a remote reply",
         &answer,
         Outcome::One(padded(answer.clone()), MARK),
     );
-    expect_inside(&bench, "his question", &ask(&DB, NOBODY.v4), Outcome::Copies(0b111));
+    expect_inside(&bench, "a remote request", &ask(&DB, NOBODY.v4), Outcome::Copies(0b111));
     let probe = arp(
         (DB.mac, BROADCAST),
         ArpOperation::REQUEST,
         (DB.mac, [0; 4]),
         ([0; 6], NOBODY.v4),
     );
-    expect_inside(&bench, "his probe", &probe, Outcome::Copies(0b111));
+    expect_inside(&bench, "a remote probe", &probe, Outcome::Copies(0b111));
     let wrong = Outcome::Dropped(Reason::WrongVtep);
     expect_inside(
         &bench,
@@ -182,12 +182,17 @@ fn arp_of_what_is_not_known() {
         (DB.mac, DB.v4),
         (WEB.mac, WEB.v4),
     );
-    expect_inside(&bench, "of what is known", &told, Outcome::Dropped(Reason::Gratuitous));
+    expect_inside(
+        &bench,
+        "a reply for a known address",
+        &told,
+        Outcome::Dropped(Reason::Gratuitous),
+    );
     expect_inside(&bench, "cut off", &answer[..41], Outcome::Dropped(Reason::Truncated));
 }
 
 #[test]
-fn what_a_foreign_tunnel_end_asks_is_answered() {
+fn foreign_vtep_arp_and_nd_are_answered_by_workloads() {
     let Some(bench) = bench() else { return };
     let question = arp(
         (DB.mac, BROADCAST),
@@ -195,7 +200,7 @@ fn what_a_foreign_tunnel_end_asks_is_answered() {
         (DB.mac, DB.v4),
         ([0; 6], WEB.v4),
     );
-    expect_inside(&bench, "his question", &question, Outcome::Copies(0b111));
+    expect_inside(&bench, "a remote request", &question, Outcome::Copies(0b111));
     let answer = |from: &Workload, to: &Workload| {
         arp(
             (from.mac, to.mac),
@@ -226,7 +231,7 @@ fn what_a_foreign_tunnel_end_asks_is_answered() {
 
     expect_inside(
         &bench,
-        "his solicitation",
+        "a remote solicitation",
         &solicitation(&DB, DB.v6, WEB.v6),
         Outcome::Copies(0b111),
     );
@@ -248,7 +253,7 @@ fn what_a_foreign_tunnel_end_asks_is_answered() {
 }
 
 #[test]
-fn neighbour_discovery_of_what_is_not_known() {
+fn nd_for_unknown_link_local_addresses_is_flooded() {
     let Some(mut bench) = bench() else { return };
     let hidden = link_local([0x02, 0xff, 0xff, 0xff, 0xff, 0xff]);
     let question = solicitation(&WEB, WEB.v6, hidden);
@@ -257,7 +262,7 @@ fn neighbour_discovery_of_what_is_not_known() {
     assert_eq!(inside_b(&out), question);
     expect(
         &bench,
-        "whether anybody has it",
+        "duplicate address detection",
         &solicitation(&WEB, UNSPECIFIED, hidden),
         Outcome::Copies(ALL),
     );
@@ -281,7 +286,7 @@ fn neighbour_discovery_of_what_is_not_known() {
     assert!(matches!(outcome, Outcome::One(_, 0)), "{outcome:?}");
     assert_eq!(inside_b(&out), answer);
     let defence = says(&WEB, ALL_NODES_MAC, ALL_NODES, hidden);
-    expect(&bench, "that it has it", &defence, Outcome::Copies(ALL));
+    expect(&bench, "defending the address", &defence, Outcome::Copies(ALL));
     let here = says(&WEB, API.mac, API.v6, hidden);
     expect(
         &bench,
@@ -293,17 +298,17 @@ fn neighbour_discovery_of_what_is_not_known() {
     expect(&bench, "of another's", &spoof, Outcome::Dropped(Reason::NeighbourSpoof));
 
     let asked = solicitation(&DB, DB.v6, hidden);
-    expect_inside(&bench, "his question", &asked, Outcome::Copies(0b111));
+    expect_inside(&bench, "a remote solicitation", &asked, Outcome::Copies(0b111));
     expect_inside(
         &bench,
-        "whether anybody here has it",
+        "remote duplicate address detection",
         &solicitation(&DB, UNSPECIFIED, hidden),
         Outcome::Copies(0b111),
     );
     let answer = says(&DB, WEB.mac, WEB.v6, hidden);
     let packet = Tunnel::inbound(RED).by_b(&answer);
     assert_eq!(
-        send(&bench, "from_underlay", "his answer", &packet).0,
+        send(&bench, "from_underlay", "a remote advertisement", &packet).0,
         Outcome::One(answer, MARK)
     );
     let spoof = says(&DB, WEB.mac, WEB.v6, link_local(API.mac));
@@ -314,7 +319,12 @@ fn neighbour_discovery_of_what_is_not_known() {
         Outcome::Dropped(Reason::NeighbourSpoof),
     );
     let known = says(&DB, WEB.mac, WEB.v6, DB.v6);
-    expect_inside(&bench, "of what is known", &known, Outcome::Dropped(Reason::Gratuitous));
+    expect_inside(
+        &bench,
+        "an advertisement of a known address",
+        &known,
+        Outcome::Dropped(Reason::Gratuitous),
+    );
     flooding(&mut bench);
     expect(&bench, "another address, flooded", &unknown, Outcome::Copies(ALL));
     bench.port(Some(Port {

@@ -1,4 +1,4 @@
-//! TCP over a wire that loses, reorders and doubles what it carries.
+//! TCP over an underlay that drops, reorders and duplicates packets.
 
 use std::sync::atomic::Ordering;
 
@@ -35,7 +35,7 @@ fn streams_arrive(way: Way) {
     }
     let mut wire = Wire::of(way, a, b);
     for host in [&wire.a, &wire.b] {
-        // Each packet of the wire is to have its own fate.
+        // Disable segmentation offload, so that faults hit individual packets.
         host.namespace
             .offload(UNDERLAY, &["tx", "off", "tso", "off", "gso", "off"]);
     }
@@ -62,11 +62,11 @@ fn streams_arrive(way: Way) {
 }
 
 #[test]
-fn vxlan_with_loss_and_reordering() {
+fn tcp_survives_loss_and_reordering_over_vxlan() {
     streams_arrive(Way::over(false));
 }
 
 #[test]
-fn geneve_over_ipv6_with_loss_and_reordering() {
+fn tcp_survives_loss_and_reordering_over_geneve_ipv6() {
     streams_arrive(Way::over(true).geneve());
 }

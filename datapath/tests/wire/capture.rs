@@ -1,4 +1,4 @@
-//! What an interface receives, byte by byte; and sending such frames.
+//! Captures and sends raw frames on an interface.
 
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _, FromRawFd as _, OwnedFd};
@@ -7,7 +7,7 @@ use std::time::Duration;
 use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-/// Bytes that wait until somebody asks for them.
+/// The size of the receive buffer, in bytes.
 static BUFFER: libc::c_int = 64 << 20;
 
 /// A packet socket of one interface (packet(7)).
@@ -17,12 +17,12 @@ pub(crate) struct Capture {
 }
 
 impl Capture {
-    /// Begins on an interface of the calling thread's namespace.
+    /// Starts capturing on an interface of the calling thread's namespace.
     pub(crate) fn start(interface: &str) -> io::Result<Self> {
         Self::of(interface, libc::ETH_P_ALL as u16)
     }
 
-    /// As `start`, of frames with one ethertype: these come only when the programs at the interface's ingress passed them.
+    /// Like `start`, but for one EtherType. Such a socket sees only frames that the ingress programs passed.
     pub(crate) fn of(interface: &str, ether_type: u16) -> io::Result<Self> {
         let index = nix::net::if_::if_nametoindex(interface)?;
         let protocol = ether_type.to_be();
@@ -31,7 +31,7 @@ impl Capture {
         if socket < 0 {
             return Err(io::Error::last_os_error());
         }
-        // SAFETY: it is open and nobody else's.
+        // SAFETY: the descriptor is open and has no other owner.
         let socket = unsafe { OwnedFd::from_raw_fd(socket) };
         // SAFETY: an option of one integer, which outlives the call.
         unsafe {
@@ -66,14 +66,14 @@ impl Capture {
         Ok(())
     }
 
-    /// The next frame that came in, if there is one; none that this side sent.
+    /// Returns the next received frame without blocking. Skips outgoing frames.
     pub(crate) fn take(&self) -> Option<Vec<u8>> {
         let mut buffer = vec![0; 1 << 17];
         loop {
             // SAFETY: as in `start`.
             let mut from: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
             let mut from_length = size_of::<libc::sockaddr_ll>() as libc::socklen_t;
-            // SAFETY: buffer and address outlive the call, which writes at most as much as it is told.
+            // SAFETY: the buffer and address outlive the call, which writes at most the given lengths.
             let length = unsafe {
                 libc::recvfrom(
                     self.socket.as_raw_fd(),
@@ -92,7 +92,7 @@ impl Capture {
         }
     }
 
-    /// The next frame that `wanted` says is one, within a deadline.
+    /// Returns the next frame that matches `wanted`, or `None` if nothing arrives for `deadline`.
     pub(crate) fn next(&self, deadline: Duration, wanted: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
         loop {
             while let Some(frame) = self.take() {
@@ -106,14 +106,14 @@ impl Capture {
         }
     }
 
-    /// Whether something comes within a deadline.
+    /// Returns whether a frame arrives within `deadline`.
     pub(crate) fn waits(&self, deadline: Duration) -> bool {
-        let timeout = PollTimeout::try_from(deadline).expect("a few seconds");
+        let timeout = PollTimeout::try_from(deadline).expect("timeout in range");
         let mut ready = [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)];
-        poll(&mut ready, timeout).expect("the socket is there") > 0
+        poll(&mut ready, timeout).expect("poll") > 0
     }
 
-    /// All that came so far.
+    /// Returns all frames received so far.
     pub(crate) fn frames(&self) -> Vec<Vec<u8>> {
         std::iter::from_fn(|| self.take()).collect()
     }

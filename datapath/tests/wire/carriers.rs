@@ -1,5 +1,5 @@
-//! What travels by which carrier: the rows of `CARRIERS.md`, with real stacks. Kernels of development machines may lack
-//! Geneve; `tests/run.sh --kernels` runs the tests of `by_geneves_device` in Debian's.
+//! Tests which traffic eBPF carries and which the tunnel device does (see `CARRIERS.md`), with real network stacks.
+//! Development kernels may lack Geneve, so `tests/kernels/run.sh` runs the Geneve device tests on Debian's kernels.
 
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -22,7 +22,7 @@ use crate::underlay::{UNDERLAY, Way};
 const WAYS: [Way; 2] = [Way::over(false), Way::over(true)];
 const GENEVE_WAYS: [Way; 2] = [WAYS[0].geneve(), WAYS[1].geneve()];
 
-/// Gives workloads of both hosts a tunnel of their own.
+/// Creates a nested tunnel between two workloads.
 fn nested(one: &Namespace, far: &Namespace) {
     nest((one, ONE.v4().into()), (far, FAR.v4().into()), 1300);
 }
@@ -40,13 +40,13 @@ fn nested_super_packets(ways: [Way; 2]) {
         nested(&one, &far);
         streams(&one, &far, INSIDE[1].into());
         let sent = counted(&wire.a.namespace, device, "tx");
-        assert!(sent > 0, "{way:?}: none went through the device");
+        assert!(sent > 0, "{way:?}: no packet went through the device");
         let drops = wire.a.drops();
         assert!(
             !drops.contains_key(&(ONE.endpoint(), "unsegmentable")),
             "{way:?}: {drops:?}"
         );
-        // Single packets take it too, so that a NIC finds their inner checksum.
+        // Non-GSO packets also take the device, so that a NIC can locate their inner checksum.
         let before = counted(&wire.a.namespace, device, "tx");
         echoes(&one, &far, INSIDE[1].into(), 1000);
         assert!(counted(&wire.a.namespace, device, "tx") > before, "{way:?}");
@@ -54,26 +54,26 @@ fn nested_super_packets(ways: [Way; 2]) {
 }
 
 #[test]
-fn super_packets_of_a_workloads_own_tunnel_go_through_the_device() {
+fn nested_tunnel_gso_packets_use_vxlan_device() {
     nested_super_packets(WAYS);
 }
 
 #[test]
 #[ignore = "needs a kernel with Geneve: tests/kernels/run.sh runs it"]
-fn super_packets_of_a_workloads_own_tunnel_go_by_geneves_device() {
+fn nested_tunnel_gso_packets_use_geneve_device() {
     nested_super_packets(GENEVE_WAYS);
 }
 
 #[test]
-fn without_the_device_they_are_dropped_and_counted() {
+fn nested_tunnel_gso_packets_are_dropped_without_device() {
     if !privileged() {
         return;
     }
     let mut wire = Wire::new(WAYS[0]);
     let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
     nested(&one, &far);
-    let listener = far.run(|| TcpListener::bind((INSIDE[1], 0)).expect("the address is there"));
-    let to = listener.local_addr().expect("it is bound");
+    let listener = far.run(|| TcpListener::bind((INSIDE[1], 0)).expect("bind"));
+    let to = listener.local_addr().expect("local address");
     let mut stream = one.run(|| TcpStream::connect_timeout(&to, DEADLINE).expect("single packets pass"));
     stream.write_all(&[7; 30_000]).expect("it fits the socket's buffer");
     let dropped = wire
@@ -82,8 +82,8 @@ fn without_the_device_they_are_dropped_and_counted() {
     assert!(dropped > 0);
 }
 
-/// What no program of the underlay takes, as on an interface that nobody knew to be one, comes out of the device, and is
-/// the same.
+/// Without the underlay program, as on an interface that is not a known uplink, tunnel packets arrive through the
+/// tunnel device and are forwarded as usual.
 fn deaf_underlay(ways: [Way; 2]) {
     if !privileged() {
         return;
@@ -105,18 +105,17 @@ fn deaf_underlay(ways: [Way; 2]) {
 }
 
 #[test]
-fn what_the_underlays_program_does_not_take_comes_by_the_device() {
+fn vxlan_device_receives_without_underlay_program() {
     deaf_underlay(WAYS);
 }
 
 #[test]
 #[ignore = "needs a kernel with Geneve: tests/kernels/run.sh runs it"]
-fn what_the_underlays_program_does_not_take_comes_by_geneves_device() {
+fn geneve_device_receives_without_underlay_program() {
     deaf_underlay(GENEVE_WAYS);
 }
 
-/// A VXLAN packet (RFC 7348 section 5) with a frame in it, or a Geneve packet (RFC 8926 section 3.4) whose first bytes are
-/// these, with its options.
+/// Prepends a VXLAN header (RFC 7348 section 5) or a Geneve header (RFC 8926 section 3.4) to a frame.
 fn tunnelled(header: Header, vni: u32, frame: &[u8]) -> Vec<u8> {
     let [_, a, b, c] = vni.to_be_bytes();
     match header {
@@ -128,7 +127,7 @@ fn tunnelled(header: Header, vni: u32, frame: &[u8]) -> Vec<u8> {
     }
 }
 
-/// What is before a tunnelled frame.
+/// A tunnel header.
 #[derive(Debug, Clone, Copy)]
 enum Header {
     Vxlan,
@@ -150,9 +149,7 @@ fn datagram(from: Identity, to: Identity) -> Vec<u8> {
         .ipv4(from.v4(), to.v4(), 64)
         .udp(9000, 9000);
     let mut frame = Vec::new();
-    builder
-        .write(&mut frame, b"out of the device")
-        .expect("a vector takes it");
+    builder.write(&mut frame, b"out of the device").expect("write to a Vec");
     frame
 }
 
@@ -162,17 +159,17 @@ fn with_tag(frame: &[u8]) -> Vec<u8> {
     [addresses, &[0x81, 0x00, 0x00, 0x05], rest].concat()
 }
 
-/// Sends the same as a host does, from a socket.
+/// Sends a tunnel packet from a UDP socket on `host`.
 fn send(host: &Host, to: IpAddr, header: Header, vni: u32, frame: &[u8]) {
     host.namespace.run(|| {
-        let socket = UdpSocket::bind("0.0.0.0:0").expect("ports are free");
+        let socket = UdpSocket::bind("0.0.0.0:0").expect("bind");
         socket
             .send_to(&tunnelled(header, vni, frame), SocketAddr::new(to, header.port()))
-            .expect("there is a way");
+            .expect("send");
     });
 }
 
-/// What has to be dropped by a reason besides.
+/// Additional tunnel headers to test, each with its expected drop reason.
 type More = &'static [(Header, &'static str)];
 
 fn checked(way: Way, header: Header, more: More) {
@@ -185,21 +182,21 @@ fn checked(way: Way, header: Header, more: More) {
     let far = wire.b.workload(FAR);
     wire.b.namespace.ip(&["addr", "add", "192.0.2.77/24", "dev", UNDERLAY]);
     wire.a.namespace.ip(&["addr", "add", "192.0.2.66/24", "dev", UNDERLAY]);
-    let socket = far.run(|| UdpSocket::bind((Ipv4Addr::from(FAR.v4()), 9000)).expect("the address is there"));
-    socket.set_read_timeout(Some(DEADLINE)).expect("not zero");
+    let socket = far.run(|| UdpSocket::bind((Ipv4Addr::from(FAR.v4()), 9000)).expect("bind"));
+    socket.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
 
     let ours: IpAddr = [192, 0, 2, 2].into();
     let good = datagram(ONE, FAR);
     send(&wire.a, ours, header, VNI, &good);
     let mut buffer = [0; 64];
-    let length = socket.recv(&mut buffer).expect("what is right arrives");
+    let length = socket.recv(&mut buffer).expect("a valid packet arrives");
     assert_eq!(&buffer[..length], b"out of the device");
 
     let table = [
         ([192, 0, 2, 77].into(), VNI, good.clone(), (0, "other_address")),
         (ours, 8, good.clone(), (0, "unknown_vni")),
         (ours, VNI, datagram(FAR, ONE), (0, "wrong_vtep")),
-        // The kernel takes the tag out of the frame; without it, the flow's decision is known.
+        // The kernel moves the VLAN tag out of the frame, and the untagged frame matches a cached flow.
         (ours, VNI, with_tag(&good), (0, "ether_type")),
         (ours, VNI, datagram(Identity::new(77), FAR), (0, "wrong_vtep")),
     ];
@@ -215,26 +212,26 @@ fn checked(way: Way, header: Header, more: More) {
         send(&wire.a, ours, *odd, VNI, &good);
         wire.b.eventually(|drops| drops.get(&(0, *reason)).copied());
     }
-    // Not a host of the cluster.
+    // A source address that is not a known VTEP.
     wire.a.namespace.run(|| {
-        let socket = UdpSocket::bind("192.0.2.66:0").expect("the address is there");
+        let socket = UdpSocket::bind("192.0.2.66:0").expect("bind");
         let packet = tunnelled(header, VNI, &good);
         socket
             .send_to(&packet, SocketAddr::new(ours, header.port()))
-            .expect("there is a way");
+            .expect("send");
     });
     wire.b.eventually(|drops| drops.get(&(0, "unknown_vtep")).copied());
 }
 
 #[test]
-fn what_comes_by_the_device_is_checked_like_the_underlay() {
+fn vxlan_device_packets_are_validated() {
     checked(WAYS[0], Header::Vxlan, &[]);
 }
 
-/// An option of no meaning, one that must be understood, and the O bit, of which kernels tell from Linux 6.2 on.
+/// Also tests an unknown option, a critical option and the O bit, which the kernel exposes from Linux 6.2 on.
 #[test]
 #[ignore = "needs a kernel with Geneve: tests/kernels/run.sh runs it"]
-fn what_comes_by_geneves_device_is_checked_like_the_underlay() {
+fn geneve_device_packets_are_validated() {
     const ODD: More = &[
         (Header::Geneve(0, &[1, 1, 1, 0]), "geneve_option"),
         (Header::Geneve(0x40, &[1, 1, 0x81, 0]), "geneve_option"),
@@ -244,23 +241,23 @@ fn what_comes_by_geneves_device_is_checked_like_the_underlay() {
     checked(GENEVE_WAYS[0], Header::Geneve(0, &[]), &ODD[..if told { 3 } else { 2 }]);
 }
 
-/// A socket of the calling thread's namespace in the family of an address.
+/// Binds a UDP socket of `to`'s address family in the calling thread's namespace.
 fn socket_for(to: SocketAddr) -> UdpSocket {
     let any: IpAddr = if to.is_ipv4() { [0; 4].into() } else { [0; 16].into() };
-    UdpSocket::bind((any, 0)).expect("ports are free")
+    UdpSocket::bind((any, 0)).expect("bind")
 }
 
-/// Sends ten datagrams of a thousand bytes, the last one of half as many, in one super-packet (`UDP_SEGMENT`).
+/// Sends one GSO packet (`UDP_SEGMENT`) of nine 1,000-byte datagrams and a final 500-byte one.
 fn send_segmented(from: &Namespace, to: SocketAddr) {
     from.run(|| {
         let socket = socket_for(to);
         setsockopt(&socket.as_fd(), UdpGsoSegment, &1000).expect("the kernel segments datagrams");
         let payload: Vec<u8> = (0..9500).map(|byte| (byte / 1000) as u8).collect();
-        socket.send_to(&payload, to).expect("there is a way");
+        socket.send_to(&payload, to).expect("send");
     });
 }
 
-/// One super-packet of datagrams arrives as them.
+/// Checks that a UDP GSO packet arrives as separate datagrams.
 fn segmented_datagrams(ways: [Way; 2]) {
     if !privileged() {
         return;
@@ -270,10 +267,10 @@ fn segmented_datagrams(ways: [Way; 2]) {
         wire.b.device();
         let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
         for address in [IpAddr::from(FAR.v4()), FAR.v6().into()] {
-            let receiver = far.run(|| UdpSocket::bind((address, 0)).expect("the address is there"));
-            receiver.set_read_timeout(Some(DEADLINE)).expect("not zero");
-            let to = receiver.local_addr().expect("it is bound");
-            // The first one makes the connection; the rest takes the fast path.
+            let receiver = far.run(|| UdpSocket::bind((address, 0)).expect("bind"));
+            receiver.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
+            let to = receiver.local_addr().expect("local address");
+            // The first packet creates the connection, and the second takes the fast path.
             for _ in 0..2 {
                 send_segmented(&one, to);
                 for number in 0..10 {
@@ -291,20 +288,19 @@ fn segmented_datagrams(ways: [Way; 2]) {
 }
 
 #[test]
-fn datagrams_in_one_super_packet_arrive_one_by_one() {
+fn udp_gso_is_segmented_by_vxlan_device() {
     segmented_datagrams(WAYS);
 }
 
 #[test]
 #[ignore = "needs a kernel with Geneve: tests/kernels/run.sh runs it"]
-fn datagrams_in_one_super_packet_arrive_one_by_one_by_geneves_device() {
+fn udp_gso_is_segmented_by_geneve_device() {
     segmented_datagrams(GENEVE_WAYS);
 }
 
-/// Without a device it arrives as it is, for those who say that they take many datagrams at once (`UDP_GRO`). Nobody else
-/// gets any of them.
+/// Without a tunnel device, a `UDP_GRO` socket receives the GSO packet unsegmented. Other sockets receive nothing.
 #[test]
-fn without_the_device_datagrams_in_one_super_packet_arrive_at_once() {
+fn udp_gso_without_device_reaches_only_gro_sockets() {
     if !privileged() {
         return;
     }
@@ -314,26 +310,26 @@ fn without_the_device_datagrams_in_one_super_packet_arrive_at_once() {
         for address in [IpAddr::from(FAR.v4()), FAR.v6().into()] {
             let mut buffer = [0; 10_000];
             for takes_many in [true, false] {
-                let receiver = far.run(|| UdpSocket::bind((address, 0)).expect("the address is there"));
-                receiver.set_read_timeout(Some(DEADLINE)).expect("not zero");
+                let receiver = far.run(|| UdpSocket::bind((address, 0)).expect("bind"));
+                receiver.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
                 setsockopt(&receiver.as_fd(), UdpGroSegment, &takes_many).expect("the kernel knows the option");
-                let to = receiver.local_addr().expect("it is bound");
+                let to = receiver.local_addr().expect("local address");
                 send_segmented(&one, to);
                 if takes_many {
-                    assert_eq!(
-                        receiver.recv(&mut buffer).expect("it arrives"),
-                        9500,
-                        "{way:?} {address}"
-                    );
+                    assert_eq!(receiver.recv(&mut buffer).expect("receive"), 9500, "{way:?} {address}");
                     let mut bytes = (0..).zip(&buffer[..9500]);
                     assert!(
                         bytes.all(|(at, byte)| at / 1000 == usize::from(*byte)),
                         "{way:?} {address}"
                     );
                 }
-                one.run(|| socket_for(to).send_to(b"alone", to).expect("there is a way"));
-                let length = receiver.recv(&mut buffer).expect("one by itself arrives");
-                assert_eq!(&buffer[..length], b"alone", "{way:?} {address}: nothing was before it");
+                one.run(|| socket_for(to).send_to(b"alone", to).expect("send"));
+                let length = receiver.recv(&mut buffer).expect("a single datagram arrives");
+                assert_eq!(
+                    &buffer[..length],
+                    b"alone",
+                    "{way:?} {address}: no earlier datagram is queued"
+                );
             }
         }
     }

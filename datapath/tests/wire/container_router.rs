@@ -1,4 +1,4 @@
-//! A workload that forwards between two networks: what comes out of a tunnel goes into the next.
+//! A workload that routes between two networks, so packets leave one tunnel and enter another.
 
 use crate::device::{counted, device};
 use crate::identity::Identity;
@@ -8,12 +8,12 @@ use crate::traffic::{STREAM, echo_sizes, streams};
 use crate::underlay::{A, B, UNDERLAY, Way};
 use crate::workload::{INTERFACE, MTU, host_side};
 
-/// The workload at host B in the other network. `ONE`, at host A, forwards between it and `FAR`.
+/// The workload on host B in the second network. `ONE`, on host A, routes between it and `FAR`.
 const OTHER: Identity = Identity::routed(8);
-/// `ONE` in the other network.
+/// `ONE`'s identity in the second network.
 const ONE_THERE: Identity = Identity::routed(1);
 
-/// Whether interfaces leave segmentation and checksums to whoever comes next, as they do unless told otherwise.
+/// Whether segmentation and checksum offloads are enabled on the interfaces. They are by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Offloads {
     On,
@@ -23,10 +23,10 @@ enum Offloads {
 const ON: [&str; 8] = ["tx", "on", "tso", "on", "gso", "on", "gro", "on"];
 const OFF: [&str; 8] = ["tx", "off", "tso", "off", "gso", "off", "gro", "off"];
 
-/// Packets of the MTU of the two streams over IPv4 that the router forwards; with offloads each carries many of them.
+/// The number of MTU-sized packets in the two IPv4 streams. With offloads, the router forwards fewer and larger ones.
 const WHOLE: u64 = 2 * (STREAM / MTU as usize) as u64;
 
-/// Sends packets for another network by one of its own.
+/// Adds routes to the `network` prefixes via `forwarder`.
 fn by(workload: &Namespace, network: &[&str; 2], forwarder: Identity) {
     for (to, via) in network.iter().zip(forwarder.addresses()) {
         let family = if via.is_ipv4() { "-4" } else { "-6" };
@@ -51,7 +51,7 @@ fn forwards(way: Way, offloads: Offloads) {
     let mut wire = Wire::new(way);
     for host in [&mut wire.a, &mut wire.b] {
         if offloads == Offloads::On {
-            // Super-packets from one tunnel into the next are the device's.
+            // GSO packets that are routed from one tunnel into another need the tunnel device.
             host.device();
         }
         host.segment(1, MTU);
@@ -96,32 +96,32 @@ fn forwards(way: Way, offloads: Offloads) {
         Offloads::On => {
             assert!(
                 (1..WHOLE).contains(&count),
-                "{count} went by the router: none was large"
+                "the router forwarded {count} packets, expected fewer GSO packets"
             );
             let sent = counted(&wire.a.namespace, device(false), "tx");
-            assert!(sent > 0, "none of what it sent was large");
+            assert!(sent > 0, "no GSO packet went through the tunnel device");
         }
-        Offloads::Off => assert!(count >= WHOLE, "only {count} went by the router"),
+        Offloads::Off => assert!(count >= WHOLE, "the router forwarded only {count} packets"),
     }
     wire.dropped_nothing("by the router");
 }
 
 #[test]
-fn by_vxlan() {
+fn routes_over_vxlan() {
     forwards(Way::over(false), Offloads::Off);
 }
 
 #[test]
-fn by_vxlan_with_segmentation_offload() {
+fn routes_over_vxlan_with_offloads() {
     forwards(Way::over(false), Offloads::On);
 }
 
 #[test]
-fn by_vxlan_over_ipv6_with_segmentation_offload() {
+fn routes_over_vxlan_ipv6_with_offloads() {
     forwards(Way::over(true), Offloads::On);
 }
 
 #[test]
-fn by_geneve_over_ipv6() {
+fn routes_over_geneve_ipv6() {
     forwards(Way::over(true).geneve(), Offloads::Off);
 }

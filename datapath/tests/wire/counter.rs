@@ -1,5 +1,5 @@
-//! Somebody else's program on a hook: it counts packets and lets them pass. Made by hand, of instructions (RFC 9669), so
-//! that it has nothing in common with ours.
+//! A third-party tc program that counts packets and passes them on. It is assembled from raw instructions (RFC 9669),
+//! so it shares no code with Fabric's programs.
 
 use std::ffi::CString;
 use std::io;
@@ -20,17 +20,17 @@ const PIN: i64 = 6;
 const ARRAY: u32 = 2;
 const CLASSIFIER: u32 = 3;
 
-/// Where on the hook it stands.
+/// The program's position on the hook.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Place {
-    /// In a filter of clsact with this priority.
+    /// A clsact filter with this priority.
     Filter(u16),
-    /// Before or behind all links of tcx (Linux 6.6).
+    /// `First` and `Last` are relative to all tcx links (Linux 6.6).
     First,
     Last,
 }
 
-/// A counter on an interface, until it is dropped.
+/// A packet counter that is attached to an interface until dropped.
 #[derive(Debug)]
 pub(crate) struct Counter {
     map: OwnedFd,
@@ -39,7 +39,7 @@ pub(crate) struct Counter {
 }
 
 impl Counter {
-    /// At the ingress of an interface.
+    /// Attaches a counter to an interface's ingress.
     pub(crate) fn attached(namespace: &Namespace, interface: &str, place: Place) -> Self {
         let map = array();
         let program = counting(&map);
@@ -48,7 +48,7 @@ impl Counter {
         pinned(&program, &pin);
         let mut program = SchedClassifier::from_pin(&pin).expect("it was pinned");
         namespace.run(|| {
-            // Where a hook of the interface has it already, it is not added again.
+            // Fails harmlessly if the qdisc already exists.
             let _ = qdisc_add_clsact(interface);
             let options = match place {
                 Place::Filter(priority) => TcAttachOptions::Netlink(NlOptions {
@@ -65,7 +65,7 @@ impl Counter {
         Self { map, _program: program }
     }
 
-    /// How many packets it saw.
+    /// The number of packets counted.
     pub(crate) fn count(&self) -> u64 {
         let (key, mut value) = (0_u32, 0_u64);
         let attributes = Lookup {
@@ -80,7 +80,7 @@ impl Counter {
     }
 }
 
-/// `union bpf_attr` as each command reads it.
+/// This and the following structs are the per-command variants of `union bpf_attr`.
 #[repr(C)]
 struct Create {
     kind: u32,
@@ -113,9 +113,9 @@ struct Pin {
     flags: u32,
 }
 
-/// bpf(2). Attributes that are longer are taken for zero.
+/// Calls bpf(2). The kernel treats the fields beyond `T` as zero.
 fn bpf<T>(command: i64, attributes: &T) -> io::Result<i32> {
-    // SAFETY: attributes of this size, which with all that they point to outlive the call.
+    // SAFETY: the attributes have this size, and they and everything that they point to outlive the call.
     let result = unsafe { libc::syscall(libc::SYS_bpf, command, &raw const *attributes, size_of::<T>()) };
     i32::try_from(result)
         .ok()
@@ -131,7 +131,7 @@ fn array() -> OwnedFd {
         entries: 1,
     };
     let map = bpf(MAP_CREATE, &attributes).expect("root may make maps");
-    // SAFETY: it is open and nobody else's.
+    // SAFETY: the descriptor is open and has no other owner.
     unsafe { OwnedFd::from_raw_fd(map) }
 }
 
@@ -142,7 +142,7 @@ fn instruction(operation: u8, registers: u8, offset: i16, immediate: i32) -> u64
     u64::from_le_bytes([operation, registers, low, high, a, b, c, d])
 }
 
-/// Adds 1 to the map's entry and returns -1: whoever is next is asked.
+/// Loads a program that increments the map's entry and returns -1 (`TC_ACT_UNSPEC`), so the next program runs.
 fn counting(map: &OwnedFd) -> OwnedFd {
     let instructions = [
         instruction(0x62, 0x0a, -4, 0),              // *(u32 *)(r10 - 4) = 0
@@ -160,17 +160,17 @@ fn counting(map: &OwnedFd) -> OwnedFd {
     let license = c"GPL";
     let attributes = Load {
         kind: CLASSIFIER,
-        count: u32::try_from(instructions.len()).expect("a few"),
+        count: u32::try_from(instructions.len()).expect("small count"),
         instructions: instructions.as_ptr() as u64,
         license: license.as_ptr() as u64,
     };
-    let program = bpf(PROGRAM_LOAD, &attributes).expect("the verifier takes it");
-    // SAFETY: it is open and nobody else's.
+    let program = bpf(PROGRAM_LOAD, &attributes).expect("the verifier accepts the program");
+    // SAFETY: the descriptor is open and has no other owner.
     unsafe { OwnedFd::from_raw_fd(program) }
 }
 
 fn pinned(program: &OwnedFd, pin: &Path) {
-    let path = CString::new(pin.as_os_str().as_encoded_bytes()).expect("no zero in it");
+    let path = CString::new(pin.as_os_str().as_encoded_bytes()).expect("no NUL in the path");
     let attributes = Pin {
         path: path.as_ptr() as u64,
         program: program.as_raw_fd(),

@@ -1,4 +1,4 @@
-//! A host's tunnel device, which carries what the programs cannot.
+//! Sets up a host's tunnel device, which carries the traffic that eBPF cannot.
 
 use aya::maps::{Array, MapData, ProgramArray};
 use aya::programs::tc::TcAttachType;
@@ -7,12 +7,12 @@ use datapath_common::{SLOT_FROM_UNDERLAY, Settings};
 use crate::host::{GENEVE, Host, VXLAN};
 use crate::namespace::Namespace;
 
-/// The tunnel device of a host that has one, of VXLAN or of Geneve.
+/// The name of the Geneve or VXLAN tunnel device.
 pub(crate) const fn device(geneve: bool) -> &'static str {
     if geneve { "fabgn0" } else { "fabvx0" }
 }
 
-/// A counter of an interface.
+/// An interface's packet count. `counter` is `rx` or `tx`.
 pub(crate) fn counted(namespace: &Namespace, interface: &str, counter: &str) -> u64 {
     let shown = namespace.must("ip", &["-s", "-j", "link", "show", "dev", interface]);
     let (_, behind) = shown.split_once(&format!("\"{counter}\":")).expect("a side");
@@ -22,7 +22,7 @@ pub(crate) fn counted(namespace: &Namespace, interface: &str, counter: &str) -> 
 }
 
 impl Host {
-    /// Gives the host a tunnel device of the kernel, of its tunnels' kind, as the datapath makes it.
+    /// Creates a tunnel device for the host's encapsulation, configured as the datapath does.
     pub(crate) fn device(&mut self) {
         let name = device(self.geneve);
         let kind = if self.geneve {
@@ -50,20 +50,20 @@ impl Host {
         });
     }
 
-    /// Takes the program of the underlay away: tunnel packets go to the host's stack.
+    /// Removes the underlay program, so that tunnel packets go to the host's stack.
     pub(crate) fn deafen(&mut self) {
         let map = self.ebpf.map_mut("PROGRAMS").expect("the map exists");
         let mut programs: ProgramArray<&mut MapData> = map.try_into().expect("a program array");
-        programs.clear_index(&SLOT_FROM_UNDERLAY).expect("it was there");
+        programs.clear_index(&SLOT_FROM_UNDERLAY).expect("the slot is in use");
     }
 
-    /// Changes the settings.
+    /// Writes the `SETTINGS` map.
     pub(crate) fn set(&mut self, settings: Settings) {
         self.settings = settings;
         let map = self.ebpf.map_mut("SETTINGS").expect("the map exists");
         Array::<&mut MapData, Settings>::try_from(map)
             .expect("settings")
             .set(0, settings, 0)
-            .expect("it is taken");
+            .expect("map update");
     }
 }

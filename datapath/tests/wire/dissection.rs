@@ -1,4 +1,4 @@
-//! Wireshark reads all that our programs send, to the underlay and to workloads, and finds nothing wrong with it.
+//! Checks with Wireshark that all packets sent to the underlay and to workloads are well-formed.
 
 use std::net::{Ipv4Addr, UdpSocket};
 
@@ -15,13 +15,13 @@ use crate::tshark::{Dissected, dissect, dissected};
 use crate::underlay::{self, A, B, UNDERLAY, Way};
 use crate::workload::{INTERFACE, MTU, host_side};
 
-/// For local experiments (IEEE 802).
+/// The IEEE 802 local experimental EtherType.
 const ETHER_TYPE: u16 = 0x88b5;
-/// Frames are as they would be on a real wire: small, their checksums finished.
+/// Disables offloads, so that captured frames are segmented and checksummed as on a physical link.
 pub(crate) const WHOLE: [&str; 6] = ["tx", "off", "tso", "off", "gso", "off"];
 
 fn listens(namespace: &Namespace, interface: &str) -> Capture {
-    namespace.run(|| Capture::start(interface).expect("root may listen"))
+    namespace.run(|| Capture::start(interface).expect("open a packet socket"))
 }
 
 fn pings(from: &Namespace, to: &str, arguments: &[&str]) -> bool {
@@ -35,7 +35,7 @@ fn pings(from: &Namespace, to: &str, arguments: &[&str]) -> bool {
     status.status.success()
 }
 
-/// That each of these chains of headers is at the end of at least one frame's.
+/// Asserts that each of these protocol chains occurs in at least one frame.
 fn seen(what: &str, frames: &[Dissected], chains: &[&str]) {
     for chain in chains {
         let count = frames.iter().filter(|frame| frame.protocols.contains(chain)).count();
@@ -44,7 +44,7 @@ fn seen(what: &str, frames: &[Dissected], chains: &[&str]) {
 }
 
 #[test]
-fn wireshark_finds_what_is_wrong() {
+fn wireshark_detects_corrupt_frames() {
     if !privileged() {
         return;
     }
@@ -53,7 +53,7 @@ fn wireshark_finds_what_is_wrong() {
         .ipv4(ONE.v4(), FAR.v4(), 64)
         .udp(9, 9)
         .write(&mut good, &[7; 60])
-        .expect("a vector takes it");
+        .expect("write to a Vec");
     let (mut checksum, mut header) = (good.clone(), good.clone());
     checksum[41] ^= 1;
     header[25] ^= 1;
@@ -63,13 +63,13 @@ fn wireshark_finds_what_is_wrong() {
     assert_eq!(wrong, [false, true, true, true], "{read:?}");
 }
 
-/// Frames that are not IP, the shortest and the longest, from `ONE` to `FAR`.
+/// Sends non-IP frames of minimum and maximum size from `ONE` to `FAR`.
 fn strange_frames(one: &Namespace, far: &Namespace) {
-    let [here, there] = [one, far]
-        .map(|workload| workload.run(|| Capture::of(INTERFACE, ETHER_TYPE).expect("root may listen and send")));
+    let [here, there] =
+        [one, far].map(|workload| workload.run(|| Capture::of(INTERFACE, ETHER_TYPE).expect("open a packet socket")));
     for size in [46, MTU as usize] {
         let frame = [&FAR.mac()[..], &ONE.mac(), &ETHER_TYPE.to_be_bytes(), &vec![7; size]].concat();
-        here.send(&frame).expect("there is a way");
+        here.send(&frame).expect("send");
         let arrived = there.next(DEADLINE, |_| true);
         assert!(arrived == Some(frame), "{size} bytes: {arrived:02x?}");
     }
@@ -91,7 +91,7 @@ fn through_tunnels(way: Way) {
         namespace.offload(interface, &WHOLE);
     }
     for workload in [&one, &far] {
-        // As `tshark.rs` expects.
+        // Keep the ports within the range that `tshark.rs` decodes as plain data.
         workload.set("net/ipv4/ip_local_port_range", "20000 40000");
     }
     let (outside, inside) = (listens(&wire.b.namespace, UNDERLAY), listens(&one, INTERFACE));
@@ -106,7 +106,7 @@ fn through_tunnels(way: Way) {
         streams_bytes(&far, &one, address, 100_000);
     }
     strange_frames(&one, &far);
-    // Path MTU errors, to whoever sends more than fits.
+    // Lower the MTU to provoke path MTU errors.
     wire.a.segment(0, 1300);
     for address in FAR.addresses() {
         streams_bytes(&one, &far, address, 100_000);
@@ -158,27 +158,27 @@ fn through_tunnels(way: Way) {
 }
 
 #[test]
-fn vxlan_over_ipv4() {
+fn vxlan_over_ipv4_is_well_formed() {
     through_tunnels(Way::over(false));
 }
 
 #[test]
-fn vxlan_over_ipv6() {
+fn vxlan_over_ipv6_is_well_formed() {
     through_tunnels(Way::over(true));
 }
 
 #[test]
-fn geneve_over_ipv4() {
+fn geneve_over_ipv4_is_well_formed() {
     through_tunnels(Way::over(false).geneve());
 }
 
 #[test]
-fn geneve_over_ipv6() {
+fn geneve_over_ipv6_is_well_formed() {
     through_tunnels(Way::over(true).geneve());
 }
 
 #[test]
-fn what_the_router_says() {
+fn router_icmp_is_well_formed() {
     if !privileged() {
         return;
     }
@@ -190,7 +190,7 @@ fn what_the_router_says() {
         let (gateway, far) = (gateway.to_string(), far.to_string());
         assert!(pings(&wire.one, &gateway, &[]), "{gateway}");
         assert!(pings(&wire.one, &far, &[]), "{far}");
-        assert!(!pings(&wire.one, &far, &["-t", "1"]), "{far}: one hop too far");
+        assert!(!pings(&wire.one, &far, &["-t", "1"]), "{far}: the TTL expires");
         assert!(!pings(&wire.one, &far, &["-M", "do", "-s", "1320"]), "{far}: too large");
     }
     for nobody in ["10.1.77.77", "fd00::2:0:0:0:7777", "203.0.113.7", "2001:db8::7"] {
@@ -221,10 +221,10 @@ fn what_the_router_says() {
     }
 }
 
-/// Where the requests come from.
+/// The UDP source port of the probe requests.
 const PROBE_PORT: u16 = 50_000;
 
-/// A request as a host's daemon sends it, of so many bytes behind its header.
+/// A path probe request as the daemon sends it, padded with `zeros` bytes.
 fn probe(zeros: usize) -> Vec<u8> {
     let mut packet = vec![8, 0, 0, 0];
     packet.extend((PROBE_VNI << 8).to_be_bytes());
@@ -239,7 +239,7 @@ fn probe(zeros: usize) -> Vec<u8> {
 }
 
 #[test]
-fn answers_to_path_probes() {
+fn probe_replies_are_well_formed() {
     if !privileged() {
         return;
     }
@@ -254,12 +254,10 @@ fn answers_to_path_probes() {
             } else {
                 UdpSocket::bind((Ipv4Addr::from(underlay::v4(B)), PROBE_PORT))
             };
-            let socket = socket.expect("the address is there");
+            let socket = socket.expect("bind");
             for zeros in [0, 1, 500, 1380] {
                 let to = underlay::address_text(A, v6);
-                socket
-                    .send_to(&probe(zeros), (to.as_str(), 4789))
-                    .expect("there is a way");
+                socket.send_to(&probe(zeros), (to.as_str(), 4789)).expect("send");
             }
         });
         let mut answers = Vec::new();

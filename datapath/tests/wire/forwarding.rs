@@ -1,4 +1,4 @@
-//! UDP and TCP of real stacks between workloads, on one host and across.
+//! UDP and TCP between workloads with real network stacks, on one host and across hosts.
 
 use crate::identity::Identity;
 use crate::namespace::{Namespace, privileged};
@@ -22,27 +22,27 @@ fn across(way: Way) {
 }
 
 #[test]
-fn across_hosts_over_ipv4() {
+fn forwards_across_hosts_over_ipv4() {
     across(Way::over(false));
 }
 
 #[test]
-fn across_hosts_over_ipv6() {
+fn forwards_across_hosts_over_ipv6() {
     across(Way::over(true));
 }
 
 #[test]
-fn across_hosts_by_geneve_over_ipv4() {
+fn forwards_across_hosts_over_geneve_ipv4() {
     across(Way::over(false).geneve());
 }
 
 #[test]
-fn across_hosts_by_geneve_over_ipv6() {
+fn forwards_across_hosts_over_geneve_ipv6() {
     across(Way::over(true).geneve());
 }
 
 #[test]
-fn across_hosts_over_ipv4_where_the_kernel_resolves() {
+fn forwards_with_unresolved_next_hop_over_ipv4() {
     across(Way {
         resolved: false,
         ..Way::over(false)
@@ -50,7 +50,7 @@ fn across_hosts_over_ipv4_where_the_kernel_resolves() {
 }
 
 #[test]
-fn across_hosts_over_ipv6_where_the_kernel_resolves() {
+fn forwards_with_unresolved_next_hop_over_ipv6() {
     across(Way {
         resolved: false,
         ..Way::over(true)
@@ -58,7 +58,7 @@ fn across_hosts_over_ipv6_where_the_kernel_resolves() {
 }
 
 #[test]
-fn on_one_host() {
+fn forwards_on_one_host() {
     if !privileged() {
         return;
     }
@@ -67,9 +67,9 @@ fn on_one_host() {
     through(&wire, "next door", &one, &two, TWO);
 }
 
-/// Stacks learn of a smaller path from ICMP errors that the programs make of super-packets.
+/// The stack learns the smaller path MTU from the ICMP errors that eBPF generates for GSO packets.
 #[test]
-fn a_stream_through_less_than_its_interface_promises() {
+fn tcp_adapts_to_smaller_path_mtu() {
     if !privileged() {
         return;
     }
@@ -80,6 +80,6 @@ fn a_stream_through_less_than_its_interface_promises() {
         let before = wire.a.dropped(ONE, "mtu");
         streams(&one, &far, address);
         let after = wire.a.dropped(ONE, "mtu");
-        assert!(after > before, "{address}: it did not fit at first");
+        assert!(after > before, "{address}: expected MTU drops at first");
     }
 }

@@ -1,4 +1,4 @@
-//! A host: a namespace with the programs attached. What its maps say is filled in by `tables.rs`.
+//! A test host: a namespace with the eBPF programs attached. `tables.rs` fills its maps.
 
 use std::collections::BTreeMap;
 
@@ -20,23 +20,22 @@ pub(crate) const VXLAN: u32 = 4789;
 pub(crate) const GENEVE: u32 = 6081;
 const MARK: u32 = 0xfab;
 
-/// A host.
 pub(crate) struct Host {
     pub(crate) namespace: Namespace,
     pub(crate) settings: Settings,
     pub(crate) ebpf: Ebpf,
     /// Whether its tunnels are Geneve.
     pub(crate) geneve: bool,
-    /// What each network is, and who gets its group frames, as `tables.rs` told last.
+    /// Each network's segment and flood targets, as last written by `tables.rs`.
     pub(crate) networks: BTreeMap<u8, (Segment, Vec<FloodTarget>)>,
-    /// Sets of them told so far.
+    /// The number of flood sets written so far.
     pub(crate) sets: u32,
-    /// Reasons for which what stacks say is dropped that nobody needs to hear.
+    /// Drop reasons to ignore, because the network stacks' background traffic causes them.
     pub(crate) harmless: Vec<&'static str>,
 }
 
 impl Host {
-    /// A host in a namespace that has its underlay interface already.
+    /// Creates a host in a namespace that already has its underlay interface.
     pub(crate) fn new(namespace: Namespace, number: u32, geneve: bool) -> Self {
         let mut ebpf = EbpfLoader::new().load(OBJECT).expect("the object loads");
         for (name, program) in ebpf.programs_mut() {
@@ -67,31 +66,31 @@ impl Host {
         let program: &SchedClassifier = self
             .ebpf
             .program(program)
-            .expect("it exists")
+            .expect("exists")
             .try_into()
             .expect("a classifier");
         let fd = program
             .fd()
             .expect("it is loaded")
             .try_clone()
-            .expect("descriptors are left");
+            .expect("duplicate the descriptor");
         let map = self.ebpf.map_mut(program_array(slot)).expect("the map exists");
         ProgramArray::try_from(map)
             .expect("a program array")
             .set(slot, &fd, 0)
-            .expect("the map takes it");
+            .expect("map update");
     }
 
-    /// Attaches by tcx where the kernel has it, else to clsact; it stays until the host is dropped.
+    /// Attaches a program with tcx if available, otherwise with clsact, until the host is dropped.
     pub(crate) fn attach(&mut self, interface: &str, program: &str, side: TcAttachType) {
         let program: &mut SchedClassifier = self
             .ebpf
             .program_mut(program)
-            .expect("it exists")
+            .expect("exists")
             .try_into()
             .expect("a classifier");
         self.namespace.run(|| {
-            // Where a hook of the interface has it already, it is not added again.
+            // Fails harmlessly if the qdisc already exists.
             let _ = qdisc_add_clsact(interface);
             program
                 .attach(interface, side)
@@ -99,14 +98,14 @@ impl Host {
         });
     }
 
-    /// A workload of a namespace behind this host.
+    /// Creates a workload namespace and attaches it to this host.
     pub(crate) fn workload(&mut self, identity: Identity) -> Namespace {
         let workload = Namespace::new("workload");
         self.interface(&workload, identity, INTERFACE);
         workload
     }
 
-    /// One more interface of a workload of a namespace behind this host.
+    /// Adds an interface to a workload namespace and attaches it to this host.
     pub(crate) fn interface(&mut self, workload: &Namespace, identity: Identity, interface: &str) {
         link(&self.namespace, workload, identity, interface);
         let host_side = host_side(identity);
@@ -139,7 +138,7 @@ impl Host {
             .collect()
     }
 
-    /// What `seen` finds among the drops, as soon as it finds something.
+    /// Polls the drop counters until `seen` returns a value.
     pub(crate) fn eventually(&self, seen: impl Fn(&BTreeMap<(u32, &'static str), u64>) -> Option<u64>) -> u64 {
         let mut found = None;
         eventually("a drop is counted", || {
@@ -149,13 +148,13 @@ impl Host {
         found.expect("it was found")
     }
 
-    /// Packets dropped for a workload for a reason.
+    /// The number of a workload's packets dropped for `reason`.
     pub(crate) fn dropped(&self, identity: Identity, reason: &'static str) -> u64 {
         let drops = self.drops();
         drops.get(&(identity.endpoint(), reason)).copied().unwrap_or(0)
     }
 
-    /// That nothing was dropped that matters, since the counters were `before`.
+    /// Asserts that only `harmless` drops occurred since the snapshot `before`.
     pub(crate) fn dropped_nothing_since(&self, what: &str, before: &BTreeMap<(u32, &'static str), u64>) {
         let after = self.drops();
         let harmful = after
@@ -170,7 +169,7 @@ impl Host {
         );
     }
 
-    /// That nothing was dropped that matters.
+    /// Asserts that only `harmless` drops occurred.
     pub(crate) fn dropped_nothing(&self, what: &str) {
         self.dropped_nothing_since(what, &BTreeMap::new());
     }
@@ -189,7 +188,7 @@ fn settings(number: u32) -> Settings {
     }
 }
 
-/// `BPF_F_ADJ_ROOM_DECAP_L3_*` are there from Linux 6.3.
+/// `BPF_F_ADJ_ROOM_DECAP_L3_*` exist from Linux 6.3 on.
 fn knows_decap_l3() -> bool {
     crate::kernel_is_at_least((6, 3))
 }

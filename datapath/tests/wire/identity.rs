@@ -1,26 +1,25 @@
-//! Who a workload is: everything follows from its network and number.
+//! A workload's addresses and IDs, all derived from its network and number.
 
 use std::net::{IpAddr, Ipv6Addr};
 
 /// VNI of the first network.
 pub(crate) const VNI: u32 = 7;
 
-/// A workload's identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Identity {
-    /// Its network: 0, or 1 behind the router.
+    /// 0, or 1 for the network behind the router.
     pub(crate) network: u8,
-    /// Its number in the network.
+    /// The host part of the workload's addresses.
     pub(crate) number: u16,
 }
 
 impl Identity {
-    /// In the first network.
+    /// A workload in the first network.
     pub(crate) const fn new(number: u16) -> Self {
         Self { network: 0, number }
     }
 
-    /// In the network behind the router.
+    /// A workload in the network behind the router.
     pub(crate) const fn routed(number: u16) -> Self {
         Self { network: 1, number }
     }
@@ -29,7 +28,7 @@ impl Identity {
         VNI + u32::from(self.network)
     }
 
-    /// As the programs know it.
+    /// The endpoint's local ID in the eBPF maps.
     pub(crate) fn endpoint(self) -> u32 {
         u32::from(self.network) << 16 | u32::from(self.number)
     }

@@ -1,4 +1,4 @@
-//! Our programs on one host, somebody else's tunnels on the other: real stacks must not see a difference.
+//! Interoperability: Fabric's programs on one host, and Linux `vxlan` or Open vSwitch on the other.
 
 use crate::host::Host;
 use crate::identity::Identity;
@@ -10,9 +10,9 @@ use crate::traffic::{echo_sizes, streams};
 use crate::underlay::{A, B, UNDERLAY, Way, addressed, linked, peer};
 use crate::workload::{INTERFACE, MTU, host_side, plugged};
 
-/// All that a device can do for its stack.
+/// Disables all offloads.
 const OFF: [&str; 10] = ["tx", "off", "rx", "off", "tso", "off", "gso", "off", "gro", "off"];
-/// What a reader of raw packets cannot cope with.
+/// Disables the transmit offloads, which a reader of raw packets cannot handle.
 const WHOLE: [&str; 6] = ["tx", "off", "tso", "off", "gso", "off"];
 
 /// Host A and its workload `ONE`, a foreign host B and its workload `FAR`.
@@ -20,7 +20,7 @@ struct Mixed {
     a: Host,
     one: Namespace,
     far: Namespace,
-    // Ends before its namespace goes.
+    // Declared before `b`, so that it stops before its namespace is deleted.
     _switch: Option<OpenVSwitch>,
     b: Namespace,
 }
@@ -48,7 +48,7 @@ impl Mixed {
         }
     }
 
-    /// Switches offloads off, wherever there are any.
+    /// Disables offloads on all interfaces.
     fn without_offloads(&self) {
         self.one.offload(INTERFACE, &OFF);
         self.far.offload(INTERFACE, &OFF);
@@ -90,12 +90,12 @@ fn linux(over_v6: bool) {
 }
 
 #[test]
-fn linux_over_ipv4() {
+fn works_with_linux_vxlan_over_ipv4() {
     linux(false);
 }
 
 #[test]
-fn linux_over_ipv6() {
+fn works_with_linux_vxlan_over_ipv6() {
     linux(true);
 }
 
@@ -104,12 +104,12 @@ fn open_vswitch(way: Way) {
         return;
     }
     let mixed = Mixed::new(way, |b, port| {
-        // A link change while it runs can flush its tunnel neighbours, and it drops packets while it resolves them.
+        // Do this first: a link change can flush the tunnel neighbours of Open vSwitch, which then drops packets.
         b.offload(port, &OFF);
         b.offload(UNDERLAY, &OFF);
         Some(OpenVSwitch::joined(b, way, port))
     });
-    // It reads packets as they are on its interfaces: checksums unfinished, if whoever sends leaves them to the device.
+    // Open vSwitch reads raw packets, so senders must not leave their checksums to offload.
     mixed.far.offload(INTERFACE, &WHOLE);
     mixed.a.namespace.offload(UNDERLAY, &WHOLE);
     mixed.converse("our offloads on");
@@ -118,21 +118,21 @@ fn open_vswitch(way: Way) {
 }
 
 #[test]
-fn open_vswitch_by_vxlan_over_ipv4() {
+fn works_with_open_vswitch_vxlan_over_ipv4() {
     open_vswitch(Way::over(false));
 }
 
 #[test]
-fn open_vswitch_by_vxlan_over_ipv6() {
+fn works_with_open_vswitch_vxlan_over_ipv6() {
     open_vswitch(Way::over(true));
 }
 
 #[test]
-fn open_vswitch_by_geneve_over_ipv4() {
+fn works_with_open_vswitch_geneve_over_ipv4() {
     open_vswitch(Way::over(false).geneve());
 }
 
 #[test]
-fn open_vswitch_by_geneve_over_ipv6() {
+fn works_with_open_vswitch_geneve_over_ipv6() {
     open_vswitch(Way::over(true).geneve());
 }

@@ -1,4 +1,4 @@
-//! A foreign tunnel endpoint: Linux's own `vxlan` device in a bridge, its forwarding table static.
+//! A foreign VTEP: a Linux `vxlan` device in a bridge, with a static FDB.
 
 use crate::identity::VNI;
 use crate::namespace::Namespace;
@@ -7,10 +7,10 @@ use crate::underlay::{A, B, UNDERLAY, address_text, addressed};
 
 const PORT: &str = "4789";
 
-/// Makes host B one. `port` is the interface of its workload.
+/// Configures host B as a Linux VTEP. `port` is its workload's interface.
 pub(crate) fn joined(b: &Namespace, over_v6: bool, port: &str) {
     addressed(b, B, UNDERLAY);
-    // What follows is switched, not spoken to.
+    // The interfaces below only bridge frames, so they need no IPv6.
     b.set("net/ipv6/conf/default/disable_ipv6", "1");
     b.set(&format!("net/ipv6/conf/{port}/disable_ipv6"), "1");
     let (vni, local, remote) = (VNI.to_string(), address_text(B, over_v6), address_text(A, over_v6));
@@ -31,7 +31,7 @@ pub(crate) fn joined(b: &Namespace, over_v6: bool, port: &str) {
         "nolearning",
     ];
     if over_v6 {
-        // RFC 6935: ours sends no outer checksum.
+        // Fabric sends a zero outer UDP checksum (RFC 6935).
         device.push("udp6zerocsumrx");
     }
     b.ip(&device);

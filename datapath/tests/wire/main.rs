@@ -1,8 +1,9 @@
-//! The programs attached for real: two hosts as network namespaces on one wire, workloads behind them, packets of the
-//! kernel's own stacks. This shows what `BPF_PROG_TEST_RUN` cannot: redirects that arrive, super-packets, frames whose bytes
-//! are not linear, frames that it refuses to make. It also runs on the old kernels of `tests/kernels`.
+//! Tests the attached eBPF programs with traffic from the kernel's network stacks: two hosts in network namespaces on
+//! one link, with workloads behind them. This covers what `BPF_PROG_TEST_RUN` cannot: actual redirects, GSO packets,
+//! non-linear frames, and frames that it rejects. It also runs on the old kernels of `tests/kernels`.
 //!
-//! Needs root and iproute2: without, it says SKIPPED, or fails where `CI` or `FABRIC_REQUIRE_PRIVILEGED` is set.
+//! Needs root and iproute2. Without them each test prints SKIPPED, or fails if `CI` or `FABRIC_REQUIRE_PRIVILEGED` is
+//! set.
 
 #![expect(clippy::print_stdout, reason = "a test says what it does")]
 
@@ -39,7 +40,7 @@ mod scale;
 mod sizes;
 mod super_packets;
 
-/// Whether this kernel is of this series or a later one.
+/// Whether the running kernel's (major, minor) version is at least `series`.
 fn kernel_is_at_least(series: (u32, u32)) -> bool {
     let name = nix::sys::utsname::uname().expect("uname cannot fail");
     let release = name.release().to_string_lossy().into_owned();

@@ -1,4 +1,4 @@
-//! Group frames of real stacks: everybody in the network gets each once, and the sender none.
+//! Multicast and broadcast with real network stacks: each other member of the network gets one copy, the sender none.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::time::Duration;
@@ -13,19 +13,19 @@ const GROUP4: Ipv4Addr = Ipv4Addr::new(239, 1, 2, 3);
 const GROUP6: Ipv6Addr = Ipv6Addr::new(0xff15, 0, 0, 0, 0, 0, 0, 0xabcd);
 const BROADCAST: Ipv4Addr = Ipv4Addr::new(10, 0, 255, 255);
 const PORT: u16 = 9999;
-/// Long enough that a second copy, if there was one, would have come.
+/// How long to wait for a duplicate.
 const QUIET: Duration = Duration::from_millis(200);
 const MESSAGES: u8 = 20;
 
-/// A member's sockets, one for each family.
+/// Joins the groups and returns one socket per address family.
 fn joins(workload: &Namespace, identity: Identity) -> [UdpSocket; 2] {
     let index = workload.ifindex(INTERFACE);
     workload.run(|| {
         let v4 = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT)).expect("the port is free");
         v4.join_multicast_v4(&GROUP4, &identity.v4().into())
-            .expect("it can join");
+            .expect("join the group");
         let v6 = UdpSocket::bind((GROUP6, PORT)).expect("the port is free");
-        v6.join_multicast_v6(&GROUP6, index).expect("it can join");
+        v6.join_multicast_v6(&GROUP6, index).expect("join the group");
         [v4, v6]
     })
 }
@@ -37,23 +37,23 @@ fn sends(workload: &Namespace, identity: Identity, to: IpAddr) {
             IpAddr::V4(v4) => ((identity.v4(), 0).into(), (v4, PORT).into()),
             IpAddr::V6(v6) => ((identity.v6(), 0).into(), SocketAddrV6::new(v6, PORT, 0, index).into()),
         };
-        let socket = UdpSocket::bind(from).expect("the address is there");
+        let socket = UdpSocket::bind(from).expect("bind");
         if to.is_ipv4() {
-            socket.set_broadcast(true).expect("it may");
+            socket.set_broadcast(true).expect("enable broadcast");
             socket.set_multicast_loop_v4(false).expect("an option");
         } else {
             socket.set_multicast_loop_v6(false).expect("an option");
         }
         for number in 0..MESSAGES {
-            socket.send_to(&[number; 100], to).expect("there is a way");
+            socket.send_to(&[number; 100], to).expect("send");
         }
     });
 }
 
-/// That a socket gets each message once, and no more.
+/// Asserts that the socket receives each message exactly once.
 fn gets_each_once(what: &str, socket: &UdpSocket) {
     let mut buffer = [0; 200];
-    socket.set_read_timeout(Some(DEADLINE)).expect("not zero");
+    socket.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
     for number in 0..MESSAGES {
         let length = socket
             .recv(&mut buffer)
@@ -65,7 +65,7 @@ fn gets_each_once(what: &str, socket: &UdpSocket) {
 
 fn gets_nothing(what: &str, socket: &UdpSocket) {
     let mut buffer = [0; 200];
-    socket.set_read_timeout(Some(QUIET)).expect("not zero");
+    socket.set_read_timeout(Some(QUIET)).expect("nonzero timeout");
     assert!(socket.recv(&mut buffer).is_err(), "{what}: {buffer:?}");
 }
 
@@ -76,7 +76,7 @@ fn to_groups(way: Way) {
     let mut wire = Wire::new(way);
     let (one, two, far) = (wire.a.workload(ONE), wire.a.workload(TWO), wire.b.workload(FAR));
     for workload in [&one, &two, &far] {
-        // Groups have no route of their own.
+        // There is no default route that would cover multicast.
         workload.ip(&["route", "add", "224.0.0.0/4", "dev", INTERFACE]);
     }
     let members = [(&one, ONE), (&two, TWO), (&far, FAR)];
@@ -91,7 +91,7 @@ fn to_groups(way: Way) {
             for ((_, member), sockets) in members.iter().zip(&sockets) {
                 let what = format!("{what} from {} at {}", identity.number, member.number);
                 let socket = &sockets[usize::from(to.is_ipv6())];
-                // A stack always hears its own broadcasts.
+                // A stack always receives its own broadcasts.
                 if *member == identity && to != IpAddr::from(BROADCAST) {
                     gets_nothing(&what, socket);
                 } else {
@@ -104,11 +104,11 @@ fn to_groups(way: Way) {
 }
 
 #[test]
-fn by_vxlan() {
+fn members_get_one_copy_over_vxlan() {
     to_groups(Way::over(false));
 }
 
 #[test]
-fn by_geneve_over_ipv6() {
+fn members_get_one_copy_over_geneve_ipv6() {
     to_groups(Way::over(true).geneve());
 }

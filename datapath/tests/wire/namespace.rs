@@ -1,4 +1,4 @@
-//! Network namespaces that are gone when the test is over.
+//! Temporary network namespaces, and helpers to run commands in them.
 
 use std::fs::File;
 use std::process::Command;
@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns};
 
-/// How long a condition may take to come true.
+/// The timeout for waiting on a condition.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 
-/// A namespace of its own name.
+/// A uniquely named network namespace, deleted on drop.
 #[derive(Debug)]
 pub(crate) struct Namespace {
     pub(crate) name: String,
@@ -23,7 +23,7 @@ impl Namespace {
         let name = unique(role);
         ip(&["netns", "add", &name]);
         let namespace = Self { name };
-        // Addresses are known to be nobody else's; waiting to find that out takes seconds.
+        // The addresses are unique, and duplicate address detection would take seconds.
         for which in ["all", "default"] {
             namespace.set(&format!("net/ipv6/conf/{which}/accept_dad"), "0");
         }
@@ -31,24 +31,24 @@ impl Namespace {
         namespace
     }
 
-    /// Runs iproute2 in it.
+    /// Runs `ip` in the namespace.
     pub(crate) fn ip(&self, arguments: &[&str]) {
         ip(&[&["-n", &self.name], arguments].concat());
     }
 
-    /// A program that will run in it.
+    /// Builds a command that runs in the namespace.
     pub(crate) fn command(&self, program: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{}", self.name)).arg(program);
         command
     }
 
-    /// Runs a program in it that must succeed; what it prints.
+    /// Runs a program in the namespace, asserts that it succeeds and returns its stdout.
     pub(crate) fn must(&self, program: &str, arguments: &[&str]) -> String {
         must(self.command(program).args(arguments))
     }
 
-    /// Sets a kernel parameter of it, by its path below `/proc/sys`.
+    /// Sets a sysctl in the namespace, by its path below `/proc/sys`.
     pub(crate) fn set(&self, parameter: &str, value: &str) {
         self.run(|| {
             std::fs::write(format!("/proc/sys/{parameter}"), value)
@@ -56,8 +56,9 @@ impl Namespace {
         });
     }
 
-    /// Waits until the kernel sends by an interface that was set up: it takes note of a carrier in its own time, and drops
-    /// until then. A tap that never had none is in a state that nobody knows; a veth, named with its other end, waits.
+    /// Waits until an interface that was set up can transmit: the kernel handles carrier changes asynchronously and
+    /// drops packets until then. A tap whose carrier never changed stays in state UNKNOWN. A veth (`name@peer`) must
+    /// reach UP.
     pub(crate) fn ready(&self, interface: &str) {
         eventually(&format!("{interface} is ready"), || {
             let shown = self.must("ip", &["-o", "link", "show", "dev", interface]);
@@ -65,12 +66,12 @@ impl Namespace {
         });
     }
 
-    /// Switches offloads of an interface, as `ethtool -K` has it.
+    /// Runs `ethtool -K` on an interface.
     pub(crate) fn offload(&self, interface: &str, switches: &[&str]) {
         self.must("ethtool", &[&["-K", interface], switches].concat());
     }
 
-    /// Runs on a thread of its own inside.
+    /// Runs `work` on a temporary thread in the namespace.
     pub(crate) fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         let namespace = File::open(format!("/run/netns/{}", self.name)).expect("the namespace exists");
         thread::scope(|scope| {
@@ -82,7 +83,6 @@ impl Namespace {
         })
     }
 
-    /// Index of an interface in it.
     pub(crate) fn ifindex(&self, interface: &str) -> u32 {
         self.run(|| nix::net::if_::if_nametoindex(interface).expect("the interface exists"))
     }
@@ -94,19 +94,19 @@ impl Drop for Namespace {
     }
 }
 
-/// A name that nobody else on this machine uses at the same time.
+/// Returns a name that is unique among the tests running on this machine.
 pub(crate) fn unique(role: &str) -> String {
     static COUNTER: AtomicU32 = AtomicU32::new(0);
     let number = COUNTER.fetch_add(1, Ordering::Relaxed);
     format!("ebpf{}-{number}-{role}", std::process::id())
 }
 
-/// Runs iproute2, which must succeed.
+/// Runs `ip` and asserts that it succeeds.
 pub(crate) fn ip(arguments: &[&str]) {
     must(Command::new("ip").args(arguments));
 }
 
-/// Runs a program that must succeed; what it prints.
+/// Runs a command, asserts that it succeeds and returns its stdout.
 pub(crate) fn must(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let error = String::from_utf8_lossy(&output.stderr);
@@ -125,7 +125,7 @@ pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Whether these tests can run; says so, and insists where they must.
+/// Returns whether root and iproute2 are available. If not, prints SKIPPED, or panics if privileged tests are required.
 pub(crate) fn privileged() -> bool {
     let able = nix::unistd::geteuid().is_root() && Command::new("ip").arg("-V").output().is_ok();
     let must = ["CI", "FABRIC_REQUIRE_PRIVILEGED"]

@@ -1,5 +1,5 @@
-//! Programs of others on our hooks: one behind ours sees what is not ours, one before ours sees all, and none of ours is
-//! disturbed.
+//! Coexistence with third-party programs on the same hooks. One before Fabric's sees all packets, one after it sees
+//! only non-Fabric packets, and forwarding is unaffected.
 
 use std::net::UdpSocket;
 
@@ -11,12 +11,12 @@ use crate::traffic::{echo_sizes, streams_bytes};
 use crate::underlay::{A, UNDERLAY, Way, address_text};
 use crate::workload::host_side;
 
-/// Of the kernel, beside what is counted.
+/// The allowance for the kernel's background packets.
 const NOISE: u64 = 50;
 const PACKETS: u64 = 300;
 
-/// Where others may stand before and behind our program, which the harness attaches as the daemon does: by tcx where the
-/// kernel has it, else in a filter of a priority that the kernel chooses.
+/// Returns the hook positions before and after Fabric's program. Like the daemon, the harness attaches it with tcx if
+/// available, otherwise as a filter whose priority the kernel chooses.
 fn places() -> (Place, Vec<Place>) {
     if kernel_is_at_least((6, 6)) {
         (Place::First, vec![Place::Last, Place::Filter(1)])
@@ -25,21 +25,21 @@ fn places() -> (Place, Vec<Place>) {
     }
 }
 
-/// Datagrams from host B to host A that are no tunnel's: nobody listens.
+/// Sends non-tunnel datagrams from host B to a closed port on host A.
 fn others(wire: &Wire, v6: bool) {
     wire.b.namespace.run(|| {
         let any = if v6 { "[::]:0" } else { "0.0.0.0:0" };
-        let socket = UdpSocket::bind(any).expect("ports are free");
+        let socket = UdpSocket::bind(any).expect("bind");
         for _ in 0..PACKETS {
             socket
                 .send_to(b"not a tunnel's", (address_text(A, v6), 5000))
-                .expect("there is a way");
+                .expect("send");
         }
     });
 }
 
 #[test]
-fn on_the_underlay() {
+fn third_party_programs_coexist_on_underlay() {
     if !privileged() {
         return;
     }
@@ -53,28 +53,32 @@ fn on_the_underlay() {
             .map(|place| Counter::attached(&wire.a.namespace, UNDERLAY, place))
             .collect();
         others(&wire, v6);
-        eventually("all of them see what is not ours", || {
+        eventually("all counters see the non-tunnel packets", || {
             before.count() >= PACKETS && behind.iter().all(|counter| counter.count() >= PACKETS)
         });
 
         let counts = || behind.iter().map(Counter::count).collect::<Vec<_>>();
         let (seen_before, seen_behind) = (before.count(), counts());
-        let sizes = vec![100; usize::try_from(PACKETS).expect("a few")];
+        let sizes = vec![100; usize::try_from(PACKETS).expect("small count")];
         echo_sizes(&one, &far, FAR.v4().into(), sizes);
         streams_bytes(&far, &one, ONE.v6().into(), 100_000);
         assert!(
             before.count() >= seen_before + PACKETS,
-            "the first one sees tunnels, too"
+            "the first program also sees tunnel packets"
         );
         for (count, seen) in counts().into_iter().zip(seen_behind) {
-            assert!(count < seen + NOISE, "{} packets that are ours went on", count - seen);
+            assert!(
+                count < seen + NOISE,
+                "{} tunnel packets reached a later program",
+                count - seen
+            );
         }
         wire.dropped_nothing("among others");
     }
 }
 
 #[test]
-fn on_a_workloads_interface() {
+fn third_party_programs_coexist_on_workload_interface() {
     if !privileged() {
         return;
     }
@@ -86,18 +90,18 @@ fn on_a_workloads_interface() {
         .into_iter()
         .map(|place| Counter::attached(&wire.a.namespace, &host_side(ONE), place))
         .collect();
-    let sizes = vec![100; usize::try_from(PACKETS).expect("a few")];
+    let sizes = vec![100; usize::try_from(PACKETS).expect("small count")];
     echo_sizes(&one, &far, FAR.v4().into(), sizes);
     streams_bytes(&one, &far, FAR.v6().into(), 100_000);
     assert!(
         before.count() >= PACKETS,
-        "the first one sees all that the workload sends"
+        "the first program sees all of the workload's packets"
     );
     for counter in &behind {
         assert_eq!(
             counter.count(),
             0,
-            "what a workload sends goes nowhere but through the fabric"
+            "a workload's packets must not reach a later program"
         );
     }
     wire.dropped_nothing("among others");

@@ -1,4 +1,4 @@
-//! Frames that ordinary stacks do not send: in pieces, cut short, tunnels of a workload's own.
+//! Unusual frames: non-linear, truncated, or in a workload's nested tunnel.
 
 use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::underlay::Way;
 use crate::workload::INTERFACE;
 
 const DEADLINE: Duration = Duration::from_secs(10);
-/// For one frame, of which there are more.
+/// The timeout per attempt.
 const PATIENCE: Duration = Duration::from_secs(2);
 const ATTEMPTS: usize = 5;
 const OVER_IPV4: Way = Way::over(false);
@@ -31,9 +31,7 @@ fn udp(from: Identity, to: Identity, v6: bool) -> Vec<u8> {
         link.ipv4(from.v4(), to.v4(), 64)
     };
     let mut frame = Vec::new();
-    ip.udp(PORT, PORT)
-        .write(&mut frame, &PAYLOAD)
-        .expect("a vector takes it");
+    ip.udp(PORT, PORT).write(&mut frame, &PAYLOAD).expect("write to a Vec");
     frame
 }
 
@@ -49,18 +47,18 @@ fn who_has(asker: Identity, target: Identity) -> Vec<u8> {
     );
     let builder = PacketBuilder::ethernet2(asker.mac(), [0xff; 6]).arp(packet.expect("lengths match"));
     let mut frame = Vec::new();
-    builder.write(&mut frame).expect("a vector takes it");
+    builder.write(&mut frame).expect("write to a Vec");
     frame
 }
 
-/// Sends frames of `ONE`, a tap, in pieces; the workload `to` must get each.
+/// Sends non-linear frames from `ONE`, a tap, and asserts that the workload `to` receives each.
 fn arrives(wire: &Wire, tap: &mut Tap, to: Identity, workload: &Namespace) {
     for v6 in [false, true] {
         let socket = workload.run(|| {
             let address = if v6 { IpAddr::from(to.v6()) } else { to.v4().into() };
-            UdpSocket::bind((address, PORT)).expect("the address is there")
+            UdpSocket::bind((address, PORT)).expect("bind")
         });
-        socket.set_read_timeout(Some(PATIENCE)).expect("not zero");
+        socket.set_read_timeout(Some(PATIENCE)).expect("nonzero timeout");
         let frame = udp(ONE, to, v6);
         let cuts: [&[usize]; 8] = [&[], &[14], &[34], &[50], &[54], &[64], &[128], &[14, 20, 34, 42, 60]];
         for cuts in cuts {
@@ -71,11 +69,12 @@ fn arrives(wire: &Wire, tap: &mut Tap, to: Identity, workload: &Namespace) {
     }
 }
 
-/// Whether a frame arrives. The kernel may lose one on a machine without a free page, without a word; the programs may not.
+/// Returns whether a frame arrives. The kernel may silently lose one when memory is short, but an eBPF drop fails the
+/// test.
 fn passes(wire: &Wire, tap: &mut Tap, frame: &[u8], cuts: &[usize], socket: &UdpSocket, said: &str) -> bool {
     let before = dropped(wire);
     tap.send(frame, cuts)
-        .unwrap_or_else(|error| panic!("{said}: the tap does not take it: {error}"));
+        .unwrap_or_else(|error| panic!("{said}: cannot write to the tap: {error}"));
     let mut buffer = [0; 2048];
     match socket.recv(&mut buffer) {
         Ok(length) => {
@@ -90,7 +89,7 @@ fn passes(wire: &Wire, tap: &mut Tap, frame: &[u8], cuts: &[usize], socket: &Udp
     }
 }
 
-/// Packets that either host dropped, but for what the kernel's own stacks say to everybody at any time.
+/// Packets dropped by both hosts, excluding the network stacks' background traffic.
 fn dropped(wire: &Wire) -> u64 {
     [&wire.a, &wire.b]
         .iter()
@@ -111,7 +110,7 @@ fn pieces(in_pieces: bool) {
     arrives(&wire, &mut tap, TWO, &two);
     arrives(&wire, &mut tap, FAR, &far);
 
-    tap.send(&who_has(ONE, FAR), &[14]).expect("the tap takes it");
+    tap.send(&who_has(ONE, FAR), &[14]).expect("write to the tap");
     let answer = tap
         .receive(DEADLINE, |frame| frame[12..14] == [8, 6])
         .expect("ARP is answered");
@@ -120,21 +119,21 @@ fn pieces(in_pieces: bool) {
     let drops = wire.a.drops();
     assert!(
         !drops.keys().any(|(_, reason)| *reason == "truncated"),
-        "all was there: {drops:?}"
+        "complete frames were dropped as truncated: {drops:?}"
     );
 }
 
 #[test]
-fn frames_of_a_tap() {
+fn linear_tap_frames_are_forwarded() {
     pieces(false);
 }
 
 #[test]
-fn frames_of_a_tap_in_pieces() {
+fn non_linear_tap_frames_are_forwarded() {
     pieces(true);
 }
 
-/// One frame of every kind that has more than one receiver.
+/// One frame of each kind that is flooded.
 fn for_many() -> [(&'static str, Vec<u8>); 5] {
     let to = |mac, ip: IpAddr| {
         let link = PacketBuilder::ethernet2(ONE.mac(), mac);
@@ -143,9 +142,7 @@ fn for_many() -> [(&'static str, Vec<u8>); 5] {
             IpAddr::V6(v6) => link.ipv6(ONE.v6(), v6.octets(), 64),
         };
         let mut frame = Vec::new();
-        ip.udp(PORT, PORT)
-            .write(&mut frame, &PAYLOAD)
-            .expect("a vector takes it");
+        ip.udp(PORT, PORT).write(&mut frame, &PAYLOAD).expect("write to a Vec");
         frame
     };
     let nobody = Identity::new(777);
@@ -162,30 +159,30 @@ fn for_many() -> [(&'static str, Vec<u8>); 5] {
     ]
 }
 
-/// Whether each of these got the frame as it was sent; the kernel may lose one, as in `passes`.
+/// Returns whether both receivers got the frame unchanged. The kernel may lose one, as in `passes`.
 fn copied(wire: &Wire, tap: &mut Tap, frame: &[u8], cuts: &[usize], receivers: [&Capture; 2], said: &str) -> bool {
     let before = dropped(wire);
     tap.send(frame, cuts)
-        .unwrap_or_else(|error| panic!("{said}: the tap does not take it: {error}"));
+        .unwrap_or_else(|error| panic!("{said}: cannot write to the tap: {error}"));
     let got = receivers.map(|receiver| receiver.next(PATIENCE, |came| came.get(..12) == Some(&frame[..12])));
     for came in got.iter().flatten() {
-        assert!(came == frame, "{said}: it came as {came:02x?}");
+        assert!(came == frame, "{said}: received {came:02x?}");
     }
     let arrived = got.iter().all(Option::is_some);
     assert!(arrived || dropped(wire) == before, "{said}: {got:02x?}");
     arrived
 }
 
-/// Copies of a frame are made of all its pieces, for a workload here and for another host's.
+/// The copies for a local and a remote workload must contain all parts of the frame.
 #[test]
-fn frames_for_many_of_a_tap_in_pieces() {
+fn non_linear_tap_frames_are_flooded() {
     if !privileged() {
         return;
     }
     for way in [Way::over(false), Way::over(true)] {
         let mut wire = Wire::new(way);
         let mut tap = wire.a.namespace.run(|| Tap::open("tap0", true));
-        // It would collect headers into one piece.
+        // GRO would pull the headers into the linear part.
         wire.a.namespace.offload("tap0", &["gro", "off"]);
         wire.a.port(ONE, "tap0", 0);
         let workloads = [wire.a.workload(TWO), wire.b.workload(FAR)];
@@ -193,7 +190,7 @@ fn frames_for_many_of_a_tap_in_pieces() {
         wire.b.floods(0);
         let receivers = workloads
             .each_ref()
-            .map(|workload| workload.run(|| Capture::start(INTERFACE).expect("root may listen")));
+            .map(|workload| workload.run(|| Capture::start(INTERFACE).expect("open a packet socket")));
         for (what, frame) in for_many() {
             for cut in [14, 50, 64, 128] {
                 let said = format!("{way:?}: {what}, cut at {cut}");
@@ -206,7 +203,7 @@ fn frames_for_many_of_a_tap_in_pieces() {
 }
 
 #[test]
-fn frames_cut_short() {
+fn truncated_frames_are_dropped() {
     if !privileged() {
         return;
     }
@@ -223,15 +220,15 @@ fn frames_cut_short() {
         for length in 14..frame.len() {
             let before = wire.a.dropped(ONE, "truncated");
             tap.send(&frame[..length], &[])
-                .expect("a tap takes what has an Ethernet header");
+                .expect("a tap accepts any frame with an Ethernet header");
             assert_eq!(wire.a.dropped(ONE, "truncated"), before + 1, "{length} bytes");
         }
     }
 }
 
-/// A packet that carries a tunnel already, as those of containers in a workload.
+/// The packets are already encapsulated, like those of containers inside a workload.
 #[test]
-fn tunnels_of_workloads() {
+fn nested_tunnels_are_forwarded() {
     if !privileged() {
         return;
     }

@@ -1,5 +1,5 @@
-//! A foreign tunnel endpoint: Open vSwitch's userspace datapath. Its two processes run inside the host's namespace, with
-//! all their files in a folder of their own, and end with this.
+//! A foreign VTEP: Open vSwitch's userspace datapath. Its two processes run in the host's namespace, keep their files
+//! in a private folder, and are killed on drop.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -19,10 +19,10 @@ pub(crate) struct OpenVSwitch {
 }
 
 impl OpenVSwitch {
-    /// Makes host B one. `port` is the interface of its workload.
+    /// Configures host B as an Open vSwitch VTEP. `port` is its workload's interface.
     pub(crate) fn joined(b: &Namespace, way: Way, port: &str) -> Self {
         let switch = Self::started(b);
-        // Packets of the underlay reach the switch by one bridge, whose own interface has the host's tunnel addresses.
+        // The underlay interface is in a separate bridge, whose internal port has the host's tunnel addresses.
         let outer = format!(
             "bridge outer datapath_type=netdev other-config:hwaddr=\"{}\"",
             mac_text(B)
@@ -44,7 +44,7 @@ impl OpenVSwitch {
         switch.configure(&["add-port", "inner", "tunnel", "--", "set"], &tunnel);
         b.ip(&["link", "set", port, "up"]);
         switch.configure(&["add-port", "inner", port], "");
-        // The first packet would wait for nobody while it asks.
+        // Set the neighbour statically, because Open vSwitch drops packets while it resolves one.
         switch.control(&["tnl/neigh/set", "outer", &remote, &mac_text(A)]);
         switch
     }
@@ -77,7 +77,7 @@ impl OpenVSwitch {
         let daemon = switch
             .program(b, "ovs-vswitchd")
             .arg(format!("--unixctl={}", switch.folder.join("switch.ctl").display()))
-            // The kernel's datapath is not asked for.
+            // Do not use the kernel datapath.
             .arg("--disable-system")
             .arg(format!("unix:{}", switch.folder.join("db.sock").display()))
             .spawn();
@@ -85,7 +85,7 @@ impl OpenVSwitch {
         switch
     }
 
-    /// One of its programs, in the namespace, in the foreground.
+    /// Builds a command that runs an Open vSwitch daemon in the namespace, in the foreground.
     fn program(&self, b: &Namespace, name: &str) -> Command {
         let mut command = b.command(name);
         command
@@ -102,7 +102,7 @@ impl OpenVSwitch {
         self.vsctl(&arguments.iter().copied().chain(more).collect::<Vec<_>>());
     }
 
-    /// Returns when the switch does what it was told, or fails.
+    /// Runs `ovs-vsctl`, which waits until the switch has applied the change.
     fn vsctl(&self, arguments: &[&str]) {
         let socket = self.folder.join("db.sock");
         let mut command = Command::new("ovs-vsctl");
@@ -121,7 +121,7 @@ impl OpenVSwitch {
 impl Drop for OpenVSwitch {
     fn drop(&mut self) {
         for process in self.processes.iter_mut().rev() {
-            // Whoever ended already cannot be ended.
+            // The process may have exited already.
             let _ = process.kill();
             let _ = process.wait();
         }

@@ -1,5 +1,5 @@
-//! What the kernel of a development machine may lack: SCTP sockets and interfaces of VLANs (802.1Q). `tests/kernels/run.sh`
-//! runs these by name in Debian's kernels, which have both as modules.
+//! Tests of SCTP and 802.1Q VLANs, which a development kernel may lack. `tests/kernels/run.sh` runs them by name on
+//! Debian's kernels, which have both as modules.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
@@ -20,7 +20,7 @@ const SCTP: u16 = 132;
 const OPEN: u16 = 7000;
 const CLOSED: u16 = 7001;
 
-/// A socket of SCTP in the style of TCP (RFC 6458 section 4).
+/// A one-to-one style SCTP socket (RFC 6458 section 4).
 fn sctp(address: IpAddr) -> OwnedFd {
     let family = if address.is_ipv4() {
         AddressFamily::Inet
@@ -35,27 +35,27 @@ fn listens(server: &Namespace, address: IpAddr, port: u16) -> TcpListener {
     server.run(|| {
         let socket = sctp(address);
         let to = SockaddrStorage::from(SocketAddr::new(address, port));
-        bind(socket.as_raw_fd(), &to).expect("the address is there");
+        bind(socket.as_raw_fd(), &to).expect("bind");
         listen(&socket, Backlog::MAXCONN).expect("it can listen");
         TcpListener::from(socket)
     })
 }
 
-/// An association, if there can be one.
+/// Tries to establish an SCTP association.
 fn connects(client: &Namespace, address: IpAddr, port: u16) -> nix::Result<TcpStream> {
     client.run(|| {
         let socket = sctp(address);
         let stream = TcpStream::from(socket);
-        // Of SCTP: how long to wait for an association, too.
+        // For SCTP, the write timeout also limits `connect`.
         stream
             .set_write_timeout(Some(std::time::Duration::from_secs(3)))
-            .expect("not zero");
+            .expect("nonzero timeout");
         connect(
             stream.as_raw_fd(),
             &SockaddrStorage::from(SocketAddr::new(address, port)),
         )?;
-        stream.set_write_timeout(Some(DEADLINE)).expect("not zero");
-        stream.set_read_timeout(Some(DEADLINE)).expect("not zero");
+        stream.set_write_timeout(Some(DEADLINE)).expect("nonzero timeout");
+        stream.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
         Ok(stream)
     })
 }
@@ -66,20 +66,20 @@ fn echoes(client: &Namespace, listener: &TcpListener, address: IpAddr, size: usi
     thread::scope(|scope| {
         scope.spawn(|| {
             let (mut stream, _) = listener.accept().expect("an association");
-            stream.set_read_timeout(Some(DEADLINE)).expect("not zero");
+            stream.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
             let mut received = vec![0; size];
             stream.read_exact(&mut received).expect("the message arrives");
-            stream.write_all(&received).expect("there is a way back");
+            stream.write_all(&received).expect("send the reply");
         });
         let mut stream = connects(client, address, OPEN).expect("the policy allows it");
-        stream.write_all(&message).expect("it leaves");
+        stream.write_all(&message).expect("send");
         let mut received = vec![0; size];
         stream.read_exact(&mut received).expect("it comes back");
-        assert!(received == message, "{address}: {size} bytes came back as others");
+        assert!(received == message, "{address}: the echo of {size} bytes differs");
     });
 }
 
-/// What a burst is counted as that left as one packet.
+/// The drop reasons that an unsegmented SCTP GSO packet would cause.
 const TOO_LARGE: [&str; 3] = ["mtu", "kernel", "unsegmentable"];
 
 fn allows_port(port: u16) -> Rule {
@@ -100,7 +100,7 @@ fn allows_port(port: u16) -> Rule {
 
 #[test]
 #[ignore = "needs a kernel with SCTP: tests/kernels/run.sh runs it"]
-fn sctp_through_a_policy() {
+fn policy_filters_sctp_by_port() {
     if !privileged() {
         return;
     }
@@ -110,7 +110,7 @@ fn sctp_through_a_policy() {
     }
     let (one, two, far) = (wire.a.workload(ONE), wire.a.workload(TWO), wire.b.workload(FAR));
     for workload in [&one, &two, &far] {
-        // As nodes have it on the veths that they make.
+        // Disable SCTP GSO, as the daemon does on the veths that it creates.
         workload.offload(INTERFACE, &["tx-sctp-segmentation", "off"]);
     }
     for (server, identity) in [(&two, TWO), (&far, FAR)] {
@@ -122,7 +122,7 @@ fn sctp_through_a_policy() {
             let before = wire.a.dropped(ONE, "policy");
             assert!(
                 connects(&one, address, CLOSED).is_err(),
-                "{address}: nobody allowed this port"
+                "{address}: no rule allows this port"
             );
             assert!(
                 wire.a.dropped(ONE, "policy") > before,
@@ -139,7 +139,7 @@ fn sctp_through_a_policy() {
 
 #[test]
 #[ignore = "needs a kernel with 802.1Q: tests/kernels/run.sh runs it"]
-fn tagged_frames_go_nowhere() {
+fn vlan_tagged_frames_are_dropped() {
     if !privileged() {
         return;
     }
@@ -153,7 +153,7 @@ fn tagged_frames_go_nowhere() {
         workload.ip(&["link", "set", "tagged", "up"]);
     }
     for (to, identity) in [("10.9.0.2", TWO), ("10.9.0.9", FAR)] {
-        // A packet, not only a question for who has the address.
+        // A static neighbour makes the ping send an IP packet, not just an ARP request.
         let mac = identity.mac_text();
         one.ip(&[
             "neigh",

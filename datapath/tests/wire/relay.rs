@@ -1,5 +1,4 @@
-//! A bad wire: what it carries it loses, delays so that others overtake it, and doubles, as often as it is told. The
-//! same frames meet the same fate each time.
+//! A faulty link that drops, reorders and duplicates frames at configured rates. The faults are deterministic.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -8,7 +7,7 @@ use std::time::Duration;
 use crate::capture::Capture;
 use crate::namespace::Namespace;
 
-/// How many frames of a thousand.
+/// Fault rates, per thousand frames.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Faults {
     pub(crate) lost: u64,
@@ -18,10 +17,10 @@ pub(crate) struct Faults {
 
 /// How many frames overtake a late one.
 const OVERTAKEN_BY: usize = 4;
-/// After so long without another frame, a late one is late enough.
+/// A delayed frame is released after this long without another frame.
 const PATIENCE: Duration = Duration::from_millis(5);
 
-/// What a wire did.
+/// Counters of relayed, dropped and delayed frames.
 #[derive(Debug, Default)]
 pub(crate) struct Done {
     pub(crate) carried: AtomicU64,
@@ -37,7 +36,7 @@ pub(crate) fn while_relayed<T>(
     done: &Done,
     work: impl FnOnce() -> T,
 ) -> T {
-    let ends = || interfaces.map(|name| namespace.run(|| Capture::start(name).expect("root may listen")));
+    let ends = || interfaces.map(|name| namespace.run(|| Capture::start(name).expect("open a packet socket")));
     let ([left, right], [from_left, from_right]) = (ends(), ends());
     let over = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -48,7 +47,7 @@ pub(crate) fn while_relayed<T>(
     })
 }
 
-/// Ends the relay, also if its user panics.
+/// Stops the relay on drop, including during a panic.
 struct Ends<'a>(&'a AtomicBool);
 
 impl Drop for Ends<'_> {
@@ -60,7 +59,7 @@ impl Drop for Ends<'_> {
 fn carry(from: &Capture, to: &Capture, faults: Faults, seed: u64, done: &Done, over: &AtomicBool) {
     let mut dice = seed;
     let mut late: Option<(Vec<u8>, usize)> = None;
-    // A full queue loses a frame, as a switch's does.
+    // Ignore send errors: a full queue drops the frame, as in a switch.
     let send = |frame: &[u8]| drop(to.send(frame));
     while !over.load(Ordering::Relaxed) {
         let Some(frame) = from.next(PATIENCE, |_| true) else {
@@ -92,7 +91,7 @@ fn carry(from: &Capture, to: &Capture, faults: Faults, seed: u64, done: &Done, o
     }
 }
 
-/// A number below 1000 (xorshift).
+/// A pseudo-random number below 1000 (xorshift).
 fn rolled(state: &mut u64) -> u64 {
     *state ^= *state << 13;
     *state ^= *state >> 7;

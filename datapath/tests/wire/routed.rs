@@ -19,7 +19,7 @@ use crate::workload::{INTERFACE, MTU, host_side};
 
 /// The workload behind the router, at host B.
 const BEHIND: Identity = Identity::routed(9);
-/// What packets of the network behind the router may have at most.
+/// The MTU of the network behind the router.
 const NARROW: usize = 1300;
 
 /// Two hosts, a workload on each, in networks that a router joins.
@@ -53,11 +53,11 @@ impl Routed {
     }
 }
 
-/// A socket for datagrams to `to`, which never fragments what it sends.
+/// A UDP socket connected to `to`, with fragmentation disabled.
 fn connected(from: &Namespace, to: SocketAddr) -> UdpSocket {
     from.run(|| {
         let any: IpAddr = if to.is_ipv4() { [0; 4].into() } else { [0; 16].into() };
-        let socket = UdpSocket::bind(SocketAddr::new(any, 0)).expect("ports are free");
+        let socket = UdpSocket::bind(SocketAddr::new(any, 0)).expect("bind");
         socket.connect(to).expect("there is a route");
         let (level, option) = if to.is_ipv4() {
             (libc::IPPROTO_IP, libc::IP_MTU_DISCOVER)
@@ -76,7 +76,7 @@ fn set(socket: &UdpSocket, level: i32, option: i32, value: i32) {
     assert_eq!(result, 0, "option {option}: {}", std::io::Error::last_os_error());
 }
 
-/// What the stack knows of the path's MTU.
+/// The socket's cached path MTU.
 fn path_mtu(socket: &UdpSocket, v4: bool) -> usize {
     let (level, option) = if v4 {
         (libc::IPPROTO_IP, libc::IP_MTU)
@@ -93,13 +93,13 @@ fn path_mtu(socket: &UdpSocket, v4: bool) -> usize {
     usize::try_from(value).expect("an MTU")
 }
 
-/// Sends packets of `large` bytes until the stack knows that they may have `mtu` bytes only.
+/// Sends packets of `large` bytes until the stack has learned the path MTU `mtu`.
 fn discovers(from: &Namespace, to: IpAddr, large: usize, mtu: usize) {
     let headers = if to.is_ipv4() { 28 } else { 48 };
     let socket = connected(from, SocketAddr::new(to, 9));
     let large = vec![7; large - headers];
     eventually("the smaller MTU is known", || {
-        // Refused once it is known.
+        // Sending fails once the path MTU is known.
         let _ = socket.send(&large);
         path_mtu(&socket, to.is_ipv4()) == mtu
     });
@@ -107,8 +107,8 @@ fn discovers(from: &Namespace, to: IpAddr, large: usize, mtu: usize) {
     assert_eq!(refused.raw_os_error(), Some(libc::EMSGSIZE), "{to}");
 }
 
-/// Who finishes checksums that a workload leaves to its interface: nobody, as the packet reaches another stack of this
-/// machine, or the host side of its link.
+/// Whether the host side of a workload's link completes offloaded checksums. If not, they stay partial, which the
+/// receiving stack on the same machine accepts.
 const FINISHED: [bool; 2] = [false, true];
 
 fn finish_checksums(wire: &Routed, finish: bool) {
@@ -141,9 +141,9 @@ fn path_mtu_is_discovered_through_the_router() {
     }
 }
 
-/// For the kernel, what a workload's own tunnel carries is in a tunnel already.
+/// The kernel marks the packets of a nested tunnel as already encapsulated.
 #[test]
-fn path_mtu_is_discovered_by_a_workloads_own_tunnel() {
+fn path_mtu_is_discovered_in_nested_tunnel() {
     if !privileged() {
         return;
     }
@@ -153,7 +153,7 @@ fn path_mtu_is_discovered_by_a_workloads_own_tunnel() {
         for (stream_first, finished) in [(false, false), (false, true), (true, false)] {
             println!("{here}, a stream first: {stream_first}, checksums finished: {finished}");
             let mut wire = Routed::new(Way::over(false), NARROW);
-            // For super-packets.
+            // GSO packets need the tunnel device.
             wire.wire.a.device();
             finish_checksums(&wire, finished);
             nest((&wire.one, here), (&wire.far, there), large);
@@ -178,9 +178,9 @@ fn received(by: &Namespace, name: &str) -> u64 {
     rows[1][column].parse().expect("a number")
 }
 
-/// Each connection begins with a short packet.
+/// The short packet is a TCP SYN, which every connection starts with.
 #[test]
-fn a_workloads_own_tunnel_hears_of_short_packets_too() {
+fn icmp_errors_for_short_packets_reach_nested_tunnel() {
     if !privileged() {
         return;
     }
@@ -188,7 +188,7 @@ fn a_workloads_own_tunnel_hears_of_short_packets_too() {
         let wire = Routed::new(Way::over(false), NARROW);
         finish_checksums(&wire, finished);
         nest((&wire.one, ONE.v4().into()), (&wire.far, BEHIND.v4().into()), 1000);
-        // Nothing but connections goes into the tunnel (it is too narrow for IPv6), and all of it ends at the router.
+        // Only TCP enters the tunnel, whose MTU is too small for IPv6. With TTL 1, every packet expires at the router.
         let [_, there] = INSIDE.map(|address| address.to_string());
         let neighbour = [
             "neigh",
@@ -204,7 +204,7 @@ fn a_workloads_own_tunnel_hears_of_short_packets_too() {
         let before = heard();
         wire.one.ip(&["link", "set", "inside0", "type", "vxlan", "ttl", "1"]);
         let to = SocketAddr::new(INSIDE[1].into(), 9);
-        eventually("the router's word comes", || {
+        eventually("the router's ICMP error arrives", || {
             let connected = wire
                 .one
                 .run(|| TcpStream::connect_timeout(&to, Duration::from_millis(100)));
@@ -215,7 +215,7 @@ fn a_workloads_own_tunnel_hears_of_short_packets_too() {
     }
 }
 
-/// Who answered a datagram that could travel so many hops only, and with which ICMP type.
+/// Sends a datagram with TTL `hops`, and returns the source address and type of the resulting ICMP error.
 fn hop(from: &Namespace, to: SocketAddr, hops: i32) -> (IpAddr, u8) {
     let socket = connected(from, to);
     if to.is_ipv4() {
@@ -225,17 +225,17 @@ fn hop(from: &Namespace, to: SocketAddr, hops: i32) -> (IpAddr, u8) {
         set(&socket, libc::IPPROTO_IPV6, libc::IPV6_UNICAST_HOPS, hops);
         setsockopt(&socket, sockopt::Ipv6RecvErr, &true).expect("an option");
     }
-    socket.set_read_timeout(Some(DEADLINE)).expect("not zero");
-    socket.send(b"anybody there?").expect("there is a way");
+    socket.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
+    socket.send(b"anybody there?").expect("send");
     let mut told = None;
-    eventually("somebody answers", || {
+    eventually("an ICMP error arrives", || {
         told = error_of(&socket);
         told.is_some()
     });
-    told.expect("somebody did")
+    told.expect("an ICMP error")
 }
 
-/// From the socket's queue of errors.
+/// Reads an ICMP error's source address and type from the socket's error queue.
 fn error_of(socket: &UdpSocket) -> Option<(IpAddr, u8)> {
     let (mut data, mut control) = ([0; 64], nix::cmsg_space!([u8; 64]));
     let mut pieces = [IoSliceMut::new(&mut data)];
@@ -246,17 +246,20 @@ fn error_of(socket: &UdpSocket) -> Option<(IpAddr, u8)> {
         MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT,
     );
     let message = message.ok()?;
-    message.cmsgs().expect("there was room").find_map(|part| match part {
-        ControlMessageOwned::Ipv4RecvErr(error, Some(from)) => {
-            Some((IpAddr::from(from.sin_addr.s_addr.to_ne_bytes()), error.ee_type))
-        }
-        ControlMessageOwned::Ipv6RecvErr(error, Some(from)) => Some((from.sin6_addr.s6_addr.into(), error.ee_type)),
-        _ => None,
-    })
+    message
+        .cmsgs()
+        .expect("control messages fit the buffer")
+        .find_map(|part| match part {
+            ControlMessageOwned::Ipv4RecvErr(error, Some(from)) => {
+                Some((IpAddr::from(from.sin_addr.s_addr.to_ne_bytes()), error.ee_type))
+            }
+            ControlMessageOwned::Ipv6RecvErr(error, Some(from)) => Some((from.sin6_addr.s6_addr.into(), error.ee_type)),
+            _ => None,
+        })
 }
 
 #[test]
-fn a_trace_shows_the_router_and_who_is_behind_it() {
+fn traceroute_shows_router_and_destination() {
     if !privileged() {
         return;
     }

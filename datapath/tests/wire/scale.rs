@@ -1,4 +1,4 @@
-//! Ten thousand endpoints in one network: each is answered for and reached.
+//! Ten thousand endpoints in one network: ARP, ND and forwarding work for each.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::underlay::{A, B, UNDERLAY, Way};
 
 const ENDPOINTS: u16 = 10_000;
 const DEADLINE: Duration = Duration::from_secs(10);
-/// Where a frame starts inside VXLAN over IPv4.
+/// The offset of the inner frame in VXLAN over IPv4.
 const INNER: usize = 50;
 
 fn who_has(target: Identity) -> Vec<u8> {
@@ -32,7 +32,7 @@ fn who_has(target: Identity) -> Vec<u8> {
     PacketBuilder::ethernet2(ONE.mac(), [0xff; 6])
         .arp(packet.expect("lengths match"))
         .write(&mut frame)
-        .expect("a vector takes it");
+        .expect("write to a Vec");
     frame
 }
 
@@ -47,7 +47,7 @@ fn solicitation(target: Identity) -> Vec<u8> {
         .ipv6(ONE.v6(), group, 255)
         .icmpv6_raw(135, 0, [0; 4])
         .write(&mut frame, &body)
-        .expect("a vector takes it");
+        .expect("write to a Vec");
     frame
 }
 
@@ -59,17 +59,17 @@ fn datagram(to: Identity, v6: bool) -> Vec<u8> {
         link.ipv4(ONE.v4(), to.v4(), 64)
     };
     let mut frame = Vec::new();
-    ip.udp(9, 9).write(&mut frame, b"hello").expect("a vector takes it");
+    ip.udp(9, 9).write(&mut frame, b"hello").expect("write to a Vec");
     frame
 }
 
-/// Everybody but the machine at the tap and the workload at host B.
+/// All endpoints except the tap and the workload on host B.
 fn others() -> impl Iterator<Item = Identity> {
     (1000..1000 + ENDPOINTS - 2).map(Identity::new)
 }
 
 #[test]
-fn ten_thousand_endpoints() {
+fn ten_thousand_endpoints_are_resolved_and_reached() {
     if !privileged() {
         return;
     }
@@ -81,16 +81,16 @@ fn ten_thousand_endpoints() {
         wire.b.remote(identity, A);
     }
     for identity in others() {
-        tap.send(&who_has(identity), &[]).expect("the tap takes it");
+        tap.send(&who_has(identity), &[]).expect("write to the tap");
         let answer = tap.receive(DEADLINE, |frame| frame[12..14] == [8, 6]);
-        let answer = answer.unwrap_or_else(|| panic!("nobody answers for {:?}", identity.v4()));
+        let answer = answer.unwrap_or_else(|| panic!("no ARP reply for {:?}", identity.v4()));
         assert_eq!(
             (&answer[22..28], &answer[28..32]),
             (&identity.mac()[..], &identity.v4()[..])
         );
-        tap.send(&solicitation(identity), &[]).expect("the tap takes it");
+        tap.send(&solicitation(identity), &[]).expect("write to the tap");
         let answer = tap.receive(DEADLINE, |frame| frame[12..14] == [0x86, 0xdd] && frame[54] == 136);
-        let answer = answer.unwrap_or_else(|| panic!("nobody answers for {:?}", identity.v6()));
+        let answer = answer.unwrap_or_else(|| panic!("no neighbour advertisement for {:?}", identity.v6()));
         assert_eq!(
             (&answer[62..78], &answer[80..86]),
             (&identity.v6()[..], &identity.mac()[..])
@@ -100,11 +100,11 @@ fn ten_thousand_endpoints() {
     let wires_end = wire
         .b
         .namespace
-        .run(|| Capture::start(UNDERLAY).expect("root may listen"));
+        .run(|| Capture::start(UNDERLAY).expect("open a packet socket"));
     for v6 in [false, true] {
         let mut missing: BTreeSet<[u8; 6]> = others().map(Identity::mac).collect();
         for identity in others() {
-            tap.send(&datagram(identity, v6), &[]).expect("the tap takes it");
+            tap.send(&datagram(identity, v6), &[]).expect("write to the tap");
             while let Some(frame) = wires_end.take() {
                 missing.remove(&frame[INNER..][..6]);
             }

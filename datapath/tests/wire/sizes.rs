@@ -1,4 +1,4 @@
-//! Datagrams of every size around the MTU, and many in one call (`UDP_SEGMENT`).
+//! Datagrams of every size around the MTU, and UDP GSO (`UDP_SEGMENT`).
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd as _;
@@ -12,7 +12,7 @@ use crate::underlay::{UNDERLAY, Way};
 use crate::workload::{INTERFACE, MTU};
 
 const OFF: [&str; 10] = ["tx", "off", "rx", "off", "tso", "off", "gso", "off", "gro", "off"];
-/// What the kernel takes in one call with `UDP_SEGMENT`.
+/// The kernel's limit on segments per `UDP_SEGMENT` call.
 const MOST: usize = 64;
 
 fn headers(address: IpAddr) -> usize {
@@ -34,7 +34,7 @@ fn every_size(way: Way) {
         for address in FAR.addresses() {
             let most = MTU as usize - headers(address);
             echo_sizes(&one, &far, address, most - 100..=most + 1);
-            // Fragments, the last of them of every length around a multiple of 8.
+            // Fragmented datagrams, with every length of the last fragment around a multiple of 8.
             echo_sizes(
                 &one,
                 &far,
@@ -47,20 +47,21 @@ fn every_size(way: Way) {
 }
 
 #[test]
-fn by_vxlan() {
+fn all_datagram_sizes_pass_over_vxlan() {
     every_size(Way::over(false));
 }
 
 #[test]
-fn by_geneve_over_ipv6() {
+fn all_datagram_sizes_pass_over_geneve_ipv6() {
     every_size(Way::over(true).geneve());
 }
 
-/// Sends `count` datagrams of `size` bytes and a shorter last one in one call; the other end gets each by itself.
+/// Sends `count` datagrams of `size` bytes and a shorter final one in one call, and checks that each arrives
+/// separately.
 fn segments(client: &Namespace, server: &Namespace, address: IpAddr, size: usize, count: usize) {
-    let receiver = server.run(|| UdpSocket::bind(SocketAddr::new(address, 0)).expect("the address is there"));
-    receiver.set_read_timeout(Some(DEADLINE)).expect("not zero");
-    let to = receiver.local_addr().expect("it is bound");
+    let receiver = server.run(|| UdpSocket::bind(SocketAddr::new(address, 0)).expect("bind"));
+    receiver.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
+    let to = receiver.local_addr().expect("local address");
     let sent: Vec<u8> = (0..size * count + 1).map(|byte| (byte >> 8 ^ byte) as u8).collect();
     client.run(|| {
         let any: IpAddr = if address.is_ipv4() {
@@ -68,7 +69,7 @@ fn segments(client: &Namespace, server: &Namespace, address: IpAddr, size: usize
         } else {
             [0; 16].into()
         };
-        let socket = UdpSocket::bind(SocketAddr::new(any, 0)).expect("ports are free");
+        let socket = UdpSocket::bind(SocketAddr::new(any, 0)).expect("bind");
         let value = i32::try_from(size).expect("small");
         // SAFETY: an option of one integer, which outlives the call.
         let result = unsafe {
@@ -77,7 +78,7 @@ fn segments(client: &Namespace, server: &Namespace, address: IpAddr, size: usize
             libc::setsockopt(socket.as_raw_fd(), libc::SOL_UDP, libc::UDP_SEGMENT, value, length)
         };
         assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
-        assert_eq!(socket.send_to(&sent, to).expect("all leaves in one call"), sent.len());
+        assert_eq!(socket.send_to(&sent, to).expect("send"), sent.len());
     });
     let mut buffer = vec![0; 65536];
     for (number, wanted) in sent.chunks(size).enumerate() {
@@ -92,7 +93,7 @@ fn segments(client: &Namespace, server: &Namespace, address: IpAddr, size: usize
 }
 
 #[test]
-fn many_datagrams_in_one_call() {
+fn udp_gso_arrives_as_separate_datagrams() {
     if !privileged() {
         return;
     }
@@ -101,8 +102,8 @@ fn many_datagrams_in_one_call() {
         let (one, two, far) = (wire.a.workload(ONE), wire.a.workload(TWO), wire.b.workload(FAR));
         for (workload, identity) in [(&two, TWO), (&far, FAR)] {
             if identity == FAR {
-                // What leaves the host is made datagrams of there: the programs cannot tell the receiver's kernel that a
-                // super-packet of UDP is no tunnel's any longer.
+                // Segment on the sending host: after decapsulation, eBPF cannot clear the tunnel offload flags of a UDP
+                // GSO packet.
                 wire.a.namespace.offload(UNDERLAY, &["tx-udp-segmentation", "off"]);
             }
             for address in identity.addresses() {

@@ -1,5 +1,5 @@
-//! A virtual machine whose network device segments for it (`IFF_VNET_HDR`, TSO): super-packets go in and come out of a tap.
-//! The machine is this test, with as much of TCP as a stream on a wire that loses nothing needs.
+//! GSO packets through a tap with TSO (`IFF_VNET_HDR`), in both directions. The test plays the virtual machine, with
+//! just enough TCP for a stream over a lossless link.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -21,27 +21,27 @@ use crate::underlay::{UNDERLAY, Way};
 use crate::workload::MTU;
 
 nix::ioctl_write_int_bad!(
-    /// What the machine's device can do.
+    /// Sets the offloads that the VM's device supports.
     tunsetoffload,
     nix::request_code_write!(b'T', 208, size_of::<u32>())
 );
 
 /// `TUN_F_CSUM`, `TUN_F_TSO4`, `TUN_F_TSO6`.
 const CAN: i32 = 1 | 2 | 4;
-/// `struct virtio_net_hdr` (virtio 1.2 section 5.1.6), as taps have it by default.
+/// The size of `struct virtio_net_hdr` (virtio 1.2 section 5.1.6), a tap's default header.
 const HEADER: usize = 10;
 const NEEDS_CHECKSUM: u8 = 1;
 const TCP4: u8 = 1;
 const TCP6: u8 = 4;
-/// How long to wait until a packet is taken for lost, and how often it is sent.
+/// The retransmission timeout.
 const PATIENCE: Duration = Duration::from_secs(2);
 const ATTEMPTS: usize = 5;
 const ETHERNET: usize = 14;
 const TCP: usize = 20;
 
-/// A frame that came out of the tap.
+/// A TCP packet read from the tap.
 struct Came {
-    /// Payload of a segment; 0 if it is no super-packet.
+    /// The GSO segment size, or 0 for a non-GSO packet.
     segment: u16,
     sequence: u32,
     acknowledged: u32,
@@ -50,16 +50,16 @@ struct Came {
     payload: Vec<u8>,
 }
 
-/// The machine's end of one connection.
+/// The VM's end of a TCP connection.
 struct Machine {
     tap: File,
     to: Identity,
     v6: bool,
-    /// Its port, then the other end's.
+    /// The local port. `port` is the remote one.
     own: u16,
     port: u16,
     sent: u32,
-    /// What it has got, up to which all is there.
+    /// The next expected sequence number.
     next: u32,
 }
 
@@ -68,12 +68,12 @@ impl Machine {
         if self.v6 { 40 } else { 20 }
     }
 
-    /// The largest payload of a segment.
+    /// The maximum segment size.
     fn most(&self) -> usize {
         MTU as usize - self.ip() - TCP
     }
 
-    /// Sends one packet, however large; its checksum is left to the device, and cutting it, too.
+    /// Sends one packet of any size, with checksum and segmentation offloaded.
     fn send(&mut self, flags: &str, payload: &[u8]) {
         let mut tcp = TcpHeader::new(self.own, self.port, self.sent, 65_000);
         tcp.syn = flags.contains('S');
@@ -93,9 +93,7 @@ impl Machine {
         }
         let counted = u32::from(tcp.syn) + u32::from(tcp.fin);
         let mut frame = Vec::new();
-        ip.tcp_header(tcp)
-            .write(&mut frame, payload)
-            .expect("a vector takes it");
+        ip.tcp_header(tcp).write(&mut frame, payload).expect("write to a Vec");
         let start = ETHERNET + self.ip();
         self.leave_checksum(&mut frame, start);
         let large = payload.len() > self.most();
@@ -109,12 +107,12 @@ impl Machine {
             packet.extend(u16::try_from(number).expect("small").to_ne_bytes());
         }
         packet.extend(frame);
-        assert_eq!(self.tap.write(&packet).expect("the tap takes it"), packet.len());
+        assert_eq!(self.tap.write(&packet).expect("write to the tap"), packet.len());
         let length = u32::try_from(payload.len()).expect("a packet");
         self.sent = self.sent.wrapping_add(length + counted);
     }
 
-    /// Leaves the sum of the pseudo header where the checksum will be.
+    /// Writes the pseudo-header sum into the checksum field, as checksum offload requires.
     fn leave_checksum(&self, frame: &mut [u8], start: usize) {
         let addresses = if self.v6 {
             ETHERNET + 8..ETHERNET + 40
@@ -131,7 +129,7 @@ impl Machine {
         frame[start + 16..start + 18].copy_from_slice(&u16::try_from(sum).expect("folded").to_be_bytes());
     }
 
-    /// Sends one packet, again if it is lost, until the other end has it.
+    /// Sends one packet and retransmits it until it is acknowledged.
     fn deliver(&mut self, flags: &str, payload: &[u8]) -> Came {
         let before = self.sent;
         for _ in 0..ATTEMPTS {
@@ -143,19 +141,19 @@ impl Machine {
                 }
             }
         }
-        panic!("nobody acknowledges {} bytes", payload.len());
+        panic!("{} bytes were not acknowledged", payload.len());
     }
 
     /// The next packet of the connection, within a deadline.
     fn receive(&mut self, deadline: Duration) -> Option<Came> {
-        let timeout = PollTimeout::try_from(deadline).expect("a few seconds");
+        let timeout = PollTimeout::try_from(deadline).expect("timeout in range");
         let mut buffer = vec![0; 1 << 17];
         loop {
             let mut ready = [PollFd::new(self.tap.as_fd(), PollFlags::POLLIN)];
-            if poll(&mut ready, timeout).expect("the tap is there") == 0 {
+            if poll(&mut ready, timeout).expect("poll") == 0 {
                 return None;
             }
-            let length = self.tap.read(&mut buffer).expect("a frame is there");
+            let length = self.tap.read(&mut buffer).expect("read a frame");
             if let Some(came) = self.read(&buffer[..length]) {
                 return Some(came);
             }
@@ -171,7 +169,11 @@ impl Machine {
         assert_eq!(matches!(sliced.net?, NetSlice::Ipv6(_)), self.v6);
         let segment = u16::from_ne_bytes([header[4], header[5]]);
         if header[1] != 0 {
-            assert_eq!(header[1] & 0x7f, if self.v6 { TCP6 } else { TCP4 }, "cut by the device");
+            assert_eq!(
+                header[1] & 0x7f,
+                if self.v6 { TCP6 } else { TCP4 },
+                "the GSO type is plain TCP"
+            );
         }
         (tcp.destination_port() == self.own).then(|| Came {
             segment,
@@ -185,13 +187,13 @@ impl Machine {
 
     fn connect(&mut self) {
         let answer = self.deliver("S", b"");
-        assert!(answer.syn, "the other end opens, too");
+        assert!(answer.syn, "expected a SYN-ACK");
         self.next = answer.sequence.wrapping_add(1);
         self.send("A", b"");
     }
 }
 
-/// What the machine sends: super-packets of all lengths, after a few small ones.
+/// Sends a few small packets, then GSO packets of various lengths. Returns the bytes sent.
 fn upload(machine: &mut Machine) -> Vec<u8> {
     let most = machine.most();
     let mut all = Vec::new();
@@ -204,18 +206,18 @@ fn upload(machine: &mut Machine) -> Vec<u8> {
     all
 }
 
-/// What arrives at the machine in order, until the other end closes; and the largest packet of it.
+/// Receives until the peer closes. Returns the stream and the size of the largest payload.
 fn download(machine: &mut Machine) -> (Vec<u8>, usize) {
     let (mut all, mut largest) = (Vec::new(), 0);
     loop {
-        let came = machine.receive(DEADLINE).expect("something comes");
+        let came = machine.receive(DEADLINE).expect("a packet arrives");
         if came.sequence != machine.next {
             machine.send("A", b"");
             continue;
         }
         assert!(
             came.payload.len() <= machine.most() || came.segment != 0,
-            "a super-packet says its segments' size"
+            "a GSO packet has no segment size"
         );
         largest = largest.max(came.payload.len());
         all.extend(&came.payload);
@@ -232,7 +234,7 @@ fn machine(wire: &Wire, to: Identity, v6: bool, port: u16) -> Machine {
     let tap = wire.a.namespace.run(|| {
         let tap = made("tap0", libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR);
         // SAFETY: an integer of flags.
-        unsafe { tunsetoffload(tap.as_raw_fd(), CAN) }.expect("taps can");
+        unsafe { tunsetoffload(tap.as_raw_fd(), CAN) }.expect("TUNSETOFFLOAD");
         tap
     });
     Machine {
@@ -248,8 +250,8 @@ fn machine(wire: &Wire, to: Identity, v6: bool, port: u16) -> Machine {
 
 fn to_workload(wire: &mut Wire, workload: &Namespace, identity: Identity, v6: bool) {
     let address = identity.addresses()[usize::from(v6)];
-    let listener = workload.run(|| TcpListener::bind(SocketAddr::new(address, 0)).expect("the address is there"));
-    let port = listener.local_addr().expect("it is bound").port();
+    let listener = workload.run(|| TcpListener::bind(SocketAddr::new(address, 0)).expect("bind"));
+    let port = listener.local_addr().expect("local address").port();
     let mut machine = machine(wire, identity, v6, port);
     wire.a.port(ONE, "tap0", 0);
     thread::scope(|scope| {
@@ -257,8 +259,8 @@ fn to_workload(wire: &mut Wire, workload: &Namespace, identity: Identity, v6: bo
         machine.connect();
         let sent = upload(&mut machine);
         assert!(
-            arrived.join().expect("it does not panic") == sent,
-            "{address}: what was sent arrives"
+            arrived.join().expect("thread panicked") == sent,
+            "{address}: the uploaded data differs"
         );
     });
 
@@ -267,26 +269,26 @@ fn to_workload(wire: &mut Wire, workload: &Namespace, identity: Identity, v6: bo
     thread::scope(|scope| {
         let sender = scope.spawn(|| {
             let (mut stream, _): (TcpStream, _) = listener.accept().expect("a connection");
-            stream.set_write_timeout(Some(DEADLINE)).expect("not zero");
-            stream.write_all(&sent).expect("the stream leaves");
+            stream.set_write_timeout(Some(DEADLINE)).expect("nonzero timeout");
+            stream.write_all(&sent).expect("send");
         });
         machine.own += 1;
         machine.connect();
         let (arrived, largest) = download(&mut machine);
-        sender.join().expect("it does not panic");
+        sender.join().expect("thread panicked");
         assert_eq!(arrived.len(), sent.len());
-        assert!(arrived == sent, "{address}: what was sent arrives");
-        // What came out of a tunnel is cut before the tap: the kernel still takes it for a tunnel's.
+        assert!(arrived == sent, "{address}: the downloaded data differs");
+        // Decapsulated GSO packets keep their tunnel flags, so the kernel segments them before the tap.
         let whole = largest > machine.most();
         assert!(
             whole || identity != TWO,
-            "{address}: no super-packet came, but {largest} bytes at most"
+            "{address}: no GSO packet arrived, the largest had {largest} bytes"
         );
     });
 }
 
 #[test]
-fn a_machine_whose_device_segments() {
+fn vm_with_tso_sends_and_receives_gso_packets() {
     if !privileged() {
         return;
     }
@@ -296,7 +298,7 @@ fn a_machine_whose_device_segments() {
             let (two, far) = (wire.a.workload(TWO), wire.b.workload(FAR));
             to_workload(&mut wire, &two, TWO, v6);
             to_workload(&mut wire, &far, FAR, v6);
-            // The kernel cuts what the programs put into a tunnel.
+            // Make the kernel segment the encapsulated packets.
             wire.a
                 .namespace
                 .offload(UNDERLAY, &["tx", "off", "tso", "off", "gso", "off"]);
@@ -306,7 +308,7 @@ fn a_machine_whose_device_segments() {
 }
 
 #[test]
-fn a_tap_is_replaced_while_a_copy_of_its_descriptor_is_open() {
+fn tap_is_replaced_while_its_descriptor_is_still_open() {
     if !privileged() {
         return;
     }

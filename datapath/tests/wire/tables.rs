@@ -1,4 +1,4 @@
-//! What a host's maps say of the networks, workloads, routers and hosts that there are.
+//! Writes networks, workloads, routers and peers into a test host's maps.
 
 use aya::Pod;
 use aya::maps::lpm_trie::{Key, LpmTrie};
@@ -15,7 +15,6 @@ use crate::identity::{Identity, VNI};
 const DOMAIN: u32 = 1;
 const RULES: u32 = 40;
 const ROUTER_NUMBER: u32 = 3;
-/// The router's MAC address.
 pub(crate) const ROUTER_MAC: [u8; 6] = [0x02, 0xdd, 0, 0, 0, 1];
 
 /// The router's addresses in a network: those of number 254.
@@ -27,29 +26,29 @@ impl Host {
     fn put<K: Pod, V: Pod>(&mut self, map: &str, key: K, value: V) {
         let map = self.ebpf.map_mut(map).expect("the map exists");
         let mut map = HashMap::<&mut MapData, K, V>::try_from(map).expect("a hash of these types");
-        map.insert(key, value, 0).expect("the map takes it");
+        map.insert(key, value, 0).expect("map update");
     }
 
     fn put_prefix<K: Pod, V: Pod>(&mut self, map: &str, length: u32, key: K, value: V) {
         let map = self.ebpf.map_mut(map).expect("the map exists");
         let mut map = LpmTrie::<&mut MapData, K, V>::try_from(map).expect("a trie of these types");
-        map.insert(&Key::new(length, key), value, 0).expect("the map takes it");
+        map.insert(&Key::new(length, key), value, 0).expect("map update");
     }
 
-    /// Changes how decisions of the domain are made.
+    /// Increments a generation, which invalidates the cached flows that depend on it.
     fn bump(&mut self, slot: u32) {
         let map = self.ebpf.map_mut("GENERATIONS").expect("the map exists");
         let mut map = Array::<&mut MapData, u32>::try_from(map).expect("generations");
-        let generation = map.get(&slot, 0).expect("it is there");
-        map.set(slot, generation.wrapping_add(1), 0).expect("the map takes it");
+        let generation = map.get(&slot, 0).expect("exists");
+        map.set(slot, generation.wrapping_add(1), 0).expect("map update");
     }
 
-    /// The one domain, which allows all.
+    /// Configures the only domain to allow all traffic.
     pub(crate) fn domain(&mut self) {
         self.policy(DOMAIN_ALLOW, &[]);
     }
 
-    /// The one domain denies all but what these rules allow, which both ends ask.
+    /// Configures the only domain to deny by default, with these rules for both egress and ingress.
     pub(crate) fn rules(&mut self, rules: &[Rule]) {
         self.policy(0, rules);
     }
@@ -58,7 +57,7 @@ impl Host {
         for (index, rule) in (0..).zip(rules) {
             self.put("RULES", MemberKey { set: RULES, index }, *rule);
         }
-        let count = u32::try_from(rules.len()).expect("a few");
+        let count = u32::try_from(rules.len()).expect("small count");
         let set = if rules.is_empty() { 0 } else { RULES };
         let domain = Domain {
             flags,
@@ -74,7 +73,7 @@ impl Host {
         self.bump(slot::domain(DOMAIN));
     }
 
-    /// Says how large packets of a network may be.
+    /// Writes a network's segment with the given MTU.
     pub(crate) fn segment(&mut self, network: u8, mtu: u32) {
         let segment = Segment {
             domain: DOMAIN,
@@ -91,13 +90,13 @@ impl Host {
         self.tell_segment(network, segment);
     }
 
-    /// Says what a network is, besides who is in it.
+    /// Writes a network's segment and keeps its flood targets.
     fn tell_segment(&mut self, network: u8, segment: Segment) {
         self.networks.entry(network).or_insert((segment, Vec::new())).0 = segment;
         self.tell_members(network);
     }
 
-    /// Has everybody in a network get what is for nobody that is known.
+    /// Enables unknown unicast flooding in a network.
     pub(crate) fn floods(&mut self, network: u8) {
         if let Some((segment, _)) = self.networks.get_mut(&network) {
             segment.flags |= SEGMENT_FLOOD;
@@ -105,7 +104,7 @@ impl Host {
         self.tell_members(network);
     }
 
-    /// Adds one to those who get a network's group frames: another set takes the place of the one in force.
+    /// Adds a flood target to a network by switching to a new flood set.
     fn member(&mut self, network: u8, target: FloodTarget) {
         let Some((_, members)) = self.networks.get_mut(&network) else {
             return;
@@ -127,13 +126,13 @@ impl Host {
         }
         let told = Segment {
             flood: set,
-            flood_targets: u32::try_from(members.len()).expect("a few"),
+            flood_targets: u32::try_from(members.len()).expect("small count"),
             ..segment
         };
         self.put("SEGMENTS", VNI + u32::from(network), told);
     }
 
-    /// Joins both networks by a router; the second one's packets may be `mtu` bytes.
+    /// Connects both networks with a router. `mtu` is that of the second network.
     pub(crate) fn router(&mut self, mtu: u32) {
         for (network, mtu) in [(0, crate::workload::MTU), (1, mtu)] {
             let gateway = gateway(network);
@@ -180,7 +179,7 @@ impl Host {
         self.bump(slot::domain(DOMAIN));
     }
 
-    /// Says that a workload may send as anybody of another network: it forwards.
+    /// Allows a workload to send from any address of `network`, so that it can act as a router.
     pub(crate) fn forwards_for(&mut self, forwarder: Identity, network: u8) {
         let vni = forwarder.vni();
         let any = gateway(network);
@@ -195,7 +194,7 @@ impl Host {
         self.bump(slot::station(vni, forwarder.mac()));
     }
 
-    /// Says that an interface is a workload's.
+    /// Registers an interface as a workload's port.
     pub(crate) fn tell_port(&mut self, identity: Identity, ifindex: u32, flags: u32) {
         let [high, low] = identity.number.to_be_bytes();
         let slot = slot::station(identity.vni(), identity.mac());
@@ -212,7 +211,7 @@ impl Host {
         self.station(identity, lives(HERE, ifindex, identity.endpoint(), flags, slot));
     }
 
-    /// Says that an interface gets its network's group frames; it has to be up.
+    /// Adds an interface to its network's flood targets. The interface must be up.
     pub(crate) fn hears_groups(&mut self, identity: Identity, ifindex: u32) {
         self.member(identity.network, target(FLOOD_PORT, ifindex, identity.endpoint()));
     }
@@ -226,20 +225,20 @@ impl Host {
         }
     }
 
-    /// Says that a workload lives at another host.
+    /// Registers a workload on another host.
     pub(crate) fn remote(&mut self, identity: Identity, peer: u32) {
         self.member(identity.network, target(FLOOD_PEER, peer, 0));
         let slot = slot::station(identity.vni(), identity.mac());
         self.station(identity, lives(peer, 0, 0, 0, slot));
     }
 
-    /// Says how to reach another host, and from where it sends.
+    /// Registers a peer: its next hop and its VTEP address.
     pub(crate) fn peer(&mut self, number: u32, peer: Peer) {
         let map = self.ebpf.map_mut("PEERS").expect("the map exists");
         Array::<&mut MapData, Peer>::try_from(map)
             .expect("an array of peers")
             .set(number, peer, 0)
-            .expect("it is taken");
+            .expect("map update");
         self.put::<Address, u32>("VTEPS", peer.remote, number);
     }
 }

@@ -1,4 +1,4 @@
-//! A tap as a virtual machine's monitor uses it: frames are written in pieces, so that the kernel keeps them in pieces.
+//! A tap as a hypervisor uses it. Vectored writes make the kernel build non-linear frames.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, Read as _, Write as _};
@@ -11,20 +11,20 @@ use nix::net::if_::if_nametoindex;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 nix::ioctl_write_ptr_bad!(
-    /// Makes the file a tap's.
+    /// Attaches the file to a tap.
     tunsetiff,
     nix::request_code_write!(b'T', 202, size_of::<i32>()),
     ifreq
 );
 
-/// The kernel collects the pieces of a frame as a network card's driver does (`IFF_NAPI`, `IFF_NAPI_FRAGS`).
+/// `IFF_NAPI | IFF_NAPI_FRAGS`: the kernel keeps each written piece as a fragment, as a NIC driver does.
 const IN_PIECES: i32 = 0x0010 | 0x0020;
 
-/// The machine's end of a tap.
+/// The VM's end of a tap.
 pub(crate) struct Tap(File);
 
 impl Tap {
-    /// Makes a tap in the calling thread's namespace; it is gone when this is dropped.
+    /// Creates a tap in the calling thread's namespace. It is deleted on drop.
     pub(crate) fn open(name: &str, in_pieces: bool) -> Self {
         let flags = IFF_TAP | IFF_NO_PI | if in_pieces { IN_PIECES } else { 0 };
         Self(made(name, flags))
@@ -43,19 +43,19 @@ impl Tap {
         pieces.push(IoSlice::new(rest));
         self.0
             .write_vectored(&pieces)
-            .map(|length| assert_eq!(length, frame.len(), "a tap takes a frame whole"))
+            .map(|length| assert_eq!(length, frame.len(), "short write to the tap"))
     }
 
-    /// The next frame that `wanted` says is one, within a deadline.
+    /// Returns the next frame that matches `wanted`, or `None` if nothing arrives for `deadline`.
     pub(crate) fn receive(&mut self, deadline: Duration, wanted: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
-        let timeout = PollTimeout::try_from(deadline).expect("a few seconds");
+        let timeout = PollTimeout::try_from(deadline).expect("timeout in range");
         let mut buffer = vec![0; 65536];
         loop {
             let mut ready = [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)];
-            if poll(&mut ready, timeout).expect("the tap is there") == 0 {
+            if poll(&mut ready, timeout).expect("poll") == 0 {
                 return None;
             }
-            let length = self.0.read(&mut buffer).expect("a frame is there");
+            let length = self.0.read(&mut buffer).expect("read a frame");
             if wanted(&buffer[..length]) {
                 return Some(buffer[..length].to_vec());
             }
@@ -63,7 +63,7 @@ impl Tap {
     }
 }
 
-/// A tap with these flags, in the calling thread's namespace.
+/// Creates a tap with these flags in the calling thread's namespace.
 pub(crate) fn made(name: &str, flags: i32) -> File {
     // A tap outlives its file while another test's child process, between fork and exec, has a copy of the descriptor.
     if if_nametoindex(name).is_ok() {

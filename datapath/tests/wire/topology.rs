@@ -1,4 +1,4 @@
-//! Two hosts on one wire.
+//! The standard topology: two hosts on one link.
 
 use crate::host::Host;
 use crate::identity::Identity;
@@ -10,7 +10,7 @@ pub(crate) const ONE: Identity = Identity::new(1);
 pub(crate) const TWO: Identity = Identity::new(2);
 pub(crate) const FAR: Identity = Identity::new(9);
 
-/// Host A, host B.
+/// Hosts A and B, configured as each other's peers.
 pub(crate) struct Wire {
     pub(crate) a: Host,
     pub(crate) b: Host,
@@ -23,7 +23,7 @@ impl Wire {
         Self::of(way, a, b)
     }
 
-    /// Of two namespaces whose underlay interfaces are joined somehow.
+    /// Builds the topology from two namespaces whose underlay interfaces are already connected.
     pub(crate) fn of(way: Way, a: Namespace, b: Namespace) -> Self {
         for (namespace, host) in [(&a, A), (&b, B)] {
             addressed(namespace, host, UNDERLAY);
@@ -36,7 +36,7 @@ impl Wire {
             b: Host::new(b, B, way.geneve),
         };
         if !way.resolved {
-            // Copies for a group are made for resolved next hops only.
+            // BUM frames are replicated only to peers with a resolved next hop.
             wire.a.harmless.push("no_route");
             wire.b.harmless.push("no_route");
         }
@@ -48,7 +48,7 @@ impl Wire {
         wire
     }
 
-    /// That neither host dropped anything that matters.
+    /// Asserts that neither host had an unexpected drop.
     pub(crate) fn dropped_nothing(&self, what: &str) {
         self.a.dropped_nothing(what);
         self.b.dropped_nothing(what);

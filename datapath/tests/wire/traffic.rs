@@ -1,4 +1,4 @@
-//! What real stacks exchange, and that it arrives as it was sent.
+//! Sends UDP and TCP traffic between real network stacks and checks that it arrives intact.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -10,7 +10,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use crate::identity::Identity;
 use crate::namespace::{DEADLINE, Namespace};
 
-/// What a flow of TCP carries: enough for many super-packets.
+/// Bytes per TCP stream: enough for many GSO packets.
 pub(crate) const STREAM: usize = 2 << 20;
 
 /// Sends a datagram of `size` bytes and gets it back.
@@ -25,9 +25,9 @@ pub(crate) fn echo_sizes(
     address: IpAddr,
     sizes: impl IntoIterator<Item = usize> + Send,
 ) {
-    let socket = server.run(|| UdpSocket::bind(SocketAddr::new(address, 0)).expect("the address is there"));
-    let to = socket.local_addr().expect("it is bound");
-    socket.set_read_timeout(Some(DEADLINE)).expect("not zero");
+    let socket = server.run(|| UdpSocket::bind(SocketAddr::new(address, 0)).expect("bind"));
+    let to = socket.local_addr().expect("local address");
+    socket.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
     let sizes: Vec<usize> = sizes.into_iter().collect();
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -35,8 +35,8 @@ pub(crate) fn echo_sizes(
             for size in &sizes {
                 let (length, from) = socket
                     .recv_from(&mut buffer)
-                    .unwrap_or_else(|error| panic!("{address}: a question of {size} bytes: {error}"));
-                socket.send_to(&buffer[..length], from).expect("there is a way back");
+                    .unwrap_or_else(|error| panic!("{address}: request of {size} bytes: {error}"));
+                socket.send_to(&buffer[..length], from).expect("send the reply");
             }
         });
         client.run(|| {
@@ -45,65 +45,64 @@ pub(crate) fn echo_sizes(
             } else {
                 [0; 16].into()
             };
-            let socket = UdpSocket::bind(SocketAddr::new(any, 0)).expect("ports are free");
-            socket.set_read_timeout(Some(DEADLINE)).expect("not zero");
+            let socket = UdpSocket::bind(SocketAddr::new(any, 0)).expect("bind");
+            socket.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
             let mut answer = vec![0; 65536];
             for size in &sizes {
                 let question: Vec<u8> = (0..*size).map(|byte| (byte ^ size) as u8).collect();
-                socket.send_to(&question, to).expect("there is a way");
+                socket.send_to(&question, to).expect("send");
                 let length = socket
                     .recv(&mut answer)
-                    .unwrap_or_else(|error| panic!("{address}: an answer of {size} bytes: {error}"));
+                    .unwrap_or_else(|error| panic!("{address}: reply of {size} bytes: {error}"));
                 assert!(
                     answer[..length] == question,
-                    "{address}: {size} bytes came back as others"
+                    "{address}: the echo of {size} bytes differs"
                 );
             }
         });
     });
 }
 
-/// Sends a stream one way and compares all of it.
+/// Sends a TCP stream of `STREAM` bytes and checks that it arrives intact.
 pub(crate) fn streams(client: &Namespace, server: &Namespace, address: IpAddr) {
     streams_bytes(client, server, address, STREAM);
 }
 
-/// Sends a stream of so many bytes and compares all of it.
+/// Sends a TCP stream of `bytes` bytes and checks that it arrives intact.
 pub(crate) fn streams_bytes(client: &Namespace, server: &Namespace, address: IpAddr, bytes: usize) {
-    let listener = server.run(|| TcpListener::bind(SocketAddr::new(address, 0)).expect("the address is there"));
-    let to = listener.local_addr().expect("it is bound");
+    let listener = server.run(|| TcpListener::bind(SocketAddr::new(address, 0)).expect("bind"));
+    let to = listener.local_addr().expect("local address");
     let sent: Vec<u8> = (0..bytes).map(|byte| (byte >> 16 ^ byte >> 8 ^ byte) as u8).collect();
     thread::scope(|scope| {
         let receiver = scope.spawn(|| received(&listener));
         client.run(|| {
-            let mut stream = TcpStream::connect_timeout(&to, DEADLINE).expect("there is a way");
-            stream.set_write_timeout(Some(DEADLINE)).expect("not zero");
-            stream.write_all(&sent).expect("the stream leaves");
+            let mut stream = TcpStream::connect_timeout(&to, DEADLINE).expect("connect");
+            stream.set_write_timeout(Some(DEADLINE)).expect("nonzero timeout");
+            stream.write_all(&sent).expect("send");
         });
-        let received = receiver.join().expect("it does not panic");
-        assert_eq!(received.len(), sent.len(), "{address}: as many bytes");
-        assert!(received == sent, "{address}: the stream is what was sent");
+        let received = receiver.join().expect("thread panicked");
+        assert_eq!(received.len(), sent.len(), "{address}: the stream's length differs");
+        assert!(received == sent, "{address}: the stream's content differs");
     });
 }
 
-/// All of the next connection's stream.
+/// Accepts a connection and reads it to the end.
 pub(crate) fn received(listener: &TcpListener) -> Vec<u8> {
     let mut ready = [PollFd::new(listener.as_fd(), PollFlags::POLLIN)];
-    let timeout = PollTimeout::try_from(DEADLINE).expect("a few seconds");
+    let timeout = PollTimeout::try_from(DEADLINE).expect("timeout in range");
     assert_eq!(poll(&mut ready, timeout), Ok(1), "the connection arrives");
-    let (mut stream, _) = listener.accept().expect("a connection is there");
-    stream.set_read_timeout(Some(DEADLINE)).expect("not zero");
+    let (mut stream, _) = listener.accept().expect("accept");
+    stream.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
     let mut received = Vec::new();
     stream.read_to_end(&mut received).expect("the stream arrives");
     received
 }
 
-/// Datagrams of all sorts and a stream, to each address of `identity`.
+/// Sends datagrams of several sizes and a TCP stream to each address of `identity`.
 pub(crate) fn exchange(what: &str, client: &Namespace, server: &Namespace, identity: Identity) {
     for address in identity.addresses() {
         println!("{what}: {address}");
-        // The shortest packets are those that a kernel which cannot be told the family must pad; the longest are
-        // fragments.
+        // The shortest packets need padding on kernels without `BPF_F_ADJ_ROOM_DECAP_L3_*`. The longest are fragmented.
         echo_sizes(client, server, address, [100, 1, 5000]);
         streams(client, server, address);
     }

@@ -1,11 +1,11 @@
-//! What Wireshark makes of frames: an independent reader of every protocol.
+//! Dissects frames with Wireshark, as an independent check of every protocol.
 
 use std::fs;
 use std::process::Command;
 
 use crate::namespace::must;
 
-/// Per frame: what it is, how bad what Wireshark says about it is, in words, and the state of each checksum.
+/// The fields printed per frame: protocols, severity and text of the expert info, and each checksum's status.
 const FIELDS: [&str; 8] = [
     "frame.protocols",
     "_ws.expert.severity",
@@ -22,28 +22,29 @@ const CHECKED: [&str; 3] = [
     "tcp.check_checksum:TRUE",
 ];
 const READING: [&str; 2] = [
-    // RFC 6935: a tunnel may have none over IPv6.
+    // A tunnel over IPv6 may use a zero UDP checksum (RFC 6935).
     "udp.ignore_ipv6_zero_checksum:TRUE",
     // Frames are captured on both sides of a tunnel.
     "tcp.analyze_sequence_numbers:FALSE",
 ];
-/// What tunnels carry has ports by chance, and is no protocol. Tunnels come from higher ports, which would take precedence.
+/// Decodes the inner traffic's arbitrary ports as plain data. Omits the tunnel source ports, which would take
+/// precedence.
 const DATA: [&str; 4] = [
     "udp.port==1-4788,data",
     "udp.port==4790-6080,data",
     "udp.port==6082-49151,data",
     "tcp.port==1-49151,data",
 ];
-/// Of `_ws.expert.severity`: malformed frames and wrong checksums.
+/// The `_ws.expert.severity` of malformed frames and bad checksums.
 const ERROR: u32 = 0x80_0000;
 const BAD: &str = "0";
 
 /// A frame as Wireshark sees it.
 #[derive(Debug)]
 pub(crate) struct Dissected {
-    /// Its headers' names, from the outermost on, with colons between.
+    /// The protocol names, outermost first, separated by colons.
     pub(crate) protocols: String,
-    /// What is wrong with it, empty if nothing is.
+    /// The errors found, or an empty string.
     pub(crate) wrong: String,
 }
 
@@ -58,7 +59,7 @@ impl Dissected {
     }
 }
 
-/// Dissects frames, of which none may be wrong.
+/// Dissects frames and asserts that none has an error.
 pub(crate) fn dissected(what: &str, frames: &[Vec<u8>]) -> Vec<Dissected> {
     let mut all = dissect(frames);
     let (at, quoting): (Vec<usize>, Vec<Vec<u8>>) = (0..)
@@ -66,7 +67,7 @@ pub(crate) fn dissected(what: &str, frames: &[Vec<u8>]) -> Vec<Dissected> {
         .filter(|(at, _)| all[*at].quotes())
         .map(|(at, frame)| (at, frame.clone()))
         .unzip();
-    // What is quoted is cut, so that its own checksum means nothing.
+    // An ICMP error quotes a truncated packet, whose transport checksum cannot be verified.
     for (at, read) in at.into_iter().zip(dissect_by(&quoting, &CHECKED[..1])) {
         all[at] = read;
     }
@@ -81,12 +82,11 @@ pub(crate) fn dissected(what: &str, frames: &[Vec<u8>]) -> Vec<Dissected> {
     all
 }
 
-/// Dissects frames.
 pub(crate) fn dissect(frames: &[Vec<u8>]) -> Vec<Dissected> {
     dissect_by(frames, &CHECKED)
 }
 
-/// Dissects frames, with these checksums checked besides those of ICMP.
+/// Dissects frames and verifies the `checked` checksums. ICMP checksums are always verified.
 fn dissect_by(frames: &[Vec<u8>], checked: &[&str]) -> Vec<Dissected> {
     let file = std::env::temp_dir().join(format!("{}.pcap", crate::namespace::unique("capture")));
     fs::write(&file, pcap(frames)).expect("files can be written");
@@ -119,7 +119,7 @@ fn read(line: &str) -> Dissected {
     let error = severity
         .split(',')
         .any(|level| level.parse().is_ok_and(|level: u32| level >= ERROR));
-    // Linux writes a computed checksum of zero as 0xffff, its equal in one's complement. Wireshark calls that bad for TCP.
+    // Linux writes a zero checksum as 0xffff, its one's complement equivalent. Wireshark rejects that for TCP.
     let negative_zero = words.contains("0xffff instead of 0x0000");
     let mut wrong = if error { words } else { String::new() };
     for name in &FIELDS[3..] {
@@ -130,7 +130,7 @@ fn read(line: &str) -> Dissected {
     Dissected { protocols, wrong }
 }
 
-/// Frames as a capture file, all of one time.
+/// Encodes frames as a pcap file with zero timestamps.
 fn pcap(frames: &[Vec<u8>]) -> Vec<u8> {
     let mut file = Vec::new();
     let words = |file: &mut Vec<u8>, words: &[u32]| words.iter().for_each(|word| file.extend(word.to_le_bytes()));
@@ -145,7 +145,7 @@ fn pcap(frames: &[Vec<u8>]) -> Vec<u8> {
 }
 
 #[test]
-fn a_tcp_checksum_of_negative_zero_is_valid() {
+fn tcp_checksum_of_negative_zero_is_valid() {
     let valid = b"\x02\xaa\0\0\0\x01\x02\xaa\0\0\0\x09\x08\0\
         \x45\0\0\x34\xc0\xbc\x40\0\x40\x06\x65\xfe\x0a\0\0\x09\x0a\0\0\x01\
         \x6a\xf9\x6c\xea\x21\xae\x52\x8c\x77\x73\xb5\x19\x80\x10\0\x49\xff\xff\0\0\

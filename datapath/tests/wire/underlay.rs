@@ -1,4 +1,4 @@
-//! The wire between two hosts and their addresses on it.
+//! The underlay link between two hosts, and their addresses on it.
 
 use std::net::Ipv6Addr;
 
@@ -9,11 +9,11 @@ use crate::namespace::{Namespace, ip};
 /// The underlay interface of every host.
 pub(crate) const UNDERLAY: &str = "underlay0";
 pub(crate) const UNDERLAY_MTU: u32 = 1500;
-/// The hosts.
+/// The hosts' peer IDs.
 pub(crate) const A: u32 = 1;
 pub(crate) const B: u32 = 2;
 
-/// How a host reaches the other.
+/// The tunnel's configuration: IP version, next hop resolution and encapsulation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Way {
     pub(crate) v6: bool,
@@ -62,14 +62,14 @@ pub(crate) fn mac_text(host: u32) -> String {
     format!("02:ee:00:00:00:{host:02x}")
 }
 
-/// Two namespaces on one wire, with no addresses yet.
+/// Connects two namespaces with a veth pair that has no addresses yet.
 pub(crate) fn linked(a: &Namespace, b: &Namespace) {
     ip(&[
         "link", "add", UNDERLAY, "netns", &a.name, "type", "veth", "peer", "name", UNDERLAY, "netns", &b.name,
     ]);
 }
 
-/// Gives a host's underlay interface its addresses and waits until it carries packets.
+/// Configures the addresses and MTU of a host's underlay interface and sets it up.
 pub(crate) fn addressed(namespace: &Namespace, host: u32, interface: &str) {
     let (mac, mtu) = (mac_text(host), UNDERLAY_MTU.to_string());
     namespace.ip(&["link", "set", interface, "address", &mac, "mtu", &mtu]);
@@ -79,7 +79,7 @@ pub(crate) fn addressed(namespace: &Namespace, host: u32, interface: &str) {
     namespace.ip(&["link", "set", interface, "up"]);
 }
 
-/// How host `from`, in its namespace, reaches host `to`.
+/// The `PEERS` entry for host `to` on host `from`.
 pub(crate) fn peer(namespace: &Namespace, way: Way, from: u32, to: u32) -> Peer {
     let address = |host| if way.v6 { v6(host) } else { mapped(v4(host)) };
     Peer {

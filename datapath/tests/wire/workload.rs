@@ -1,11 +1,11 @@
-//! A workload: a namespace with one interface, whose other end is some host's.
+//! A workload: a namespace connected to a host by a veth pair.
 
 use std::net::IpAddr;
 
 use crate::identity::Identity;
 use crate::namespace::Namespace;
 
-/// Of the interfaces of workloads.
+/// The MTU of workload interfaces.
 pub(crate) const MTU: u32 = 1400;
 /// The interface of every workload.
 pub(crate) const INTERFACE: &str = "eth0";
@@ -15,14 +15,14 @@ pub(crate) fn host_side(identity: Identity) -> String {
     format!("host{}-{}", identity.network, identity.number)
 }
 
-/// Makes a workload and its link to a host, whose end stays down.
+/// Creates a workload namespace and links it to a host. The host's end stays down.
 pub(crate) fn plugged(host: &Namespace, identity: Identity) -> Namespace {
     let workload = Namespace::new("workload");
     link(host, &workload, identity, INTERFACE);
     workload
 }
 
-/// Links a workload to a host, whose end stays down.
+/// Connects a workload to a host with a veth pair. The host's end stays down.
 pub(crate) fn link(host: &Namespace, workload: &Namespace, identity: Identity, interface: &str) {
     let (host_side, mac, mtu) = (host_side(identity), identity.mac_text(), MTU.to_string());
     host.ip(&[

@@ -3,7 +3,7 @@
 use super::Address;
 
 layouts! {
-    /// Key of `CONNECTIONS` and `HALF_OPEN`: as the initiator's packets carry it.
+    /// Key of `CONNECTIONS` and `HALF_OPEN`: the tuple of the initiator's packets.
     ConnectionKey {
         /// Domain.
         domain: u32,
@@ -19,12 +19,13 @@ layouts! {
 
     /// Value of `CONNECTIONS`, `HALF_OPEN` and `CROWDED`.
     Connection {
-        /// When a packet of it was seen last, in seconds of the coarse monotonic clock (up to `TELL` late).
+        /// The time of the last packet, in seconds of the coarse monotonic clock. It may lag by up to `TELL`.
         seen: u32,
         /// `crate::connection::State`.
         state: u32,
-        /// In `CONNECTIONS`: whom it counts for in `ESTABLISHED` (the endpoint of this host that opened it, or, with
-        /// `LIMIT_REMOTE`, to which it was opened), 0 if nobody; in `CROWDED`: `CROWD`; else 0.
+        /// In `CONNECTIONS`: the key in `ESTABLISHED` whose quota is charged, or 0 for none. That is the local endpoint
+        /// that opened the connection or, with `LIMIT_REMOTE`, the one that accepted it. `CROWD` in `CROWDED`, and 0 in
+        /// `HALF_OPEN`.
         endpoint: u32,
     }
 
@@ -32,7 +33,7 @@ layouts! {
     FragmentKey {
         /// Domain.
         domain: u32,
-        /// Number of the endpoint that sent it, or VNI | `FLOW_TUNNEL`.
+        /// The local ID of the sending endpoint, or VNI | `FLOW_TUNNEL`.
         ingress: u32,
         /// Identification.
         identification: u32,
@@ -44,21 +45,22 @@ layouts! {
         destination: Address,
     }
 
-    /// Value of `FRAGMENTS`: what the first fragment said.
+    /// Value of `FRAGMENTS`: the transport information from a datagram's first fragment.
     FragmentState {
         /// As `FlowKey::ports`.
         ports: u32,
         /// Upper-layer protocol.
         protocol: u32,
-        /// When, in seconds of the coarse monotonic clock.
+        /// When the first fragment arrived, in seconds of the coarse monotonic clock.
         seen: u32,
-        /// Where its upper-layer header ends, in bytes of what is fragmented, at least 1; 0 by earlier builds.
+        /// The end of the upper-layer header, as an offset in the fragmentable part. At least 1; earlier builds wrote
+        /// 0.
         header_end: u32,
     }
 
     /// Key of `LIMITS`.
     LimitKey {
-        /// Number of the endpoint; 0 for what comes from the underlay.
+        /// The endpoint's local ID; 0 for traffic from the underlay.
         endpoint: u32,
         /// `LIMIT_*`.
         kind: u32,
@@ -66,9 +68,9 @@ layouts! {
 
     /// Value of `LIMITS`: a token bucket.
     Bucket {
-        /// Thousandths of a token.
+        /// The available tokens, in thousandths.
         tokens: u64,
-        /// Filled last, in nanoseconds of the coarse monotonic clock.
+        /// The time of the last refill, in nanoseconds of the coarse monotonic clock.
         filled: u64,
     }
 }

@@ -3,9 +3,9 @@
 use super::{Address, Count};
 
 layouts! {
-    /// Key of `FLOWS`: all that leads to the decision and differs from packet to packet.
+    /// Key of `FLOWS`: the packet fields on which the forwarding decision depends.
     FlowKey {
-        /// Number of the endpoint that sent it, or VNI | `FLOW_TUNNEL`.
+        /// The local ID of the sending endpoint, or VNI | `FLOW_TUNNEL`.
         ingress: u32,
         /// Source port << 16 | destination port, host order; ICMP: type << 24 | code << 16 | identifier.
         ports: u32,
@@ -17,44 +17,46 @@ layouts! {
         destination: Address,
     }
 
-    /// Value of `FLOWS`: a decision and what it was made from. Disposable: a miss takes the slow path. It says itself
-    /// whose it is: the kernel gives an entry to another flow while somebody may still read it.
+    /// Value of `FLOWS`: a cached forwarding decision and its inputs. A miss only costs a slow-path run. The keyed
+    /// checksum `seal` binds the entry to its key, because the kernel may reuse it for another flow while a program is
+    /// reading it.
     Flow {
         /// `FLOW_*`.
         flags: u32,
-        /// Interface (deliver) or peer number (encapsulate).
+        /// The egress interface or, with `FLOW_ENCAPSULATE`, the peer's local ID.
         target: u32,
-        /// Segment it leaves in.
+        /// The egress segment.
         vni: u32,
         /// Domain.
         domain: u32,
-        /// Number of the endpoint that it is delivered to; 0 if that is elsewhere.
+        /// The local ID of the receiving endpoint; 0 if it is not on this host.
         endpoint: u32,
-        /// MTU of the segment it leaves in.
+        /// The MTU of the egress segment.
         mtu: u32,
-        /// Slots of `GENERATIONS`: of the source's station, of the destination's, of the domain.
+        /// The slots in `GENERATIONS` of the source's FDB entry, the destination's FDB entry and the domain.
         slots: [u32; 3],
-        /// Their values before the decision was made.
+        /// The counters in those slots before the decision was made. The entry is stale if one has changed.
         generations: [u32; 3],
-        /// Destination and source MAC address as it came in.
+        /// The destination and source MAC address on ingress.
         frame: [u8; 12],
-        /// Destination and source MAC address as it leaves.
+        /// The destination and source MAC address on egress.
         leaves: [u8; 12],
-        /// Outer source it came from; zero from an endpoint.
+        /// The tunnel's outer source address; zero for packets from a local endpoint.
         outer: Address,
-        /// When the connection was last told, in the kernel's ticks (jiffies) >> `TICK_SHIFT`.
+        /// The time of the last conntrack refresh, in jiffies >> `TICK_SHIFT`.
         told: u32,
-        /// Low and high word of a sum with secret factors (`SECRETS`) over the key, the interface and all above `told`.
+        /// The low and high word of a checksum, keyed by `SECRETS`, over the key, the ingress interface and all fields
+        /// before `told`.
         seal: [u32; 2],
         /// Zero.
         zero: u32,
-        /// The packets of this direction. Not sealed, and not updated atomically.
+        /// The traffic in this direction. Not covered by the checksum, and not updated atomically.
         count: Count,
-        /// Read and sealed only with `FLOW_EDGE` or `FLOW_STEPS`.
+        /// Read, and covered by the checksum, only with `FLOW_EDGE` or `FLOW_STEPS`.
         actions: Actions,
     }
 
-    /// How a translated packet, or one that passes a gateway, leaves.
+    /// The rewrite and output of a packet that is translated, or that passes a gateway or chain steps.
     Actions {
         /// Source address.
         source: Address,
@@ -69,33 +71,34 @@ layouts! {
     }
 }
 
-/// Of `FlowKey::ingress`: it came through a tunnel.
+/// Flag in `FlowKey::ingress`: the packet came through a tunnel.
 pub const FLOW_TUNNEL: u32 = 1 << 31;
-/// Into the tunnel to `Flow::target`; else to the interface `Flow::target`.
+/// The packet is tunnelled to the peer `Flow::target`. Without this flag, the target is a local interface.
 pub const FLOW_ENCAPSULATE: u32 = 1;
-/// It was routed: MAC addresses are replaced, the TTL counts down.
+/// The packet is routed: its MAC addresses are replaced and its TTL is decremented.
 pub const FLOW_ROUTED: u32 = 2;
 /// The other end of the interface is in another namespace.
 pub const FLOW_NAMESPACE: u32 = 4;
 /// The packet goes from the responder to the initiator of its connection.
 pub const FLOW_REPLY: u32 = 8;
-/// By Geneve, not VXLAN.
+/// The tunnel is Geneve, not VXLAN.
 pub const FLOW_GENEVE: u32 = 16;
-/// The program `emit` applies `Flow::actions`. Such a flow takes the slow path once per tick, which revalidates its translation.
+/// The program `emit` applies `Flow::actions`. Such a flow takes the slow path once per tick, which revalidates its
+/// translation.
 pub const FLOW_EDGE: u32 = 32;
 /// The packet passes the steps of chains, and leaves through `emit`.
 pub const FLOW_STEPS: u32 = 128;
-/// From this bit of `Flow::flags` on: `Domain::chain_packet`, whose functions every packet passes.
+/// The bit position in `Flow::flags` of `Domain::chain_packet`, the functions that run for every packet.
 pub const FLOW_CHAIN_SHIFT: u32 = 8;
 const _: () = assert!((crate::CHAIN_SLOTS << 8 | crate::CHAIN_LENGTH).leading_zeros() >= FLOW_CHAIN_SHIFT);
-/// Only in a `Trace`: copies went to members of a set.
+/// Only in a `Trace`: the frame was flooded.
 pub const FLOW_FLOOD: u32 = 64;
-/// A flow tells its connection that it lives once in so many ticks of the kernel that it can do without reading a clock: 256
-/// are a quarter of a second to 2.6 seconds, as the kernel is built (1,000 to 100 in a second).
+/// A cached flow refreshes its conntrack entry once in 256 jiffies, which avoids reading a clock. That is 0.26 to 2.6
+/// seconds, for a kernel `HZ` of 1000 to 100.
 pub const TICK_SHIFT: u32 = 8;
-/// How late a connection may be told that it lives, in seconds.
+/// The maximum delay of a conntrack refresh, in seconds.
 pub const TELL: u32 = 3;
-/// Slots of `GENERATIONS` that stations hash to; those of domains follow.
+/// The number of slots in `GENERATIONS` for FDB entries. The slots for domains follow.
 pub const STATION_SLOTS: u32 = 65_536;
-/// Slots of `GENERATIONS` that domain numbers are taken modulo of, from `STATION_SLOTS` on.
+/// The number of slots in `GENERATIONS` for domains, which start at `STATION_SLOTS`.
 pub const DOMAIN_SLOTS: u32 = 16_384;

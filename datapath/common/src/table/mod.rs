@@ -32,7 +32,7 @@ pub use switch::{
 /// An IPv6 address, or an IPv4 address mapped into one, in network order.
 pub type Address = [u8; 16];
 
-/// The address of an IPv4 address: `::ffff:a.b.c.d`.
+/// Maps an IPv4 address to `::ffff:a.b.c.d`.
 #[must_use]
 pub const fn mapped(v4: [u8; 4]) -> Address {
     [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, v4[0], v4[1], v4[2], v4[3]]

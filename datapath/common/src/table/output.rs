@@ -3,15 +3,15 @@
 use super::Address;
 
 layouts! {
-    /// Value of `PEERS` (key: peer number): the tunnel to a host.
+    /// Value of `PEERS`, keyed by the peer's local ID: the tunnel to a host.
     Peer {
-        /// Outer source, ours.
+        /// Outer source address.
         local: Address,
-        /// Outer destination.
+        /// Outer destination address.
         remote: Address,
-        /// Next hop on the link; equals `remote` if that is on the link.
+        /// The underlay next hop; equals `remote` if that is on-link.
         next_hop: Address,
-        /// Interface it leaves by; 0 while there is no route.
+        /// The egress interface; 0 while there is no route.
         ifindex: u32,
         /// Largest outer packet, in bytes.
         mtu: u32,
@@ -25,9 +25,9 @@ layouts! {
 
     /// Key of `DROPS`.
     DropKey {
-        /// The domain's number, 0 if not known.
+        /// The domain's local ID, or 0 if unknown.
         domain: u32,
-        /// The endpoint's number, 0 if not known.
+        /// The endpoint's local ID, or 0 if unknown.
         endpoint: u32,
         /// [`crate::Reason`].
         reason: u32,
@@ -35,73 +35,73 @@ layouts! {
 
     /// Value of `DROPS`, per CPU.
     Count {
-        /// How many packets (a GSO super-packet is one).
+        /// The number of packets. A GSO packet counts as one.
         packets: u64,
         /// Their bytes.
         bytes: u64,
     }
 
-    /// The one value of `SETTINGS`.
+    /// The only value of `SETTINGS`.
     Settings {
-        /// Our IPv4 tunnel address, mapped; zero if none.
+        /// This host's IPv4 tunnel address, IPv4-mapped; zero if none.
         ipv4: Address,
-        /// Our IPv6 tunnel address; zero if none.
+        /// This host's IPv6 tunnel address; zero if none.
         ipv6: Address,
         /// UDP port of VXLAN, host order.
         port: u32,
         /// UDP port of Geneve, host order.
         geneve_port: u32,
-        /// What `skb->mark` is on packets that we redirect to a workload's host side.
+        /// The `skb->mark` of packets that the datapath redirects to a workload's host-side interface.
         mark: u32,
         /// `KERNEL_*`.
         kernel: u32,
-        /// The kernel's own device of VXLAN; 0 if there is none.
+        /// The ifindex of the kernel's VXLAN device; 0 if there is none.
         vxlan_device: u32,
-        /// The kernel's own device of Geneve; 0 if there is none.
+        /// The ifindex of the kernel's Geneve device; 0 if there is none.
         geneve_device: u32,
     }
 
-    /// The one value of `TRACE`, per CPU, written only with `KERNEL_TRACE`: what became of the last packet, for tests.
+    /// The only value of `TRACE`, per CPU: the result of the last packet, for tests. Written only with `KERNEL_TRACE`.
     Trace {
-        /// What the hook's program returned.
+        /// The return value of the hook's program.
         verdict: u32,
-        /// [`crate::Reason`], 0 if it was not dropped. An ICMP error that was sent for a dropped packet is a redirect
-        /// with a reason.
+        /// The [`crate::Reason`], or 0 if the packet was not dropped. A drop that is answered with an ICMP error has a
+        /// reason and a redirect verdict.
         reason: u32,
-        /// The domain's number, 0 if not known.
+        /// The domain's local ID, or 0 if unknown.
         domain: u32,
-        /// Dropped or answered: whose packet it was; delivered: whom it went to; else 0.
+        /// The endpoint that a dropped or answered packet is attributed to, or the receiver of a delivered one; else 0.
         endpoint: u32,
-        /// Interface that it was sent to, or back to; 0 if it was not sent on.
+        /// The interface to which the packet or its reply was redirected; 0 if none.
         egress: u32,
-        /// Number of the host it was sent to; 0 if it stays on this one.
+        /// The local ID of the peer to which it was tunnelled; 0 if it stayed on this host.
         peer: u32,
-        /// Segment it left in.
+        /// The egress segment.
         vni: u32,
         /// `FLOW_*`.
         flags: u32,
-        /// 1 if the decision came from `FLOWS`.
+        /// 1 for a flow cache hit.
         fast: u32,
         /// Zero.
         zero: u32,
-        /// Of a group frame, who got it: bit n for the member n of the segment's set, of the first 64.
+        /// The receivers of a BUM frame: bit n for member n of the segment's flood set, up to 64.
         copies: u64,
     }
 }
 
 /// `source_mac` and `next_hop_mac` are valid.
 pub const PEER_RESOLVED: u32 = 1;
-/// `bpf_skb_adjust_room` knows BPF_F_ADJ_ROOM_DECAP_L3_IPV4/6 (Linux 6.3).
+/// `bpf_skb_adjust_room` supports BPF_F_ADJ_ROOM_DECAP_L3_IPV4/6 (Linux 6.3).
 pub const KERNEL_DECAP_L3: u32 = 1;
 /// Programs write `TRACE`.
 pub const KERNEL_TRACE: u32 = 2;
-/// VXLAN headers with reserved bits set are dropped, as Linux does; else these are ignored and counted.
+/// VXLAN packets with reserved bits set are dropped, as Linux does. Without this flag the bits are ignored and counted.
 pub const KERNEL_STRICT: u32 = 4;
-/// Another program has the VXLAN port, and gets the packets of unknown senders and VNIs.
+/// Another program also uses the VXLAN port, and gets the packets of unknown senders and VNIs.
 pub const KERNEL_SHARED_VXLAN: u32 = 8;
-/// The same for Geneve.
+/// Like [`KERNEL_SHARED_VXLAN`], for the Geneve port.
 pub const KERNEL_SHARED_GENEVE: u32 = 16;
-/// `bpf_skb_adjust_room` knows BPF_F_ADJ_ROOM_DECAP_L4_UDP, which clears a packet's tunnel offload state.
+/// `bpf_skb_adjust_room` supports BPF_F_ADJ_ROOM_DECAP_L4_UDP, which clears a packet's tunnel offload state.
 pub const KERNEL_DECAP_L4: u32 = 256;
 /// The tunnel devices fail their self-test, usually because of the host's firewall, so they get no optional traffic.
 pub const KERNEL_DEVICE_BLOCKED: u32 = 512;

@@ -5,29 +5,29 @@ use super::Address;
 layouts! {
     /// Key of `HOPS`, `RULES` and `FLOODS`.
     MemberKey {
-        /// The set. A set is never changed: another one takes its place.
+        /// The set's ID. Sets are immutable: a change replaces the whole set.
         set: u32,
-        /// From 0.
+        /// The position in the set, from 0.
         index: u32,
     }
 
-    /// Value of `DOMAINS` (key: domain number).
+    /// Value of `DOMAINS`, keyed by the domain's local ID.
     Domain {
         /// `DOMAIN_*`.
         flags: u32,
-        /// Its slot of `GENERATIONS`: rules and routes.
+        /// The domain's slot in `GENERATIONS`, which is incremented when its rules or routes change.
         slot: u32,
-        /// Set of the rules for connections that an endpoint opens.
+        /// The rule set for connections that an endpoint opens.
         egress: u32,
-        /// How many they are.
+        /// The number of egress rules.
         egress_rules: u32,
-        /// Set of the rules for connections that an endpoint receives.
+        /// The rule set for connections that an endpoint receives.
         ingress: u32,
-        /// How many they are.
+        /// The number of ingress rules.
         ingress_rules: u32,
-        /// Functions that a flow's first packet passes: first slot of `CHAIN` << 8 | how many, 0 if none.
+        /// The functions for a flow's first packet, as first slot in `CHAIN` << 8 | count; 0 if none.
         chain_flow: u32,
-        /// Functions that every packet passes, alike.
+        /// The functions for every packet, encoded like `chain_flow`.
         chain_packet: u32,
     }
 
@@ -37,46 +37,46 @@ layouts! {
         domain: u32,
         /// `FUNCTION_*`.
         flags: u32,
-        /// How often it gave no answer, or one that is none.
+        /// How often it returned no verdict or an invalid one.
         failures: u64,
         /// First bytes of the SHA-256 of its object file.
         digest: [u8; 16],
-        /// Its name, filled up with zeros.
+        /// Its name, padded with zeros.
         name: [u8; 64],
     }
 
     /// Value of `RULES`.
     Rule {
-        /// Number of the policy, in the order of evaluation.
+        /// The policy's position in the order of evaluation.
         policy: u32,
-        /// Which of its concurrent versions, from 0.
+        /// The index of this rule's version among the policy's conflicting versions.
         version: u16,
-        /// How many versions it has.
+        /// The number of versions that the policy has.
         versions: u16,
-        /// Group of the local end, or `ANY`.
+        /// The selector group of the local endpoint, or `ANY`.
         subject: u16,
-        /// Group of the far end, or `ANY`, `PREFIX4`, `PREFIX6`.
+        /// The selector group of the remote end, or `ANY`, `PREFIX4` or `PREFIX6`.
         peer: u16,
-        /// Protocol number, or `ANY`; `ICMP_OF_FAMILY`.
+        /// The IP protocol number, `ANY` or `ICMP_OF_FAMILY`.
         protocol: u16,
         /// `ACTION_*`.
         action: u16,
-        /// Lowest and highest destination port; for ICMP, type << 8 | code.
+        /// The lowest destination port; for ICMP, type << 8 | code.
         port_low: u16,
-        /// See `port_low`.
+        /// The highest destination port, encoded like `port_low`.
         port_high: u16,
-        /// How many leading bits of `address` count.
+        /// The prefix length of `address`.
         prefix_length: u32,
-        /// Of the far end.
+        /// The prefix of the remote end.
         address: Address,
     }
 }
 
-/// The domain allows what no rule denies.
+/// `Domain::flags`: the default policy is allow.
 pub const DOMAIN_ALLOW: u32 = 1;
-/// Groups as bits: bit `g % 64` of word `g / 64`.
+/// A bit set of selector groups: group `g` is bit `g % 64` of word `g / 64`.
 pub type Groups = [u64; 4];
-/// Of `Rule::subject`, `Rule::peer` and `Rule::protocol`: all.
+/// The wildcard for `Rule::subject`, `Rule::peer` and `Rule::protocol`.
 pub const ANY: u16 = 0xffff;
 /// `Rule::peer`: an IPv4 prefix.
 pub const PREFIX4: u16 = 0xfffe;
@@ -84,9 +84,9 @@ pub const PREFIX4: u16 = 0xfffe;
 pub const PREFIX6: u16 = 0xfffd;
 /// `Rule::protocol`: ICMP over IPv4, ICMPv6 over IPv6.
 pub const ICMP_OF_FAMILY: u16 = 0xfffe;
-/// `Rule::action`.
+/// `Rule::action`: allow the connection.
 pub const ACTION_ALLOW: u16 = 1;
-/// `Rule::action`.
+/// `Rule::action`: deny the connection.
 pub const ACTION_DENY: u16 = 2;
-/// `Rule::action`.
+/// `Rule::action`: only count the packet.
 pub const ACTION_AUDIT: u16 = 3;

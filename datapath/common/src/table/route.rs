@@ -5,7 +5,7 @@ use super::Address;
 layouts! {
     /// Key of `ROUTES`, a trie.
     RouteKey {
-        /// Number of the router, in network order.
+        /// The router's local ID, in network order.
         router: [u8; 4],
         /// 4 or 6.
         family: [u8; 4],
@@ -21,7 +21,7 @@ layouts! {
         vni: u32,
         /// `ROUTE_VIA`: the set of next hops in `HOPS`; else 0.
         set: u32,
-        /// How many hops the set has.
+        /// The number of next hops in the set.
         hops: u32,
     }
 
@@ -29,16 +29,16 @@ layouts! {
     Hop {
         /// Segment.
         vni: u32,
-        /// A station's address in it.
+        /// The next hop's address in that segment.
         address: Address,
     }
 }
 
-/// `Route::kind`: to whoever has the destination in `Route::vni`.
+/// `Route::kind`: the destination is on-link in the segment `Route::vni`.
 pub const ROUTE_CONNECTED: u32 = 1;
-/// `Route::kind`: to one of the hops of `Route::set`.
+/// `Route::kind`: through one of the next hops in `Route::set`.
 pub const ROUTE_VIA: u32 = 2;
-/// `Route::kind`: nowhere.
+/// `Route::kind`: the packet is dropped.
 pub const ROUTE_BLACKHOLE: u32 = 3;
-/// `Route::kind`: to the outside.
+/// `Route::kind`: through the router's gateway to the outside.
 pub const ROUTE_GATEWAY: u32 = 4;

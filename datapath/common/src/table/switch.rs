@@ -5,15 +5,15 @@ use super::{Address, Groups};
 layouts! {
     /// Value of `PORTS` (key: ifindex): a workload's interface.
     Port {
-        /// The domain's number on this host.
+        /// The domain's local ID.
         domain: u32,
-        /// The endpoint's number on this host.
+        /// The endpoint's local ID.
         endpoint: u32,
         /// VNI of its segment.
         vni: u32,
         /// `PORT_*`.
         flags: u32,
-        /// Its station's slot of `GENERATIONS`.
+        /// The slot of its FDB entry in `GENERATIONS`.
         slot: u32,
         /// The endpoint's MAC address.
         mac: [u8; 6],
@@ -31,13 +31,13 @@ layouts! {
         zero: [u8; 2],
     }
 
-    /// Value of `STATIONS`: where a MAC address lives.
+    /// Value of `STATIONS`: an FDB entry, which locates a MAC address.
     Station {
-        /// Number of the host it lives on, `HERE` for this one, `ROUTER` for the segment's router.
+        /// The local ID of the remote host, `HERE` for this host, or `ROUTER` for the segment's router.
         peer: u32,
-        /// Here: its interface; else 0.
+        /// The interface of a local endpoint; else 0.
         ifindex: u32,
-        /// Here: the endpoint's number; else 0.
+        /// The local ID of a local endpoint; else 0.
         endpoint: u32,
         /// `PORT_*` of the interface.
         flags: u32,
@@ -45,7 +45,7 @@ layouts! {
         slot: u32,
         /// Zero.
         zero: u32,
-        /// The selectors of the domain's rules that its endpoint matches, bit by bit.
+        /// One bit for each selector of the domain's rules that the endpoint matches.
         groups: Groups,
     }
 
@@ -57,15 +57,15 @@ layouts! {
         address: Address,
     }
 
-    /// Value of `NEIGHBOURS` and `PREFIXES`: whose an address is.
+    /// Value of `NEIGHBOURS` and `PREFIXES`: the owner of an IP address.
     Neighbour {
-        /// Its MAC address.
+        /// The owner's MAC address.
         mac: [u8; 6],
         /// `NEIGHBOUR_*`.
         flags: u16,
     }
 
-    /// Key of `PREFIXES`, a trie: extra addresses and prefixes that a station may use as a source.
+    /// Key of `PREFIXES`, a trie of additional addresses and prefixes that a workload may use as a source.
     PrefixKey {
         /// Segment, in network order.
         vni: [u8; 4],
@@ -77,52 +77,52 @@ layouts! {
 
     /// Value of `SEGMENTS` (key: VNI).
     Segment {
-        /// The domain's number on this host.
+        /// The domain's local ID.
         domain: u32,
         /// `SEGMENT_*`.
         flags: u32,
         /// MTU of its interfaces: the largest IP packet, in bytes.
         mtu: u32,
-        /// Number of its router; 0 if it has none.
+        /// The local ID of its router; 0 if it has none.
         router: u32,
         /// MAC address of its router; zero if it has none.
         router_mac: [u8; 6],
         /// Zero.
         zero: [u8; 2],
-        /// The router's IPv4 address in it, mapped: whom its ICMP errors come from; zero if it has none.
+        /// The segment's IPv4 router address, IPv4-mapped, which is the source of ICMP errors; zero if it has none.
         gateway4: Address,
-        /// The router's IPv6 address in it; zero if it has none.
+        /// The segment's IPv6 router address; zero if it has none.
         gateway6: Address,
-        /// Set in `FLOODS` of who gets its group frames; 0 if nobody does.
+        /// The set in `FLOODS` of the receivers of its BUM frames; 0 if there are none.
         flood: u32,
-        /// How many they are.
+        /// The number of those receivers.
         flood_targets: u32,
     }
 
-    /// Value of `FLOODS` (key: `MemberKey`): one of those who get a segment's group frames. The sender is among them.
+    /// Value of `FLOODS` (key: `MemberKey`): a receiver of a segment's BUM frames. The set also contains the sender.
     FloodTarget {
         /// `FLOOD_PORT`, `FLOOD_PEER`.
         kind: u32,
-        /// Of a port, its interface; of a peer, its number.
+        /// A port's ifindex, or a peer's local ID.
         target: u32,
-        /// Of a port, its endpoint's number; else 0.
+        /// The local ID of a port's endpoint; else 0.
         endpoint: u32,
         /// Zero.
         zero: u32,
-        /// Of a port, its endpoint's groups; else none.
+        /// The selector groups of a port's endpoint; else none.
         groups: Groups,
     }
 }
 
-/// `Station::peer` of a station on this host.
+/// `Station::peer` of an endpoint on this host.
 pub const HERE: u32 = 0;
-/// The other end is in another namespace: `bpf_redirect_peer` may be used.
+/// The interface's other end is in another namespace, so `bpf_redirect_peer` may be used.
 pub const PORT_NAMESPACE: u32 = 1;
 /// `Station::peer` of the router of a segment.
 pub const ROUTER: u32 = u32::MAX;
 /// Tunnels of the segment are Geneve (RFC 8926), not VXLAN.
 pub const SEGMENT_GENEVE: u32 = 1;
-/// Frames for a MAC address that nobody has, and questions for such an address, go to all of the segment.
+/// Unknown unicast frames, and ARP and ND requests for unknown addresses, are flooded to the segment.
 pub const SEGMENT_FLOOD: u32 = 2;
 /// `FloodTarget::kind`: an interface of this host.
 pub const FLOOD_PORT: u32 = 1;
@@ -130,13 +130,13 @@ pub const FLOOD_PORT: u32 = 1;
 pub const FLOOD_PEER: u32 = 2;
 /// The address is one of the router's own.
 pub const NEIGHBOUR_ROUTER: u16 = 1;
-/// In `PREFIXES`: other stations may take addresses of this prefix.
+/// In `PREFIXES`: other workloads may take over addresses of this prefix.
 pub const NEIGHBOUR_SHARED: u16 = 2;
 /// In `PREFIXES`: the holder announced this address.
 pub const NEIGHBOUR_LEARNED: u16 = 4;
 /// With `NEIGHBOUR_ROUTER`: the address is a load balancer's.
 pub const NEIGHBOUR_SERVICE: u16 = 8;
-/// From this bit of `Neighbour::flags` on: the host bits of the shared prefix.
+/// The bit position in `Neighbour::flags` of the shared prefix's number of host bits.
 pub const NEIGHBOUR_SCOPE_SHIFT: u16 = 8;
 /// The port waits for a migrating guest.
 pub const PORT_STANDBY: u32 = 2;
@@ -148,11 +148,11 @@ pub const PORT_MORE_MACS: u32 = 8;
 pub const PORT_APPLIANCE: u32 = 64;
 /// The port receives mirrored packets.
 pub const PORT_MIRROR: u32 = 128;
-/// `Station::flags`: it shares addresses with other stations.
+/// `Station::flags`: the workload shares addresses with others.
 pub const STATION_SHARES: u32 = 16;
-/// `Station::flags`: it is an additional MAC address, which another port may take over.
+/// `Station::flags`: this is an additional MAC address, which another port may take over.
 pub const STATION_SECONDARY: u32 = 32;
-/// `Station::flags`: it may send DHCP replies and router advertisements.
+/// `Station::flags`: the workload may send DHCP replies and router advertisements.
 pub const STATION_SERVER: u32 = 256;
 /// The daemon answers DHCP and router solicitations.
 pub const SEGMENT_DHCP: u32 = 4;
@@ -160,11 +160,12 @@ pub const SEGMENT_DHCP: u32 = 4;
 pub const SEGMENT_DNS: u32 = 8;
 /// The domain has a gateway or a load balancer.
 pub const SEGMENT_NAT: u32 = 16;
-/// From this bit of `Segment::flags` on: BUM frames per second and endpoint, or 0 for the default.
+/// The bit position in `Segment::flags` of the limit on BUM frames per second and endpoint; 0 selects the default.
 pub const SEGMENT_RATE_SHIFT: u32 = 8;
 
-/// `PrefixKey::family` of the prefixes that a MAC address may send from without holding them. It is a hash, so the entry's
-/// value must be checked. Its first bit tells it from a plain family.
+/// The `PrefixKey::family` under which `PREFIXES` lists the shared prefixes that a MAC address may use as a source
+/// without being their current holder. It is a hash, so the entry's value must be checked. Its top bit distinguishes it
+/// from a plain family.
 #[must_use]
 #[inline(always)]
 pub const fn sharer_family([a, b, c, d, e, f]: [u8; 6], v4: bool) -> [u8; 4] {
@@ -172,7 +173,8 @@ pub const fn sharer_family([a, b, c, d, e, f]: [u8; 6], v4: bool) -> [u8; 4] {
     (1 << 31 | (hash as u32) << 1 | v4 as u32).to_be_bytes()
 }
 
-/// Stands for all stations of a peer in [`sharer_family`], because a routed frame does not carry its sender's MAC address.
+/// The MAC address that represents all workloads of a peer in [`sharer_family`], because a routed frame does not carry
+/// its sender's MAC address.
 #[must_use]
 #[inline(always)]
 pub const fn peer_mac(peer: u32) -> [u8; 6] {

@@ -21,21 +21,21 @@ pub(crate) mod state;
 mod traffic;
 mod write;
 
-/// The map of probed hosts; `probe` reads and writes it.
+/// The map of probed hosts, which the path prober reads and writes.
 pub(crate) const PROBES: &str = "PROBES";
-/// The map of names; only user space knows it.
+/// The map from local IDs to names. Only user space uses it.
 const NUMBERS: &str = "NUMBERS";
-/// The map of what one load leaves to the next; only user space knows it.
+/// The map of values that persist from one program load to the next. Only user space uses it.
 const LOADS: &str = "LOADS";
 /// The key of `LOADS` for the mark of redirected packets. Releases up to 0.2 also use key 1.
 const MARK: u32 = 0;
 const LOADS_MAX: u32 = 2;
-/// How many names it holds.
+/// Capacity of `NUMBERS`.
 pub(crate) const NUMBERS_MAX: u32 = 65_536;
 /// `BPF_F_NO_PREALLOC`.
 const NO_PREALLOC: u32 = 1;
 
-/// Names of the maps that the object defines and that are pinned, each with its pin.
+/// The name and pin path of each pinned map that the eBPF object defines.
 pub(crate) fn of_object(pins: &Pins) -> impl Iterator<Item = (&'static str, PathBuf)> {
     let names = PINNED.iter().map(|map| map.name);
     names
@@ -52,8 +52,8 @@ pub(crate) fn sized_by(Capacity(connections): Capacity) -> [(&'static str, u32);
     ]
 }
 
-/// Sets aside the pinned maps that have other key or value sizes, or too few entries. One with too many stays, so that lowering
-/// the capacity loses no connection.
+/// Sets aside the pinned maps that have other key or value sizes, or too few entries. One with too many stays, so that
+/// lowering the capacity loses no connection.
 pub(crate) fn set_others_aside(pins: &Pins, capacity: Capacity) -> Result<(), Error> {
     pins.adopt_state()?;
     let entries = BTreeMap::from(sized_by(capacity));
@@ -80,7 +80,7 @@ macro_rules! maps {
         pub(crate) struct Maps {
             $($field: Elements<<$key as MapKey>::Raw, $value>,)+
             $(pub(crate) $state: Elements<$state_key, $state_value>,)+
-            /// The content of `generations`, which only the daemon writes.
+            /// Cached content of `generations`, which only the daemon writes.
             counted: Vec<u32>,
             /// The last value written to `settings`.
             told: Option<Settings>,
@@ -144,12 +144,12 @@ impl fmt::Debug for Maps {
 }
 
 impl Maps {
-    /// The maps of a loaded object, and the map of names: opened, or made where there is none.
+    /// Opens the maps of a loaded object, and opens or creates the pinned maps that only user space uses.
     pub(crate) fn of(ebpf: &Ebpf, pins: &Pins) -> Result<Self, Error> {
         Self::with(ebpf, open_numbers(pins)?, open_loads(pins)?)
     }
 
-    /// The maps of a loaded object, and a map of names that goes with them.
+    /// Like [`Self::of`], but creates the user space maps without pinning them.
     pub(crate) fn unpinned(ebpf: &Ebpf) -> Result<Self, Error> {
         let numbers = make_hash::<Encoded>(NUMBERS, NUMBERS_MAX)?;
         let loads = make_hash::<u32>(LOADS, LOADS_MAX)?;
@@ -160,7 +160,7 @@ impl Maps {
         )
     }
 
-    /// What is installed.
+    /// Reads the installed tables from the kernel.
     pub(crate) fn read(&self) -> Result<Tables, Error> {
         let mut tables = self.read_desired()?;
         // `PEERS` is an array, whose unused slots are zero.
@@ -168,19 +168,19 @@ impl Maps {
         Ok(tables)
     }
 
-    /// Counts up every slot of `GENERATIONS`: no decision that was made before stays in force.
+    /// Increments every counter in `GENERATIONS`, which invalidates the whole flow cache.
     pub(crate) fn bump_all(&mut self) -> Result<(), Error> {
         self.counted.iter_mut().for_each(|count| *count = count.wrapping_add(1));
         let all: Vec<(u32, u32)> = (0..).zip(self.counted.iter().copied()).collect();
         self.generations.put(&all).map_err(|stopped| stopped.error)
     }
 
-    /// The settings; all zero before the first run.
+    /// Reads `SETTINGS`, which is all zeros before the first run.
     pub(crate) fn settings(&self) -> Result<Option<Settings>, Error> {
         self.settings.get(&0)
     }
 
-    /// The mark of packets that we redirect, from the first load on.
+    /// The mark of packets that we redirect. `first` generates it on the first load, and later loads reuse it.
     pub(crate) fn mark(&self, first: impl FnOnce() -> Result<u32, Error>) -> Result<u32, Error> {
         match self.loads.get(&MARK)? {
             Some(mark) => Ok(mark),
@@ -211,7 +211,7 @@ impl Maps {
         Ok(())
     }
 
-    /// What audit rules counted, summed over CPUs.
+    /// The counters of audit rules, summed over CPUs.
     pub(crate) fn audits(&self) -> Result<BTreeMap<MemberKey, Count>, Error> {
         read_counts("AUDITS", &self.audits)
     }
@@ -224,7 +224,7 @@ impl Maps {
         Ok(())
     }
 
-    /// The names of numbers. A name that cannot be read is skipped; its number is not given out while it stands.
+    /// Reads the local IDs and their names. An entry that cannot be decoded is skipped and left in the map.
     pub(crate) fn read_numbers(&self) -> Result<Numbers, Error> {
         let entries = self.numbers.read()?;
         Ok(entries
@@ -233,7 +233,7 @@ impl Maps {
             .collect())
     }
 
-    /// Writes names of numbers, in this order; how many were written before an error.
+    /// Writes local IDs and their names in order. An error tells how many were written.
     pub(crate) fn put_numbers(&mut self, names: &[(u32, Name)]) -> Result<(), Stopped> {
         let encoded: Vec<_> = names.iter().map(|(number, name)| (*number, name.encode())).collect();
         self.numbers.put(&encoded)
@@ -244,7 +244,7 @@ impl Maps {
     }
 }
 
-/// A tunnel that is none.
+/// The value of an unused slot in `PEERS`.
 const NO_PEER: Peer = Peer {
     local: [0; 16],
     remote: [0; 16],
@@ -265,7 +265,7 @@ pub(crate) fn elements<K: Pod, V: Pod>(ebpf: &Ebpf, name: &'static str) -> Resul
     Elements::of(name, ebpf.map(name).ok_or(Error::Part(name))?)
 }
 
-/// A map that the object keeps, too.
+/// Opens a second handle to a per-CPU map or program array, leaving the map in the object.
 pub(crate) fn shared<T: TryFrom<Map, Error = MapError>>(ebpf: &Ebpf, name: &'static str) -> Result<T, Error> {
     let Some(Map::PerCpuHashMap(data) | Map::PerCpuArray(data) | Map::ProgramArray(data)) = ebpf.map(name) else {
         return Err(Error::Part(name));
@@ -291,7 +291,7 @@ fn open_loads(pins: &Pins) -> Result<Elements<u32, u32>, Error> {
     open_hash(LOADS, LOADS_MAX, pins)
 }
 
-/// Opens or makes a map that no program knows.
+/// Opens or creates a pinned hash map that no program uses.
 fn open_hash<V: Pod>(name: &'static str, most: u32, pins: &Pins) -> Result<Elements<u32, V>, Error> {
     let path = pins.map(name);
     if !path.exists() {

@@ -7,8 +7,8 @@ use crate::error::Error;
 use crate::table::ids::{Name, Numbers};
 
 impl Maps {
-    /// Mends settings, generations, names and what a load leaves to the next; names of those maps that somebody else wrote
-    /// into.
+    /// Repairs `SETTINGS`, `GENERATIONS`, `NUMBERS` and `LOADS`. Returns the names of those that another process had
+    /// modified.
     pub(crate) fn mend(&mut self, numbers: &Numbers) -> Result<Vec<&'static str>, Error> {
         let mut mended = Vec::new();
         if let Some(told) = self.told
@@ -18,7 +18,7 @@ impl Maps {
             mended.push("SETTINGS");
         }
         if self.generations.read()?.into_values().ne(self.counted.iter().copied()) {
-            // What was decided by the wrong ones ends with all else.
+            // Incrementing all counters also invalidates the flows that were cached with the wrong values.
             self.bump_all()?;
             mended.push("GENERATIONS");
         }
@@ -40,7 +40,7 @@ impl Maps {
         let wrong = |(number, name): &&(u32, Name)| found.get(number) != Some(&name.encode());
         let wrong: Vec<_> = written.iter().filter(wrong).cloned().collect();
         let known: BTreeSet<u32> = written.iter().map(|(number, _)| *number).collect();
-        // What cannot be read is nobody's name, and keeps its number from being given out.
+        // Unknown entries that cannot be decoded are left in the map.
         let strange = found
             .iter()
             .filter(|(number, bytes)| !known.contains(number) && Name::decode(bytes).is_some());

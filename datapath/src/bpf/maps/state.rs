@@ -19,7 +19,7 @@ pub(crate) struct MapState {
 }
 
 impl MapState {
-    /// Reads back what the maps hold.
+    /// Reads the installed state back from the maps.
     pub(crate) fn read(maps: Maps) -> Result<Self, Error> {
         let installed = Installed::new(maps.read()?);
         Ok(Self {
@@ -31,7 +31,7 @@ impl MapState {
         })
     }
 
-    /// Does the operations. What is installed is not known any more if one fails, other than for want of room.
+    /// Applies the operations. Any failure other than a full map marks the installed state as unknown.
     pub(crate) fn obey(&mut self, operations: &[Operation]) -> Result<(), Error> {
         let done = self.maps.obey(operations, &mut self.installed);
         self.unknown |= matches!(&done, Err(error) if !matches!(error, Error::Full { .. }));

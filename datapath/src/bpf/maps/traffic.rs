@@ -1,4 +1,4 @@
-//! Traffic that has to be forgotten: its domain is gone, and the domain's number will be another one's.
+//! Removes the traffic state of deleted domains, so that their local IDs can be reused.
 
 use std::collections::BTreeSet;
 
@@ -10,13 +10,14 @@ use super::Maps;
 use crate::error::Error;
 use crate::sys::bpf_syscall::{Cursor, Elements};
 
-/// Counters in `AUDITS` that are no rule's.
+/// The counters in `AUDITS` that do not belong to a rule.
 const OWN: [MemberKey; 2] = [AUDIT_CONNECTIONS_FULL, AUDIT_VXLAN_RESERVED];
-/// How many elements are looked at in one call.
+/// Number of entries read per batch.
 const STEP: usize = 4096;
 
 impl Maps {
-    /// Removes connections and fragments of domains. Flows of theirs are void with their generations.
+    /// Removes the connection, NAT, chain and fragment state of the domains for which `is_gone` is true. Their cached
+    /// flows are already invalidated by their generations.
     pub(crate) fn forget_traffic(&self, is_gone: impl Fn(u32) -> bool) -> Result<(), Error> {
         let is_gone = |domain| domain != HOST_DOMAIN && is_gone(domain);
         forget(&self.station_choices, |key, _| is_gone(key.domain))?;
@@ -33,7 +34,7 @@ impl Maps {
         forget(&self.crowded_fragments, |key, _| is_gone(key.domain))
     }
 
-    /// Removes the counters of audit rules of all sets but these.
+    /// Removes the audit counters of all rule sets except `sets`.
     pub(crate) fn forget_audits_but(&mut self, sets: &BTreeSet<u32>) -> Result<(), Error> {
         let counted = self.audits()?.into_keys();
         let stale = counted.filter(|key| !sets.contains(&key.set) && !OWN.contains(key));

@@ -9,9 +9,12 @@ use crate::sys::bpf_syscall::Stopped;
 use crate::table::registry::{Entry, Key, Operation};
 
 impl Maps {
-    /// Does the operations, also those behind one for which a map has no room: whatever is not there is not reached,
-    /// and nothing can be done for want of it. But where a set of rules or routes has no room, what was installed stays
-    /// in force, less what had to go. `installed` follows. Returns the first such error, any other at once.
+    /// Applies the operations and records them in `installed`.
+    ///
+    /// A full map does not stop the remaining operations, because a missing entry only makes its target unreachable and
+    /// permits nothing. The exception is a set of rules or routes that does not fit: the update is then abandoned, and
+    /// the old tables stay active apart from the removals already made. The first [`Error::Full`] is returned at the
+    /// end, and any other error immediately.
     pub(crate) fn obey(&mut self, operations: &[Operation], installed: &mut Installed) -> Result<(), Error> {
         let mut full = Ok(());
         for run in operations.chunk_by(|a, b| kind(a) == kind(b)) {
@@ -27,12 +30,12 @@ impl Maps {
         full
     }
 
-    /// Operations of one kind, also those behind one for which there is no room.
+    /// Applies operations of one kind, skipping those that do not fit in the map.
     fn all(&mut self, run: &[Operation], installed: &mut Installed) -> Result<(), Error> {
         let mut full = Ok(());
         let mut left = run;
         while !left.is_empty() {
-            // Where one found no room, few others do: each is tried by itself.
+            // Once the map is full, most further inserts fail too, so try them one at a time.
             let (some, rest) = left.split_at(if full.is_ok() { left.len() } else { 1 });
             match self.run(some, installed) {
                 Ok(()) => {
@@ -53,7 +56,8 @@ impl Maps {
         full
     }
 
-    /// Removes what was written of sets that nothing refers to yet, and voids what was decided before.
+    /// Abandons an update: removes the partly written sets, which nothing references yet, and invalidates the cached
+    /// flows.
     fn give_up(&mut self, operations: &[Operation], installed: &mut Installed) -> Result<(), Error> {
         let removals: Vec<_> = operations.iter().filter_map(member).map(Operation::Remove).collect();
         let bumps = operations.iter().filter(|o| matches!(o, Operation::Bump(_))).copied();
@@ -64,7 +68,7 @@ impl Maps {
         Ok(())
     }
 
-    /// Operations of one kind.
+    /// Applies operations of one kind as a single batch.
     fn run(&mut self, run: &[Operation], installed: &Installed) -> Result<(), Stopped> {
         match run.first() {
             Some(Operation::Bump(_)) => self.bump(run),
@@ -75,7 +79,7 @@ impl Maps {
             })),
             Some(Operation::Remove(Key::Rule(_))) => {
                 self.write_desired(run)?;
-                // Set numbers are reused, so a rule's counters go with it.
+                // Set IDs are reused, so remove the counters together with the rule.
                 let counted = select(run, |operation| match operation {
                     Operation::Remove(Key::Rule(key)) if installed.tables().rules.get(&key).is_some_and(counts) => {
                         Some(key)
@@ -102,7 +106,7 @@ impl Maps {
     }
 }
 
-/// Operations of the same kind are about the same map and do the same.
+/// Operations can share a batch if they have the same action and the same map.
 fn kind(operation: &Operation) -> impl PartialEq + use<> {
     match operation {
         Operation::Put(entry) => (discriminant(operation), Some(discriminant(entry)), None),
@@ -111,7 +115,8 @@ fn kind(operation: &Operation) -> impl PartialEq + use<> {
     }
 }
 
-/// The member of a set that an operation writes. What refers to a set takes it for whole.
+/// The key of the set member that an operation inserts, if any. Entries that reference a set assume that it is
+/// complete.
 fn member(operation: &Operation) -> Option<Key> {
     match operation {
         Operation::Put(Entry::Rule(key, _)) => Some(Key::Rule(*key)),

@@ -15,7 +15,7 @@ pub(crate) const VNIS: [u32; 2] = [100, 200];
 pub(crate) const STATIONS: u8 = 4;
 pub(crate) const PORTS: [u16; 2] = [80, 443];
 
-/// A station: in which segment, here or elsewhere, which shared address, whether it has a prefix, which groups.
+/// An FDB entry: its segment, whether it is local, a contested address, whether it has a prefix, and its groups.
 type Sketch = (Option<usize>, bool, Option<u8>, bool, u8);
 /// A rule: policy, version, is ingress, subject, peer, port, action.
 type RuleSketch = (u8, u16, bool, Option<u16>, u8, usize, u8);
@@ -62,7 +62,7 @@ pub(crate) fn domains() -> impl Strategy<Value = Domains> {
         })
 }
 
-/// Some of the one and some of the other, so that most stays as it was.
+/// Takes each part from `a` or `b` according to `mask`, so that much of the domain stays unchanged.
 pub(crate) fn mixed(a: &Domains, b: &Domains, mask: u16) -> Domains {
     let pick = |bit: usize| mask >> bit & 1 == 1;
     let stations = a.stations.iter().zip(&b.stations).enumerate();
@@ -82,7 +82,7 @@ pub(crate) fn label(text: &str) -> EndpointName {
 }
 
 fn mac(domain: u8, number: u8) -> Mac {
-    // Shared by both domains for the first two.
+    // The first two MAC addresses are the same in both domains.
     let domain = if number < 2 { 0 } else { domain };
     Mac::try_from([2, 0, 0, 0, domain, number]).expect("a MAC address")
 }

@@ -20,17 +20,17 @@ use crate::table::ids::DomainNumbers;
 use crate::table::set_ids::Fresh;
 use crate::table::tables::{address, trie_length};
 
-/// Where group frames go.
+/// The multicast destination of the simulated BUM frames.
 const GROUP: Address = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 224, 0, 0, 251];
 
-/// Everything of a host: two domains that fight for the same VNIs.
+/// A simulated host with two domains that compete for the same VNIs.
 struct Machine {
     installed: Installed,
     fresh: Fresh,
 }
 
 impl Machine {
-    /// The operations of a change of one domain, and the part of the tables that it makes.
+    /// Plans a full update of one domain. Returns the operations and the domain's desired tables.
     fn change(&mut self, domain: u8, name: &str, sketch: &Domains) -> (Vec<Operation>, Tables) {
         let wanted = forwarding(name, domain, sketch);
         let first = u32::from(domain) * 100;
@@ -41,7 +41,7 @@ impl Machine {
         (diff(&mine, &tables), tables)
     }
 
-    /// The operations of a change of some stations of one domain, if it is one.
+    /// Plans an incremental update of one domain. Returns `None` if a full update is needed.
     fn change_some(&mut self, domain: u8, before: &Forwarding, after: &Forwarding) -> Option<Vec<Operation>> {
         let first = u32::from(domain) * 100;
         let here = before
@@ -91,7 +91,7 @@ impl Machine {
     }
 }
 
-/// The stations that differ, and those who dispute an address with one of them.
+/// The FDB entries that differ, plus those that claim the same address as one of them.
 fn change_between(before: &Forwarding, after: &Forwarding) -> model::Change {
     let both = || before.stations.iter().chain(&after.stations);
     let mut changed: BTreeSet<_> = both()
@@ -125,7 +125,7 @@ fn change_between(before: &Forwarding, after: &Forwarding) -> model::Change {
     }
 }
 
-/// Each domain has a host of its own.
+/// Each domain uses a different remote host.
 fn peer(domain: u8) -> Peer {
     Peer {
         local: [9; 16],
@@ -139,7 +139,7 @@ fn peer(domain: u8) -> Peer {
     }
 }
 
-/// Every address that a station may have.
+/// Every address that the generators can assign.
 fn universe() -> Vec<Address> {
     let own = (0..STATIONS).map(|number| [10, 0, 0, number]);
     let shared = (0..2).map(|number| [10, 0, 1, number]);
@@ -150,7 +150,7 @@ fn universe() -> Vec<Address> {
         .collect()
 }
 
-/// Whose an address of a segment is, by the longest match.
+/// The owner of an address in a segment, by longest prefix match.
 fn owner<'a>(tables: &'a Tables, vni: u32, ip: &Address) -> Option<&'a Neighbour> {
     let exact = tables.neighbours.get(&NeighbourKey { vni, address: *ip });
     let length = trie_length(IpAddr::from([0, 0, 0, 0]), 24);
@@ -163,12 +163,12 @@ fn owner<'a>(tables: &'a Tables, vni: u32, ip: &Address) -> Option<&'a Neighbour
     })
 }
 
-/// An end of a connection.
+/// One side of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct End {
-    /// Of its segment.
+    /// The domain of its segment.
     domain: u32,
-    /// Whose workload it is in truth.
+    /// The domain that the workload really belongs to.
     owner: u32,
     vni: u32,
     mac: [u8; 6],
@@ -206,7 +206,7 @@ fn ends(tables: &Tables) -> Vec<(End, Groups)> {
     ends
 }
 
-/// Whether an end can send at all.
+/// Whether the tables accept packets from this sender at all.
 fn sends(tables: &Tables, end: &End) -> bool {
     let key = StationKey {
         vni: end.vni,
@@ -260,7 +260,8 @@ fn permitted(tables: &Tables) -> BTreeSet<(End, End, u16)> {
     permitted
 }
 
-/// Who hears whose group frames: the sender, the endpoint that hears, the port. Nobody hears itself.
+/// The BUM frames that are delivered, as sender, receiving endpoint and destination port. A sender never receives its
+/// own.
 fn heard(tables: &Tables) -> BTreeSet<(End, u32, u16)> {
     let mut heard = BTreeSet::new();
     for (source, source_groups) in &ends(tables) {
@@ -292,7 +293,7 @@ fn heard(tables: &Tables) -> BTreeSet<(End, u32, u16)> {
     heard
 }
 
-/// Whether a list allows: subject's groups, far end's groups and address.
+/// Whether a rule set allows a packet. `ends` holds the subject's groups, and the peer's groups and address.
 fn evaluate(tables: &Tables, domain: &Domain, set: u32, ends: (&Groups, &Groups, &Address), port: u16) -> bool {
     let is_in = |groups: &Groups, group: u16| groups[usize::from(group / 64)] >> (group % 64) & 1 == 1;
     let matches = |rule: &Rule| {
@@ -323,7 +324,7 @@ fn evaluate(tables: &Tables, domain: &Domain, set: u32, ends: (&Groups, &Groups,
     domain.flags & DOMAIN_ALLOW != 0
 }
 
-/// The slots of whatever decides otherwise after than before.
+/// The generation slots that must be incremented because forwarding differs between the two tables.
 fn concerned(before: &Tables, after: &Tables) -> BTreeSet<u32> {
     let mut slots = BTreeSet::new();
     for vni in VNIS {
@@ -386,7 +387,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn no_step_permits_what_neither_end_permits_and_every_slot_is_bumped(
+    fn intermediate_states_permit_no_extra_traffic_and_flows_are_invalidated(
         first in domains(), second in domains(), third in domains(), mask in any::<u16>(), who in 0..2_usize,
     ) {
         let mut machine = Machine { installed: Installed::default(), fresh: Fresh::above(0) };
@@ -419,7 +420,7 @@ proptest! {
             let more: Vec<_> = permitted.difference(&ends).collect();
             prop_assert!(more.is_empty(), "{operation:?} of {operations:?} permits {more:?}");
             let more: Vec<_> = heard.difference(&hearers).collect();
-            prop_assert!(more.is_empty(), "{operation:?} of {operations:?} lets hear {more:?}");
+            prop_assert!(more.is_empty(), "{operation:?} of {operations:?} delivers BUM frames {more:?}");
         }
 
         let vnis = wanted.segments.keys().copied().collect();
@@ -438,7 +439,7 @@ proptest! {
     }
 
     #[test]
-    fn a_change_of_some_stations_does_what_the_whole_would_do(
+    fn incremental_update_matches_full_update(
         first in domains(), second in domains(), third in domains(), mask in 0..16_u16, who in 0..2_usize,
         reorder_rules in any::<bool>(),
     ) {
@@ -449,7 +450,7 @@ proptest! {
         }
         let base = [&first, &second][who];
         let (number, name) = &names()[who];
-        // Bits 2 to 5 are the stations.
+        // Bits 2 to 5 of the mask select the FDB entries.
         let mut sketch = mixed(base, &third, if reorder_rules { mask & 1 } else { mask } << 2);
         if reorder_rules {
             sketch.rules.reverse();
@@ -457,7 +458,7 @@ proptest! {
         let [from, to] = [base, &sketch].map(|sketch| forwarding(name.as_str(), *number, sketch));
         let before = machine.installed.tables().clone();
         let Some(operations) = machine.change_some(*number, &from, &to) else {
-            return Err(TestCaseError::reject("it is no change of some stations"));
+            return Err(TestCaseError::reject("the change needs a full update"));
         };
         let mut steps = Vec::new();
         for operation in &operations {

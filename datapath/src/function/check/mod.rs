@@ -1,5 +1,5 @@
-//! From an object file to a program that is fit to stand in a chain: it has one entry, its own bounded maps, asks the
-//! kernel only for what functions may, and the kernel's verifier finds that it writes no packet.
+//! Validates and loads a function's object file. It must have one entry point and only its own bounded maps, call only
+//! permitted helpers, and pass the kernel's verifier as a program that does not write to packets.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io::{self, Read as _};
@@ -20,26 +20,25 @@ use super::source;
 use super::verifier::{self, Kind, Program};
 use crate::sys::file;
 
-/// Most bytes of an object file.
+/// Maximum size of an object file, in bytes.
 const FILE_MAX: usize = 1 << 20;
-/// Most instructions of a function with all that it calls.
+/// Maximum number of instructions in the linked program, including its callees.
 const INSTRUCTIONS_MAX: usize = 4096;
-/// Most functions in a file, called or not.
+/// Maximum number of ELF functions in a file, including unused ones.
 const FUNCTIONS_MAX: usize = 256;
-/// Most instructions in a file, called or not.
+/// Maximum number of instructions in a file, including unused ones.
 const FILE_INSTRUCTIONS_MAX: usize = 65_536;
-/// Most maps.
 const MAPS_MAX: usize = 8;
-/// Most bytes of all maps together.
+/// Maximum total size of a function's maps, in bytes.
 const MEMORY_MAX: u64 = 16 << 20;
-/// How often a per-CPU value counts at most, so that a function that loads on one host loads on all.
+/// Per-CPU values are counted for at most this many CPUs, so that a function that loads on one host loads on all.
 const CPUS: u64 = 16;
-/// What an element of a hash or a trie takes beside its key and value.
+/// Kernel overhead per hash or trie element, in bytes.
 const ELEMENT: u64 = 64;
-/// `BPF_F_NO_PREALLOC`, `BPF_F_RDONLY_PROG`, `BPF_F_MMAPABLE`.
+/// The permitted map flags: `BPF_F_NO_PREALLOC`, `BPF_F_RDONLY_PROG` and `BPF_F_MMAPABLE`.
 const MAP_FLAGS: u32 = 1 | 1 << 7 | 1 << 10;
 
-/// Kinds of map with whether each CPU has values of its own.
+/// The permitted map types, and whether each is per-CPU.
 const KINDS: [(kinds, bool); 7] = [
     (kinds::BPF_MAP_TYPE_HASH, false),
     (kinds::BPF_MAP_TYPE_ARRAY, false),
@@ -50,7 +49,7 @@ const KINDS: [(kinds, bool); 7] = [
     (kinds::BPF_MAP_TYPE_LPM_TRIE, false),
 ];
 
-/// Loads the function in a file into the kernel, if it is one.
+/// Validates an ABI 1 function's object file and loads it into the kernel.
 pub(super) fn load(path: &Path) -> Result<Program, FunctionError> {
     let (bytes, path) = (read(path)?, path.to_owned());
     load_object(&bytes, None)
@@ -71,7 +70,7 @@ pub(super) fn load_object(
     } else {
         (Abi::One, INSTRUCTIONS_MAX)
     };
-    // Parser and linker are made for files that a compiler wrote.
+    // The parser and linker expect compiler output, and may panic on anything else.
     let built = panic::catch_unwind(|| build(bytes, context));
     let (parsed, maps) = built.unwrap_or_else(|_| Err(Unfit::Object("it is damaged".into())))?;
     let entry = parsed.programs.values().next().map(aya_obj::Program::function_key);
@@ -95,13 +94,13 @@ pub(super) fn load_object(
     Ok((Program::new(program, digest), maps))
 }
 
-/// Why a file is no function, whatever its path.
+/// Why an object file is not a valid function.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Unfit {
     /// It cannot be parsed or linked.
     #[error("{0}")]
     Object(String),
-    /// It breaks a rule.
+    /// It violates a restriction on functions.
     #[error("{0}")]
     Refused(Refusal),
 }
@@ -164,7 +163,7 @@ fn read(path: &Path) -> Result<Vec<u8>, FunctionError> {
     Ok(bytes)
 }
 
-/// The object, whose only program is a classifier.
+/// Parses the object and checks that its only program is a tc classifier.
 fn parse(bytes: &[u8]) -> Result<Object, String> {
     let object = Object::parse(bytes).map_err(|error| format!("{error}; compile it for the target bpf"))?;
     let sections: Vec<_> = object.programs.values().map(|program| &program.section).collect();
@@ -175,7 +174,7 @@ fn parse(bytes: &[u8]) -> Result<Object, String> {
     }
 }
 
-/// Whether there is a section that names a licence: without one, the parser takes a default.
+/// Whether the object has a non-empty `license` section. The parser would otherwise assume a default.
 fn declares_licence(bytes: &[u8]) -> bool {
     let Ok(file) = object::File::parse(bytes) else {
         return false;
@@ -184,7 +183,7 @@ fn declares_licence(bytes: &[u8]) -> bool {
     section.is_some_and(|text| text.first().is_some_and(|first| *first != 0))
 }
 
-/// The linker descends once per function and copies each of them.
+/// Bounds the linker's work, because it recurses once per function and copies each of them.
 fn check_functions(object: &Object) -> Result<(), Refusal> {
     let too_large = |what, most| Err(Refusal::Size { what, most });
     if object.functions.len() > FUNCTIONS_MAX {
@@ -242,7 +241,7 @@ fn make_maps(object: &Object) -> Result<BTreeMap<String, MapData>, String> {
         let failed = |error: &dyn std::error::Error| format!("its map {name} cannot be made: {error}");
         let mut definition = map.clone();
         if let Map::Btf(typed) = &mut definition {
-            // Their types are in the file only.
+            // The type IDs refer to the file's BTF, which is not loaded into the kernel.
             (typed.def.btf_key_type_id, typed.def.btf_value_type_id) = (0, 0);
         }
         let data = MapData::create(definition, name, None).map_err(|error| failed(&error))?;
@@ -254,7 +253,7 @@ fn make_maps(object: &Object) -> Result<BTreeMap<String, MapData>, String> {
     Ok(made)
 }
 
-/// Puts together what the file has in pieces.
+/// Applies the BTF, map and call relocations.
 fn link(object: &mut Object, maps: &BTreeMap<String, MapData>) -> Result<(), String> {
     if object.has_btf_relocations() {
         let kernel = aya::Btf::from_sys_fs().map_err(|error| format!("this kernel provides no BTF: {error}"))?;

@@ -7,15 +7,15 @@ const EXIT: [u8; 8] = [0x95, 0, 0, 0, 0, 0, 0, 0];
 const CALL_NEXT: [u8; 8] = [0x85, 0x10, 0, 0, 1, 0, 0, 0];
 /// `R_BPF_64_32`.
 const CALL: u64 = 10;
-/// Kinds of symbols.
+/// ELF symbol types.
 const OBJECT: u8 = 1;
 const FUNCTION: u8 = 2;
 
-/// A section: name, type, link, info, size of an entry, contents.
+/// An ELF section: name, type, link, info, entry size and contents.
 struct Section(&'static str, u32, u32, u32, u64, Vec<u8>);
 
-/// An object whose entry calls the symbol of a `kind` at the begin of `.text`; there, functions of two instructions each
-/// call the next.
+/// Builds an object whose entry point calls a symbol of type `kind` at the start of `.text`. That section is a chain of
+/// two-instruction functions, each calling the next.
 fn object_of(functions: usize, kind: u8) -> Vec<u8> {
     let last = functions - 1;
     let text = (0..functions).flat_map(|n| [if n == last { EXIT } else { CALL_NEXT }, EXIT]);
@@ -39,7 +39,7 @@ fn object_of(functions: usize, kind: u8) -> Vec<u8> {
     ])
 }
 
-/// A global symbol of two instructions with the name `f`.
+/// A global symbol named `f`, two instructions long.
 fn symbol(kind: u8, section: u8, address: u64) -> Vec<u8> {
     let mut symbol = vec![1, 0, 0, 0, 1 << 4 | kind, 0, section, 0];
     symbol.extend(address.to_le_bytes());
@@ -96,7 +96,7 @@ fn elf(mut sections: Vec<Section>) -> Vec<u8> {
     contents
 }
 
-/// What becomes of an object in a file.
+/// Writes the object to a file and tries to load it.
 fn loaded(bytes: &[u8]) -> Result<(), String> {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("function.o");
@@ -106,30 +106,30 @@ fn loaded(bytes: &[u8]) -> Result<(), String> {
 
 #[test]
 fn functions_that_call_each_other_are_linked() {
-    let (object, _) = build(&object_of(200, FUNCTION), None).expect("it is one");
+    let (object, _) = build(&object_of(200, FUNCTION), None).expect("valid object");
     let entry = object.programs.values().next().expect("a program").function_key();
     assert_eq!(object.functions[&entry].instructions.len(), 2 * 201);
 }
 
 #[test]
-fn an_object_the_linker_gives_up_on_is_refused() {
-    let why = loaded(&object_of(2, OBJECT)).expect_err("the linker knows no such call");
+fn object_that_panics_the_linker_is_refused() {
+    let why = loaded(&object_of(2, OBJECT)).expect_err("a call to a data symbol cannot be linked");
     assert!(why.contains("it is damaged"), "{why}");
 }
 
 #[test]
-fn a_file_of_thousands_of_functions_is_refused_before_the_linker_descends() {
+fn too_many_functions_are_refused_before_linking() {
     let bytes = object_of(20_000, FUNCTION);
     assert!(bytes.len() <= FILE_MAX, "{} bytes", bytes.len());
     let why = thread::spawn(move || loaded(&bytes))
         .join()
-        .expect("it does not end the thread");
+        .expect("the loader thread must not panic");
     let why = why.expect_err("it has too many functions");
     assert!(why.contains("its number of functions exceeds 256"), "{why}");
 }
 
 #[test]
-fn a_fifo_is_no_function() {
+fn fifo_is_refused() {
     let folder = tempfile::tempdir().expect("a folder");
     let fifo = folder.path().join("fifo");
     nix::unistd::mkfifo(&fifo, nix::sys::stat::Mode::S_IRWXU).expect("a FIFO");

@@ -1,4 +1,4 @@
-//! Reads the maps of chains back, and removes what is no longer used.
+//! Reads the maps of chains back, and garbage-collects unused entries.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::bpf::maps::state::MapState;
 use crate::error::Error;
 use crate::sys::bpf_syscall::Cursor;
 
-/// Entries of flow state per collection, and collections between two passes over it.
+/// Each GC round scans `BATCH` entries of flow state. `REST` rounds are skipped between two full scans.
 const BATCH: usize = 4096;
 const REST: u32 = 30;
 
@@ -53,7 +53,7 @@ impl Steps {
         Ok(!intact)
     }
 
-    /// Call it once per second.
+    /// Garbage-collects unused bindings, lists, programs and flow state. Call it once per second.
     pub(crate) fn collect(&mut self, state: &MapState) -> Result<(), Error> {
         let (maps, ports) = (&state.maps, state.installed.tables().ports.values());
         let endpoints: BTreeSet<u32> = ports.map(|port| port.endpoint).collect();

@@ -1,4 +1,4 @@
-//! Puts one step into a slot.
+//! Installs one step of a chain in a slot.
 
 use aya::maps::{IterableMap as _, PerCpuValues};
 use datapath_common::step::{self as map, StepCounts};
@@ -18,7 +18,7 @@ pub(super) struct Installed {
     pub(super) step: Step,
     pub(super) slot: u32,
     pub(super) flags: u32,
-    /// With a problem, the slot has no program and the datapath applies the fail mode.
+    /// On error, the slot has no program and the datapath applies the fail mode.
     pub(super) loaded: Result<Counters, StepProblem>,
 }
 

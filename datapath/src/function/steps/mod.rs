@@ -1,5 +1,5 @@
-//! Programs chains. Steps and lists are written to unused slots, and one update of an endpoint's binding then switches it over, so
-//! no packet sees half a change.
+//! Writes chains to the maps. Steps and step lists go to unused slots, and one update of an endpoint's binding then
+//! activates them, so no packet sees half a change.
 
 mod gc;
 mod install;
@@ -37,7 +37,7 @@ use crate::table::registry::Operation;
 /// Reads a package file, if this host has it.
 pub type PackageSource = Box<dyn Fn(&Digest) -> Option<Vec<u8>> + Send + Sync>;
 
-/// A leg of list 0, whose step belongs to no domain: the datapath drops the packet.
+/// A leg (one direction of a binding) that drops every packet: it uses list 0, whose step belongs to no domain.
 const BLOCKED: u32 = 1;
 
 /// The chains that select an endpoint of this host.
@@ -81,7 +81,7 @@ impl Steps {
         Ok(steps)
     }
 
-    /// Programs the chains of a domain's ports. It must precede the ports themselves.
+    /// Installs the chains of a domain's ports. Call it before the ports themselves are written.
     pub(crate) fn apply(
         &mut self,
         state: &mut MapState,
@@ -137,7 +137,8 @@ impl Steps {
         stopped.map_or(Ok(()), |it| Err(it.error))
     }
 
-    /// The leg that passes these chains.
+    /// Encodes the leg, one direction of an endpoint's binding, that runs the named chains. Allocates a step list if
+    /// needed.
     fn leg(&mut self, maps: &Maps, chains: &BTreeMap<Label, Vec<Installed>>, names: &[Label]) -> Result<u32, Error> {
         let steps: Vec<_> = names.iter().filter_map(|name| chains.get(name)).flatten().collect();
         if !(1..=STEPS_MAX).contains(&steps.len()) {

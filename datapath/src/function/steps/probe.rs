@@ -1,5 +1,5 @@
-//! Sends health probes along the path of steered packets. The datapath counts the missing ones, so health needs no daemon on the
-//! appliance's host, and stays as it is while this one is down.
+//! Sends health probes to appliances along the path of steered packets. The datapath counts the lost probes, so health
+//! checks need no daemon on the appliance's host, and health does not change while the local daemon is down.
 
 use std::io;
 

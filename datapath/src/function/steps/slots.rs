@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use datapath_common::step::STEP_SLOTS;
 
-/// So many collections keep an unused entry, for packets that are still in an appliance.
+/// Number of GC rounds for which an unused entry is kept, for packets that are still in an appliance.
 const GRACE: u8 = 2;
 
-/// The entries in use, each with the number of collections that have found it unused.
+/// The allocated entries, each with the number of GC rounds that have found it unused.
 #[derive(Debug)]
 pub(super) struct Slots<T>(BTreeMap<u32, (T, u8)>);
 

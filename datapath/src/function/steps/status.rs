@@ -16,7 +16,7 @@ use crate::error::Error;
 /// How long a suspension is reported after its end, in seconds.
 const SUSPENSION_SHOWN: u32 = 60;
 
-/// One step on one host. Nodes exchange it, so its fields are part of the wire format.
+/// The status of one step on one host. Nodes exchange it, so its fields are part of the wire format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepReport {
     /// Its domain, chain and position.
@@ -25,17 +25,17 @@ pub struct StepReport {
     pub name: String,
     /// Packets that reached it.
     pub packets: u64,
-    /// Those that it dropped.
+    /// Packets that it dropped.
     pub drops: u64,
-    /// Those that its fail mode decided.
+    /// Packets that were handled by its fail mode.
     pub failures: u64,
-    /// Those that were timed.
+    /// Packets whose processing time was measured.
     pub samples: u64,
-    /// Their total time.
+    /// The total processing time of the sampled packets.
     pub nanoseconds: u64,
     /// The function's own counters.
     pub counters: BTreeMap<String, u64>,
-    /// Whether each instance is healthy.
+    /// Whether each appliance instance is healthy.
     pub instances: BTreeMap<String, bool>,
     /// Why its fail mode applies.
     pub problem: Option<StepProblem>,
@@ -47,10 +47,10 @@ pub enum StepProblem {
     /// This host does not have the package.
     #[error("its package is missing; push it again if no reachable node has it")]
     PackageMissing,
-    /// The package was refused here.
+    /// This host could not load the package.
     #[error("it cannot be loaded: {0}")]
     LoadFailed(String),
-    /// It was suspended recently.
+    /// The function was recently suspended for exceeding its time budget.
     #[error("it exceeded its timeBudget within the last minute and was suspended")]
     OverBudget,
 }

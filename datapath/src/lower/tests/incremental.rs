@@ -9,7 +9,7 @@ use crate::lower::sim::{
 use crate::lower::*;
 
 #[test]
-fn what_is_as_it_was_keeps_its_numbers() {
+fn unchanged_sets_and_routers_keep_their_ids() {
     let wanted = routed("red");
     let first = on(&Tables::default(), &wanted);
     assert_eq!(on(&first, &wanted), first);
@@ -24,7 +24,7 @@ fn what_is_as_it_was_keeps_its_numbers() {
         (&first.routes, &first.hops, &first.stations)
     );
 
-    let router = other.routers.get_mut(&label("gw")).expect("it is there");
+    let router = other.routers.get_mut(&label("gw")).expect("router exists");
     router
         .routes
         .insert("10.8.0.0/16".parse().expect("a prefix"), Route::Blackhole);
@@ -41,11 +41,11 @@ fn what_is_as_it_was_keeps_its_numbers() {
 }
 
 #[test]
-fn an_endpoint_that_comes_changes_only_its_own_entries() {
+fn new_endpoint_changes_only_its_own_entries() {
     let wanted = routed("red");
     let first = on(&Tables::default(), &wanted);
     let mut more = wanted.clone();
-    // Its selector's group comes before the others: all numbers of groups change.
+    // The new endpoint's selector sorts first, which renumbers all groups.
     more.rules = vec![
         rule(Direction::Ingress, Some(2), Peer::Group(4), 80),
         rule(Direction::Egress, Some(4), Peer::Any, 53),
@@ -67,12 +67,12 @@ fn an_endpoint_that_comes_changes_only_its_own_entries() {
 }
 
 #[test]
-fn a_group_whose_members_change_gets_a_bit_that_no_rule_looks_at() {
+fn group_with_changed_members_gets_an_unused_bit() {
     let mut wanted = routed("red");
     let first = on(&Tables::default(), &wanted);
     group(&mut wanted, "web", [3]);
     let one = on(&first, &wanted);
-    assert_eq!(one.rules, first.rules, "one station that changes is written in place");
+    assert_eq!(one.rules, first.rules, "a single changed entry is updated in place");
 
     let denies = Forwarding {
         default_policy: DefaultPolicy::Deny,
@@ -83,14 +83,14 @@ fn a_group_whose_members_change_gets_a_bit_that_no_rule_looks_at() {
     assert_eq!(
         and(bits(&denying), looked_at(&first)),
         [0; 4],
-        "nor do the rules before the default turns"
+        "a new default policy needs bits that the old rules do not test"
     );
 
     group(&mut wanted, "db", [1]);
     let swapped = on(&first, &wanted);
     assert_eq!(
         swapped.stations, first.stations,
-        "rules change for groups that change places"
+        "swapped groups change the rules, not the entries"
     );
     assert_ne!(swapped.rules, first.rules);
 
@@ -99,6 +99,6 @@ fn a_group_whose_members_change_gets_a_bit_that_no_rule_looks_at() {
     let both = on(&first, &wanted);
     let web = bits(&both);
     let of_three = both.rules_of(both.domains[&11].egress)[0].subject;
-    assert_eq!(web[0], 1 << 1 | 1 << of_three, "group 1 has the members it had");
+    assert_eq!(web[0], 1 << 1 | 1 << of_three, "group 1 is unchanged and keeps its bit");
     assert_eq!(looked_at(&first)[0] >> of_three & 1, 0);
 }

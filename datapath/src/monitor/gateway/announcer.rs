@@ -1,5 +1,5 @@
-//! Paces the announcements of external addresses. Routers limit the ARP and ND that they accept, so a burst may be lost, always
-//! from the same point on. Announcements therefore also take turns at a low rate.
+//! Paces the announcements of external addresses. Routers rate-limit ARP and ND, so they may drop the same tail of
+//! every burst. All addresses are therefore also announced round-robin at a low rate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -8,7 +8,7 @@ use std::net::IpAddr;
 const BURST: u32 = 6;
 /// Addresses per round in the two passes after a burst. Afterwards it is one.
 const PACE: usize = 3;
-/// The fewest rounds of a later pass.
+/// Minimum length of a steady-state pass over all addresses, in rounds.
 const PERIOD: usize = 50;
 
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_router_that_takes_three_per_round_learns_all_addresses() {
+    fn rate_limited_router_learns_all_addresses() {
         let addresses: BTreeSet<IpAddr> = (0..120).map(|last| [203, 0, 113, last].into()).collect();
         let (mut announcer, mut learned) = (Announcer::default(), BTreeSet::new());
         assert_eq!(announcer.round(&addresses, true).len(), 120);

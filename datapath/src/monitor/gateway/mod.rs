@@ -1,4 +1,5 @@
-//! Gateway failover. Every host probes the gateway nodes, whose datapaths reply with their readiness, and chooses for itself.
+//! Gateway failover. Every host probes the gateway nodes, whose datapaths reply with their readiness, and chooses the
+//! active node independently.
 
 mod announcer;
 mod election;
@@ -36,9 +37,9 @@ pub const GATEWAY_INTERVAL: Duration = Duration::from_millis(100);
 pub struct WantedUplink {
     /// The tunnel endpoints of the nodes; `None` for this host and for unknown ones.
     pub nodes: Vec<Option<Vtep>>,
-    /// The positions of those whose daemon is down.
+    /// The positions in `nodes` of the nodes whose daemon is down.
     pub stopped: BTreeSet<usize>,
-    /// This host's position among them.
+    /// This host's position in `nodes`, if it is a gateway node.
     pub own: Option<usize>,
     /// The external interface.
     pub interface: String,

@@ -22,7 +22,7 @@ pub(super) struct GatewayNode {
     pub(super) segment: Option<Segment>,
     pub(super) problem: Option<String>,
     hops: BTreeMap<IpAddr, Recent<[u8; 6]>>,
-    /// The silent next hops that this node cannot ask safely.
+    /// Unresponsive next hops that this node cannot probe without risking an address conflict.
     unprobed: BTreeSet<IpAddr>,
     addresses: BTreeSet<IpAddr>,
     /// An external address that is configured on this host.
@@ -69,8 +69,9 @@ impl GatewayNode {
         Readiness::new(families.len() as u8, drained, mtu)
     }
 
-    /// Probes the next hops. A router that is starting takes an ARP request from 0.0.0.0 for an address conflict (RFC 5227), so
-    /// a silent one is asked from an external address if this node `may_claim` those. Otherwise it is asked only if needed.
+    /// Probes the next hops. A router that is starting up mistakes an ARP request from 0.0.0.0 for an address conflict
+    /// (RFC 5227). An unresponsive one is therefore probed from an external address if this node `may_claim` those, and
+    /// otherwise only if no other next hop answers.
     pub(super) fn probe_hops(&mut self, wanted: &WantedUplink, may_claim: bool) {
         self.unprobed.clear();
         let Some(segment) = &self.segment else { return };

@@ -14,7 +14,7 @@ use crate::sys::packet_socket::PacketSocket;
 
 const BROADCAST: [u8; 6] = [0xff; 6];
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-/// Under Linux 6.1, `net.core.optmem_max` allows about 365.
+/// Multicast memberships per socket. Under Linux 6.1, `net.core.optmem_max` allows about 365.
 const GROUPS_PER_SOCKET: usize = 128;
 const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
@@ -26,11 +26,11 @@ pub(super) struct Segment {
     pub(super) ifindex: u32,
     pub(super) mac: Mac,
     arp: PacketSocket,
-    /// Separate, so that a busy segment's requests cannot displace the next hops' replies.
+    /// A separate socket, so that a busy segment's ARP requests cannot displace the next hops' replies.
     arp_requests: PacketSocket,
     nd: PacketSocket,
     heartbeats: PacketSocket,
-    /// They hold the multicast memberships.
+    /// Sockets that only hold the multicast memberships.
     groups: Vec<UdpSocket>,
 }
 
@@ -39,7 +39,7 @@ impl Segment {
         Ok(Self {
             ifindex,
             mac,
-            // Each takes one ARP operation or ICMPv6 type.
+            // Each socket's filter accepts one ARP operation or ICMPv6 type.
             arp: PacketSocket::open(ifindex, 0x0806, &[(21, 2)])?,
             arp_requests: PacketSocket::open(ifindex, 0x0806, &[(21, 1)])?,
             nd: PacketSocket::open(ifindex, 0x86dd, &[(20, 58), (54, ADVERTISEMENT)])?,
@@ -48,7 +48,8 @@ impl Segment {
         })
     }
 
-    /// Has the NIC and snooping switches pass neighbour solicitations for these addresses.
+    /// Joins the solicited-node groups of these addresses, so that the NIC and snooping switches pass their neighbour
+    /// solicitations.
     pub(super) fn listen_for(&mut self, addresses: &BTreeSet<IpAddr>) {
         let groups = addresses.iter().filter_map(|address| match address {
             IpAddr::V6(v6) => Some(solicited_node(*v6)),

@@ -1,4 +1,4 @@
-//! One uplink from round to round.
+//! The failover state of one gateway uplink, updated once per round.
 
 use datapath_common::gateway::{NODES_MAX, Uplink};
 
@@ -53,7 +53,7 @@ impl Watched {
         }
     }
 
-    /// Takes each node's reply, and whether another host has probed this one.
+    /// Records each node's reply, and whether another host has probed this one.
     pub(super) fn observe(&mut self, replies: &[Option<Readiness>], probed: bool) {
         self.underlay
             .update((probed || replies.iter().any(Option::is_some)).then_some(()));
@@ -110,7 +110,7 @@ impl Watched {
         status
     }
 
-    /// Ends a round of the node that announces the addresses.
+    /// Resolves the neighbours on the external segment, if this node announces the addresses.
     pub(super) fn resolve_neighbours(&mut self, map: &OnLinkMap) -> Result<(), Error> {
         match self.status.uplink.announces {
             0 => Ok(()),
@@ -118,7 +118,8 @@ impl Watched {
         }
     }
 
-    /// The fields of a gateway node. Sends its heartbeat if another node is silent.
+    /// Computes the `Uplink` fields that only a gateway node has. Also sends a heartbeat if another node missed a
+    /// probe.
     fn as_node(&self, wanted: &WantedUplink) -> Option<Uplink> {
         let (position, segment) = (wanted.own?, self.node.segment.as_ref()?);
         let readiness = self.election.nodes[position].last;

@@ -1,4 +1,4 @@
-//! The ring of opened and closed connections.
+//! Reads flow log events, for opened and closed connections, from a ring buffer.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ use crate::bpf::maps::shared;
 use crate::bpf::punt::again;
 use crate::error::Error;
 
-/// The reading end. The datapath wakes no reader, so poll it.
+/// The reader of flow log events. The datapath sends no wakeups, so poll it.
 pub struct FlowEvents {
     ring: RingBuf<MapData>,
     lost: PerCpuArray<MapData, u64>,
@@ -27,7 +27,7 @@ impl FlowEvents {
         })
     }
 
-    /// The waiting events.
+    /// Consumes the pending events.
     pub fn drain(&mut self) -> impl Iterator<Item = Observed> {
         let clock = Clock::read();
         std::iter::from_fn(move || {
@@ -53,7 +53,7 @@ impl FlowEvents {
         })
     }
 
-    /// How many events have found the ring full.
+    /// The number of events lost because the ring was full.
     pub fn lost(&self) -> Result<u64, Error> {
         Ok(self
             .lost

@@ -1,4 +1,4 @@
-//! Reads connections, drop samples, live traces and flow log events, beside the task that owns the datapath.
+//! Reads connections, drop samples, live traces and flow log events, independently of the task that owns the datapath.
 
 mod events;
 mod record;
@@ -26,7 +26,7 @@ use crate::sys::bpf_syscall::Elements;
 /// Handles of the maps.
 #[derive(Debug)]
 pub struct Observer {
-    /// In the order in which the datapath promotes entries, so that none is missed.
+    /// The conntrack maps, in the order in which the datapath promotes entries, so that a scan misses none.
     conntrack: [Elements<ConnectionKey, Connection>; 3],
     translations: [Elements<ConnectionKey, Translation>; 2],
     flows: Elements<FlowKey, Flow>,
@@ -89,7 +89,7 @@ impl Observer {
         Ok(found.into_values().collect())
     }
 
-    /// The flow cache has the counters, and the only record of stateless translations.
+    /// Adds the data that only the flow cache has: traffic counters and stateless translations.
     fn add_cached(&self, found: &mut Connections) -> Result<(), Error> {
         for (
             FlowKey {

@@ -1,4 +1,4 @@
-//! What the datapath has seen of one tuple.
+//! The records that describe a connection, a drop or a traced packet.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -17,26 +17,26 @@ use crate::table::tables::ip;
 pub struct Observed {
     /// The domain's local ID.
     pub domain: u32,
-    /// After DNAT and before SNAT.
+    /// The tuple after DNAT and before SNAT.
     pub tuple: Tuple,
     /// The destination before DNAT.
     pub original_destination: Option<SocketAddr>,
     /// The source after SNAT.
     pub translated_source: Option<SocketAddr>,
-    /// What became of it.
+    /// What happened to the packets.
     pub outcome: Outcome,
-    /// The last packet, in milliseconds since the Unix epoch.
+    /// The time of the last packet, in milliseconds since the Unix epoch.
     pub time: u64,
     /// Packets and bytes from the source, and to it.
     pub counts: [Option<(u64, u64)>; 2],
-    /// The egress and the ingress decision, if they were recorded.
+    /// The egress and the ingress rule match, if they were recorded.
     pub rules: [Option<RuleMatch>; 2],
 }
 
 /// The ID of a rule set, and the index of its matching rule, if any.
 pub type RuleMatch = (u32, Option<u32>);
 
-/// What became of packets on a host, in the order in which it can happen.
+/// What happened to packets on a host. The variants are in pipeline order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Outcome {
     /// They belong to a connection in this conntrack state.
@@ -49,11 +49,11 @@ pub enum Outcome {
     Tunnel(Option<IpAddr>),
     /// Sent to the outside.
     Exit,
-    /// Taken by the router or the resolver.
+    /// Consumed by the router or the DNS resolver.
     Local,
     /// Delivered to a workload.
     Deliver,
-    /// Dropped for the reason with this number.
+    /// Dropped, with the numeric drop reason.
     Drop(u32),
 }
 
@@ -119,7 +119,7 @@ impl Observed {
         }
     }
 
-    /// Takes the initiator's tuple before and after translation.
+    /// Records NAT from the initiator's tuple before and after translation.
     pub(super) fn translate(&mut self, (before, after): (Tuple, Tuple)) {
         if before != after {
             self.original_destination = Some(before.destination).filter(|it| *it != after.destination);

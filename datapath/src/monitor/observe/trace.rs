@@ -12,7 +12,7 @@ use super::{Observed, Observer, Outcome};
 use crate::error::Error;
 use crate::table::tables::{address, ip};
 
-/// Results that the filters of one trace share.
+/// Maximum number of results per trace, divided among its filters.
 const RESULTS_MAX: usize = 2048;
 
 /// Installed filters. They need [`crate::Datapath::set_observing`], and are removed on drop.
@@ -23,11 +23,11 @@ pub struct LiveTrace {
 }
 
 impl LiveTrace {
-    /// Matches these tuples with any source port. Returns nothing if another trace has one of them.
+    /// Starts tracing these tuples, with any source port. Returns `None` if another trace already has one of them.
     pub fn start(maps: Arc<Observer>, domain: u32, tuples: &BTreeSet<Tuple>) -> Result<Option<Self>, Error> {
         let filters = tuples.iter().map(|it| ConnectionKey {
             domain,
-            // The type of an echo request.
+            // For ICMP and ICMPv6, the key holds the type of an echo request.
             ports: match it.protocol {
                 1 => 8 << 24,
                 58 => 128 << 24,
@@ -56,7 +56,7 @@ impl LiveTrace {
         Ok(Some(trace))
     }
 
-    /// What has become of the matching packets so far.
+    /// The outcomes of the matching packets so far.
     pub fn results(&self) -> Result<Vec<Observed>, Error> {
         let clock = Clock::read();
         let results = self.entries()?.filter(|(_, it)| it.time != 0).map(|(key, sample)| {

@@ -1,12 +1,12 @@
-//! What arrived of a test, segment by segment. The kernel and cards may have put segments together again.
+//! Tracks which segments of a test arrived intact. GRO or the NIC may have merged some of them.
 
 use std::fmt;
 use std::ops::BitOrAssign;
 
-/// Segments of a test, and bytes of each: with all headers they fit the smallest MTU of IPv6.
+/// The number and size of a test's segments. With all headers, each fits the minimum IPv6 MTU.
 pub(super) const SEGMENTS: usize = 8;
 pub(super) const SEGMENT: usize = 1000;
-/// A bit for each segment.
+/// The bitmap of all segments.
 pub(super) const ALL: u8 = u8::MAX;
 
 const _: () = assert!(SEGMENTS == ALL.count_ones() as usize);
@@ -14,23 +14,23 @@ const _: () = assert!(SEGMENTS == ALL.count_ones() as usize);
 /// A TCP segment of a test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Part<'a> {
-    /// It is of the super-packet.
+    /// It belongs to the GSO packet.
     pub(super) large: bool,
-    /// Where in the stream it begins.
+    /// Its byte offset in the test stream.
     pub(super) sequence: u32,
-    /// Its headers say what is there, and its checksum is right.
+    /// Its lengths and checksums are valid.
     pub(super) sound: bool,
     pub(super) payload: &'a [u8],
 }
 
-/// A bit for each segment that arrived as it was sent.
+/// Bitmaps of the segments that arrived intact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Arrived {
-    /// Of those sent one by one.
+    /// The segments that were sent individually.
     pub(super) single: u8,
-    /// Of the super-packet.
+    /// The segments of the GSO packet.
     pub(super) large: u8,
-    /// Frames of the super-packet with wrong lengths, checksums or bytes.
+    /// The number of frames from the GSO packet that had a wrong length, checksum or payload.
     pub(super) wrong: u8,
 }
 
@@ -64,12 +64,12 @@ impl fmt::Display for Arrived {
     }
 }
 
-/// The byte at a place of the stream. 251 is prime: no two segments are the same.
+/// The test stream's byte at an offset. 251 is prime, so no two segments are equal.
 pub(super) fn byte(place: usize) -> u8 {
     (place % 251) as u8
 }
 
-/// The segments that a part consists of; `None` if it is not what was sent.
+/// The bitmap of the segments that a part contains; `None` if it differs from what was sent.
 fn segments(part: &Part<'_>) -> Option<u8> {
     let start = usize::try_from(part.sequence).ok()?;
     let end = start.checked_add(part.payload.len())?;
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_are_known_in_whatever_pieces_they_come() {
+    fn segments_are_recognized_however_they_are_merged() {
         for pieces in [&[0, 8][..], &[0, 1, 2, 3, 4, 5, 6, 7, 8], &[0, 3, 8]] {
             let mut arrived = Arrived::default();
             for piece in pieces.windows(2) {
@@ -115,19 +115,19 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_as_it_was_sent_is_wrong() {
+    fn corrupted_segments_are_counted_as_wrong() {
         let (first, second) = (bytes(0, SEGMENT), bytes(SEGMENT, 2 * SEGMENT));
         let mut damaged = first.clone();
         damaged[500] ^= 1;
         let table: [(&str, u32, bool, &[u8]); 8] = [
             ("a wrong checksum", 0, false, &first),
             ("a damaged byte", 0, true, &damaged),
-            ("another segment's number", 0, true, &second),
-            ("a part of a segment", 0, true, &first[..999]),
-            ("no segment's start", 1, true, &first),
-            ("nothing", 0, true, &[]),
+            ("a wrong sequence number", 0, true, &second),
+            ("a truncated segment", 0, true, &first[..999]),
+            ("a misaligned offset", 1, true, &first),
+            ("an empty payload", 0, true, &[]),
             ("beyond the end", 8000, true, &first),
-            ("far beyond it", u32::MAX, true, &first),
+            ("far beyond the end", u32::MAX, true, &first),
         ];
         for (what, sequence, sound, payload) in table {
             let mut arrived = Arrived::default();

@@ -1,10 +1,10 @@
-//! Which host is asked when, and what its answers mean. No sockets, no clock: time is counted in looks.
+//! Schedules offload tests and evaluates the replies. It does no I/O, and counts time in ticks.
 //!
-//! What is tested is the way out: an uplink and an IP version. One host is asked at a time, beginning behind this host's own
-//! address, so that hosts that start together ask different ones.
+//! The subject of a test is an egress path: an uplink and an IP version. One peer is tested at a time, starting with
+//! the address after this host's own, so that hosts that start together pick different peers.
 //!
-//! A host may lie, or have a bad link. So no host is asked more than a few times in a row while there are others, and it
-//! takes two that say the same in turn. Where there is no other host, or no other says anything, one has to do.
+//! A peer may report wrongly or have a bad link. A failure is therefore reported only after two peers in a row confirm
+//! it, and each peer gets only a few consecutive tries. One peer suffices if there is no other, or no other replies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -12,30 +12,30 @@ use std::net::IpAddr;
 use super::arrived::{ALL, Arrived};
 use super::frame::Nonce;
 
-/// Looks before the first test: the other hosts have to know this one.
+/// Ticks before the first test, to let the other hosts learn about this one.
 const FIRST: u32 = 3;
-/// How many hosts are asked soon, by each way.
+/// Number of peers tested at the short interval when an egress path is new.
 const HOSTS: u32 = 3;
-/// Looks from one test to the next: while few hosts were asked or something may be broken, and else.
+/// Ticks between two tests: `SOON` for the first peers and while a failure is suspected, otherwise `AGAIN`.
 const SOON: u32 = 5;
 const AGAIN: u32 = 600;
-/// Looks that an answer may take, and those that more of it may take.
+/// Ticks to wait for the first reply, and then for the rest of it.
 const PATIENCE: u32 = 8;
 const REST: u32 = 2;
-/// How often in a row a host is asked while its tests fail, and all have to: segments are lost for other reasons, too.
+/// Consecutive failures needed with one peer, because segments can also be lost for other reasons.
 const TRIES: u32 = 3;
 
-/// Index of an uplink, and whether the tunnels over it are IPv4's.
+/// An egress path: the uplink's interface index, and whether the tunnels use IPv4.
 pub(super) type Way = (u32, bool);
 
-/// A host that super-packets do not reach whole, and what arrived of one.
+/// A failed test: the peer, and the segments that reached it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Broken {
     pub(super) remote: IpAddr,
     pub(super) arrived: Arrived,
 }
 
-/// The ways, and the test that is under way.
+/// The state of each egress path, and the test in progress.
 #[derive(Debug, Default)]
 pub(super) struct Asker {
     ways: BTreeMap<Way, State>,
@@ -44,17 +44,17 @@ pub(super) struct Asker {
 
 #[derive(Debug)]
 struct State {
-    /// Looks until the next test.
+    /// Ticks until the next test.
     rest: u32,
-    /// Hosts to be asked soon.
+    /// Number of peers still to test at the short interval.
     soon: u32,
-    /// Who was asked last.
+    /// The peer that was tested last.
     asked: Option<IpAddr>,
-    /// Tests of that host in a row that failed.
+    /// Consecutive failed tests with that peer.
     failed: u32,
-    /// All tries failed with a host, and super-packets reached none whole since.
+    /// All tries with some peer failed, and no test has passed since.
     doubted: bool,
-    /// The last host that super-packets reached whole, or what is broken since.
+    /// The last peer with which the test passed, or the confirmed failure since then.
     verdict: Option<Result<IpAddr, Broken>>,
 }
 
@@ -63,14 +63,14 @@ struct Test {
     way: Way,
     remote: IpAddr,
     nonce: Nonce,
-    /// Looks until it is judged.
+    /// Ticks until the test is evaluated.
     rest: u32,
-    /// `None` while nothing was heard.
+    /// `None` until the first reply.
     arrived: Option<Arrived>,
 }
 
 impl Asker {
-    /// An answer. What has another nonce, or comes from somebody else, is none.
+    /// Records a reply. Replies with the wrong nonce or from another peer are ignored.
     pub(super) fn hear(&mut self, remote: IpAddr, nonce: Nonce, arrived: Arrived) {
         let Some(test) = &mut self.test else { return };
         if (test.remote, test.nonce) == (remote, nonce) {
@@ -81,8 +81,8 @@ impl Asker {
         }
     }
 
-    /// To be called at every look, with all hosts and the ways they are reached by, and this host's own addresses. Whom to
-    /// test, with which nonce.
+    /// Advances by one tick, and returns the peer and nonce of a test to start, if one is due. `hosts` lists all peers
+    /// with their egress paths, and `own` returns this host's IPv4 (true) or IPv6 address.
     pub(super) fn look(
         &mut self,
         hosts: impl Iterator<Item = (Way, IpAddr)> + Clone,
@@ -121,13 +121,13 @@ impl Asker {
         Some((remote, nonce))
     }
 
-    /// What is broken, by uplink.
+    /// The confirmed failures, with the interface index of their uplink.
     pub(super) fn broken(&self) -> impl Iterator<Item = (u32, &Broken)> {
         let verdicts = self.ways.iter().map(|(way, state)| (way.0, &state.verdict));
         verdicts.filter_map(|(uplink, verdict)| Some((uplink, verdict.as_ref()?.as_ref().err()?)))
     }
 
-    /// The last host of each way that a super-packet reached whole.
+    /// For each working egress path, the last peer with which the test passed.
     pub(super) fn reached(&self) -> impl Iterator<Item = IpAddr> {
         self.ways
             .values()
@@ -151,7 +151,7 @@ impl State {
         self.rest = self.rest.saturating_sub(1);
     }
 
-    /// The same host again while its tests fail, else the next one.
+    /// Picks the same peer again while its tests fail, and otherwise the next one by address.
     fn choose(&mut self, hosts: impl Iterator<Item = IpAddr> + Clone, own: Option<IpAddr>) -> Option<IpAddr> {
         let last = self.asked.or(own)?;
         let again = hosts.clone().find(|host| self.failed > 0 && *host == last);
@@ -163,7 +163,7 @@ impl State {
         Some(chosen)
     }
 
-    /// `is_only`: no other host is reached by this way.
+    /// Evaluates a finished test. `is_only` means that this egress path has no other peer.
     fn judge(&mut self, test: &Test, is_only: bool) {
         match test.arrived {
             Some(arrived) if arrived.large == ALL => {
@@ -177,7 +177,7 @@ impl State {
                 }
                 self.failed = 0;
                 let is_believed = std::mem::replace(&mut self.doubted, true) || is_only;
-                // What arrived differs from test to test; what was told first stands.
+                // The lost segments vary between tests, so keep the first report.
                 if is_believed && !matches!(self.verdict, Some(Err(_))) {
                     self.verdict = Some(Err(Broken {
                         remote: test.remote,
@@ -185,7 +185,7 @@ impl State {
                     }));
                 }
             }
-            // No answer, or a way that loses other packets as well.
+            // Inconclusive: there was no reply, or the path also loses ordinary packets.
             _ => self.failed = 0,
         }
         self.soon = self.soon.saturating_sub(1);
@@ -218,7 +218,7 @@ mod tests {
         [192, 0, 2, number].into()
     }
 
-    /// Looks `looks` times, while each host answers at the look behind the test as `answer` says; who was asked when.
+    /// Runs `looks` ticks, with each peer replying as `answer` specifies. Returns the tick and peer of each test.
     fn run(
         asker: &mut Asker,
         looks: u32,
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_few_hosts_are_asked_soon_and_then_one_now_and_then() {
+    fn first_peers_are_tested_quickly_and_later_ones_rarely() {
         let mut asker = Asker::default();
         let hosts = [(2, 1), (2, 4), (2, 6), (2, 9)];
         let asked = run(&mut asker, 1300, &hosts, |_| Some(WHOLE));
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn each_uplink_is_tested_one_after_the_other_and_forgotten_when_it_is_gone() {
+    fn uplinks_are_tested_in_turn_and_dropped_when_removed() {
         let mut asker = Asker::default();
         let asked = run(&mut asker, 8, &[(2, 1), (3, 7)], |_| Some(WHOLE));
         assert_eq!(asked, [(3, 1), (4, 7)]);
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn what_two_hosts_say_is_broken_until_one_is_reached_whole() {
+    fn failure_confirmed_by_two_peers_lasts_until_a_test_passes() {
         let mut asker = Asker::default();
         let hosts = [(2, 1), (2, 7)];
         let asked = run(&mut asker, 19, &hosts, |_| Some(CUT));
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn one_host_alone_is_not_believed_and_keeps_nobody_from_being_asked() {
+    fn one_failing_peer_is_not_reported_and_does_not_block_others() {
         let mut asker = Asker::default();
         let hosts = [(2, 1), (2, 4), (2, 6), (2, 9)];
         let answers = |number: u8| if number == 6 { CUT } else { WHOLE };
@@ -306,8 +306,8 @@ mod tests {
     }
 
     #[test]
-    fn one_host_has_to_do_where_no_other_says_anything() {
-        // By another way there is one.
+    fn one_peer_suffices_if_no_other_replies() {
+        // In `alone`, the second peer is behind another uplink.
         let (alone, beside_a_silent_one) = ([(2, 7), (3, 1)], [(2, 7), (2, 1)]);
         for (hosts, looks) in [(alone, 8), (beside_a_silent_one, 32)] {
             let mut asker = Asker::default();
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_silent_and_ways_that_lose_anything_are_not_judged() {
+    fn silent_peers_and_lossy_paths_are_inconclusive() {
         for answer in [None, Some(LOSSY), Some(Arrived::default())] {
             let mut asker = Asker::default();
             let asked = run(&mut asker, 1000, &[(2, 1), (2, 7)], |_| answer);
@@ -329,9 +329,9 @@ mod tests {
         }
     }
 
-    /// The other host read the half of a test at one look, and the rest at the next.
+    /// The peer reads half of a test in one tick and the rest in the next, so it replies twice.
     #[test]
-    fn answers_add_up() {
+    fn partial_replies_are_merged() {
         let mut asker = Asker::default();
         run(&mut asker, 2, &[(2, 1)], |_| None);
         let ways = [((2, true), host(1))];

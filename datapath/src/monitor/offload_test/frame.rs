@@ -1,23 +1,23 @@
-//! The frames of a test as they stand inside a tunnel, behind what packet sockets put before them.
+//! Encodes and decodes the inner frames of an offload test, including the `virtio_net_hdr` that packet sockets prepend.
 //!
 //! ```text
-//!  struct virtio_net_hdr (10 bytes): who has to compute or check TCP's checksum, and how to cut a super-packet up
+//!  struct virtio_net_hdr (10 bytes): checksum offload flags and GSO parameters
 //!  Ethernet, both addresses PROBE_MAC; IPv4 or IPv6 between the two tunnel addresses
 //!
 //!   0                   1                   2                   3
 //!   0 1 2 3 4 5 6 7 8 9 0 1 2 3 4 5 6 7 8 9 0 1 2 3 4 5 6 7 8 9 0 1
 //!  +-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+
-//!  |        magic 0x4650           |      1: test, 2: answer       |    TCP's ports
+//!  |        magic 0x4650           |      1: test, 2: answer       |    TCP ports
 //!  +-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+
-//!  |             place of the first byte in the stream             |    TCP's sequence number
+//!  |            offset of the first byte in the stream             |    TCP sequence number
 //!  +-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+
-//!  |L|             nonce: who asks knows answers by it             |    TCP's acknowledgement; L: of the super-packet
+//!  |L|            nonce, which matches answers to tests            |    TCP acknowledgement; L: part of the GSO packet
 //!  +-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+
-//!  | the rest of TCP's header; bytes of the stream, or an answer: single, large, wrong (a byte each)
+//!  | the rest of the TCP header; bytes of the stream, or an answer: single, large, wrong (a byte each)
 //! ```
-//! Both halves of a test have the same addresses and ports: the outer source port follows from these, and from that the way
-//! where there are several (ECMP, bonds), so that a dead one loses both. Within a half the acknowledgement and the rest are
-//! the same as well, so that what cuts up and puts together treats it as one stream; for L it leaves the halves apart.
+//! A test has two halves: individual segments and one GSO packet. Both use the same addresses and ports, and so the
+//! same outer source port and the same ECMP or bond path; a dead path loses both. Within a half, the other header
+//! fields are equal too, so GSO and GRO treat it as one stream. The L bit keeps GRO from merging the halves.
 
 use std::net::IpAddr;
 
@@ -29,13 +29,13 @@ use super::arrived::{Arrived, Part, SEGMENT, SEGMENTS, byte};
 /// Source and destination.
 pub(super) type Ends = (IpAddr, IpAddr);
 
-/// TCP's destination ports. Other numbers are left to later builds.
+/// TCP destination ports, used as message types. Other values are reserved for later builds.
 const TEST: u16 = 1;
 const ANSWER: u16 = 2;
-/// The bit of the acknowledgement number that marks the super-packet and what it is cut up into.
+/// The bit of the acknowledgement number that marks the GSO packet and its segments.
 const LARGE: u32 = 1 << 31;
 
-/// `struct virtio_net_hdr`, its flags and kinds of super-packets.
+/// The size of `struct virtio_net_hdr`, its flags and its GSO types.
 const VIRTIO: usize = 10;
 const NEEDS_CHECKSUM: u8 = 1;
 const CHECKSUM_VALID: u8 = 2;
@@ -46,11 +46,11 @@ const ETHERNET: usize = 14;
 const IPV4: usize = 20;
 const IPV6: usize = 40;
 const TCP: usize = 20;
-/// Where TCP's header has its checksum.
+/// The offset of the checksum in the TCP header.
 const CHECKSUM: usize = 16;
 const PROTOCOL: u8 = 6;
 
-/// By which who asks knows answers: all bits but [`LARGE`].
+/// Matches answers to their test. It uses all bits of the acknowledgement number except [`LARGE`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Nonce(u32);
 
@@ -60,7 +60,7 @@ impl Nonce {
     }
 }
 
-/// What is written.
+/// The kind of frame to encode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Single,
@@ -68,14 +68,14 @@ enum Kind {
     Answer,
 }
 
-/// What a frame says.
+/// The content of a decoded frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Message<'a> {
     Part(Part<'a>),
     Answer(Arrived),
 }
 
-/// All frames of a test: the segments one by one, and as a super-packet.
+/// All frames of a test: the individual segments, then the same bytes as one GSO packet.
 pub(super) fn test(ends: Ends, nonce: Nonce) -> Vec<Vec<u8>> {
     let stream: Vec<u8> = (0..SEGMENTS * SEGMENT).map(byte).collect();
     let segments = stream.chunks(SEGMENT).enumerate();
@@ -92,7 +92,7 @@ pub(super) fn answer(ends: Ends, nonce: Nonce, arrived: Arrived) -> Vec<u8> {
     write(ends, Kind::Answer, 0, nonce, &said)
 }
 
-/// The ends of a frame, its nonce and what it says; `None` if it is none of ours.
+/// Decodes a frame into its addresses, nonce and message. Returns `None` if it is not a test frame.
 pub(super) fn read(bytes: &[u8]) -> Option<(Ends, Nonce, Message<'_>)> {
     let (virtio, frame) = bytes.split_at_checked(VIRTIO)?;
     let (ethernet, packet) = frame.split_at_checked(ETHERNET)?;
@@ -101,7 +101,7 @@ pub(super) fn read(bytes: &[u8]) -> Option<(Ends, Nonce, Message<'_>)> {
         [0x86, 0xdd] => ipv6(packet)?,
         _ => return None,
     };
-    // What is behind the packet is no part of it.
+    // Ignore any padding after the IP packet.
     let is_whole = length <= segment.len();
     let segment = &segment[..length.min(segment.len())];
     let (tcp, payload) = segment.split_at_checked(TCP)?;
@@ -110,7 +110,7 @@ pub(super) fn read(bytes: &[u8]) -> Option<(Ends, Nonce, Message<'_>)> {
     if half(0) != PROBE_MAGIC || tcp[12] >> 4 != 5 {
         return None;
     }
-    // One that is to be computed never left a machine.
+    // A packet whose checksum is still to be computed has never left the machine, so trust it.
     let checked = virtio[0] & (NEEDS_CHECKSUM | CHECKSUM_VALID) != 0;
     let sound = sound && is_whole && (checked || folded(pseudo(ends, segment.len()) + sum(segment)) == 0);
     let message = match (half(2), payload) {
@@ -126,7 +126,7 @@ pub(super) fn read(bytes: &[u8]) -> Option<(Ends, Nonce, Message<'_>)> {
     Some((ends, Nonce::of(word(8)), message))
 }
 
-/// Ends, length of what the header says is behind it, whether the header is sound, and what is behind it.
+/// A parsed IP packet: addresses, declared payload length, whether the header is valid, and the remaining bytes.
 type Packet<'a> = (Ends, usize, bool, &'a [u8]);
 
 fn ipv4(packet: &[u8]) -> Option<Packet<'_>> {
@@ -155,7 +155,7 @@ fn ipv6(packet: &[u8]) -> Option<Packet<'_>> {
     Some(((address(8)?, address(24)?), length, true, segment))
 }
 
-/// A frame; of a super-packet the checksum is left to whoever cuts it up.
+/// Encodes a frame. The TCP checksum of a GSO packet is left to checksum offload.
 fn write(ends: Ends, kind: Kind, sequence: u32, nonce: Nonce, payload: &[u8]) -> Vec<u8> {
     let (port, acknowledgement) = match kind {
         Kind::Single => (TEST, nonce.0),
@@ -168,7 +168,7 @@ fn write(ends: Ends, kind: Kind, sequence: u32, nonce: Nonce, payload: &[u8]) ->
     segment.extend(port.to_be_bytes());
     segment.extend(sequence.to_be_bytes());
     segment.extend(acknowledgement.to_be_bytes());
-    // Five words, ACK; a window, the checksum, no urgent data.
+    // Data offset 5 and the ACK flag, then window, checksum and urgent pointer.
     segment.extend([0x50, 0x10, 0xff, 0xff, 0, 0, 0, 0]);
     segment.extend(payload);
     let is_large = kind == Kind::Large;
@@ -188,7 +188,7 @@ fn write(ends: Ends, kind: Kind, sequence: u32, nonce: Nonce, payload: &[u8]) ->
     frame
 }
 
-/// Numbers are in the machine's order.
+/// Builds the `virtio_net_hdr`, whose fields are in native byte order.
 fn virtio(v4: bool, large: bool, ip: usize) -> [u8; VIRTIO] {
     let mut header = [0; VIRTIO];
     if large {
@@ -201,7 +201,7 @@ fn virtio(v4: bool, large: bool, ip: usize) -> [u8; VIRTIO] {
     header
 }
 
-/// The IP header before `length` bytes of TCP.
+/// Builds the IP header for `length` bytes of TCP.
 fn packet(ends: Ends, length: usize) -> Vec<u8> {
     let (source, destination) = ends;
     let mut header = match source {
@@ -230,13 +230,13 @@ fn octets(address: IpAddr) -> Vec<u8> {
     }
 }
 
-/// The sum of the header that TCP's checksum covers besides the segment (RFC 9293 section 3.1).
+/// The sum of the TCP pseudo-header (RFC 9293 section 3.1).
 fn pseudo((source, destination): Ends, length: usize) -> u64 {
     let rest = [0, PROTOCOL, (length >> 8) as u8, length as u8];
     sum(&octets(source)) + sum(&octets(destination)) + sum(&rest)
 }
 
-/// The sum of 16-bit words as they stand in memory.
+/// The sum of 16-bit words in native byte order.
 fn sum(bytes: &[u8]) -> u64 {
     let words = bytes.chunks(2).map(|pair| match pair {
         [a, b] => u16::from_ne_bytes([*a, *b]),
@@ -259,9 +259,9 @@ mod tests {
         [([192, 0, 2, 1].into(), [192, 0, 2, 2].into()), (v6(1), v6(2))]
     }
 
-    /// As another library reads it.
+    /// Checks the encoding with an independent parser.
     #[test]
-    fn single_segments_are_tcp_with_right_checksums() {
+    fn single_segments_are_valid_tcp() {
         for ends in ends() {
             let frames = test(ends, NONCE);
             assert_eq!(frames.len(), SEGMENTS + 1);
@@ -285,7 +285,7 @@ mod tests {
                     Some(NetSlice::Ipv6(ip)) => header.calc_checksum_ipv6(&ip.header().to_header(), tcp.payload()),
                     other => panic!("{other:?}"),
                 };
-                assert_eq!(checksum.expect("it is short"), header.checksum);
+                assert_eq!(checksum.expect("compute the checksum"), header.checksum);
                 assert_eq!(header.acknowledgment_number, NONCE.0);
                 assert_eq!(header.sequence_number as usize, number % SEGMENTS * SEGMENT);
             }
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn both_halves_go_one_way_and_are_two_streams() {
+    fn halves_share_ports_but_differ_in_acknowledgement() {
         for ends in ends() {
             let frames = test(ends, NONCE);
             let headers = frames.iter().map(|frame| {
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn frames_round_trip() {
         for ends in ends() {
             let mut arrived = Arrived::default();
             for frame in test(ends, NONCE) {
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_checksum_counts_unless_the_kernel_answers_for_it() {
+    fn checksum_is_verified_unless_offloaded() {
         for ends in ends() {
             let mut frame = test(ends, NONCE).remove(1);
             let last = frame.len() - 1;
@@ -354,12 +354,12 @@ mod tests {
                 assert!(sound(&frame));
             }
             frame.pop();
-            assert!(!sound(&frame), "it is shorter than it says");
+            assert!(!sound(&frame), "a truncated frame is invalid");
         }
     }
 
     #[test]
-    fn whatever_comes_is_read_or_refused() {
+    fn malformed_frames_do_not_panic() {
         for ends in ends() {
             let frames = [test(ends, NONCE).remove(0), answer(ends, NONCE, Arrived::default())];
             for frame in frames {

@@ -1,27 +1,29 @@
 //! Tests that tunnelled TCP GSO packets reach other hosts intact.
 //!
-//! A network card that cuts them up wrongly shows nowhere else: pings and path probes pass, streams stall. So each host
-//! sends others the same bytes twice, in segments of its own making and as one super-packet, which the card of the
-//! uplink cuts up; they say what arrived of both.
+//! A NIC that segments them incorrectly is hard to notice: pings and path probes pass, but TCP streams stall. Each host
+//! therefore sends its peers the same bytes twice, as individual segments and as one GSO packet that the uplink's NIC
+//! segments. The peer reports which segments of each arrived.
 //!
 //! ```text
-//!  Asker ─► frames ─► packet socket ─► tunnel device ─► uplink's card ─► underlay ─► the other host's from_underlay
-//!    ▲                             to_device says whereto                                     │ passes them
-//!    └── what arrived ◄── the same way back ◄── its daemon ◄── packet socket ◄── from_device ◄─ its tunnel device
+//!  Asker ─► frames ─► packet socket ─► tunnel device ─► uplink's NIC ──► underlay ─► the other host's from_underlay
+//!    ▲                             to_device sets the destination                             │ passes them
+//!    └── report ◄── the same path back ◄── its daemon ◄── packet socket ◄── from_device ◄── its tunnel device
 //! ```
 //!
-//! | file | noun |
+//! | file | content |
 //! |---|---|
-//! | `asker` | the core: which host is asked when, and what its answers mean |
-//! | `arrived` | what arrived of a test, segment by segment |
-//! | `frame` | the frames as bytes, written and read |
+//! | `asker` | schedules tests and evaluates replies, without I/O |
+//! | `arrived` | which segments of a test arrived |
+//! | `frame` | frame encoding and decoding |
 //! | `wire` | the packet sockets |
 //!
-//! The tunnel device makes of these frames what `encap.rs` makes of a workload's: `SKB_GSO_UDP_TUNNEL`, no UDP checksum.
-//! The sockets are for the ethertypes of IP, not for all: so they see what `from_device` passed, which knows who sent it.
-//! Of checksums they ask `PACKET_VNET_HDR`, not `PACKET_AUXDATA`, which calls valid what only had no outer checksum.
-//! Nothing waits here: both ends work at each look, once a second. A daemon that is gone, of an earlier build, or without
-//! a VXLAN device does not answer, which says nothing of the card.
+//! The tunnel device encapsulates these frames as `encap.rs` does a workload's: with `SKB_GSO_UDP_TUNNEL` and no UDP
+//! checksum. The sockets are bound to the IP ethertypes and not to `ETH_P_ALL`, so they see only packets that
+//! `from_device` accepted after checking the sender. Checksum status comes from `PACKET_VNET_HDR`, because
+//! `PACKET_AUXDATA` reports a packet as valid merely for having no outer checksum.
+//!
+//! Nothing blocks: both sides run on the one-second tick. A missing reply says nothing about the NIC, because the
+//! peer's daemon may be down or older, or have no VXLAN device.
 
 mod arrived;
 mod asker;
@@ -45,27 +47,28 @@ use crate::lower::Local;
 use crate::sys::netlink::Link;
 use crate::table::tables::ip;
 
-/// Frames that are read in one look.
+/// Maximum number of frames read per socket and tick.
 const FRAMES: usize = 1024;
 
-/// Both halves: asking, and answering who asks.
+/// Runs this host's offload tests and answers those of its peers.
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
     wire: Option<Wire>,
     asker: Asker,
-    /// As they were told last.
+    /// The problems that were last reported.
     problems: Vec<String>,
 }
 
 impl Streams {
-    /// The self-test with what is known here.
+    /// Adds the offload test's results to the self-test status.
     pub(crate) fn adds_to(&self, mut test: SelfTest) -> SelfTest {
         test.problems.extend_from_slice(&self.problems);
         test.reached.extend(self.asker.reached());
         test
     }
 
-    /// `hosts` are the far ends of tunnels, each with the way it is reached by. Fails where there is no packet socket.
+    /// Answers received tests and starts a new one if it is due. `hosts` lists the peers with their egress paths. Fails
+    /// if the packet sockets cannot be opened.
     fn look(
         &mut self,
         device: u32,
@@ -74,7 +77,7 @@ impl Streams {
     ) -> io::Result<()> {
         let is_open = self.wire.as_ref().is_some_and(|wire| wire.device() == device);
         if !is_open {
-            // Another device is tested anew.
+            // Start over if the tunnel device was replaced.
             (self.wire, self.asker) = (None, Asker::default());
         }
         let wire = match &mut self.wire {
@@ -95,7 +98,8 @@ impl Streams {
         Ok(())
     }
 
-    /// Keeps the problems for [`Self::adds_to`], and logs what changed. `failure` is why nothing can be tested.
+    /// Stores the problems for [`Self::adds_to`] and logs changes. `failure` is the error that prevents testing, if
+    /// any.
     fn tell(&mut self, failure: Option<io::Error>, links: &BTreeMap<u32, Link>) {
         let name = |ifindex| links.get(&ifindex).map_or("UPLINK", |link| link.name.as_str());
         let broken = self.asker.broken().map(|(uplink, broken)| text(name(uplink), broken));
@@ -106,7 +110,7 @@ impl Streams {
         if problems.is_empty() && !self.problems.is_empty() {
             match self.asker.reached().next() {
                 Some(remote) => info!(%remote, "the self-test of tunnelled TCP passed"),
-                // The sockets are there at last; or the way, or the device, that had a problem is gone.
+                // The sockets could finally be opened, or the failing uplink or device is gone.
                 None => info!("the self-test of tunnelled TCP restarts"),
             }
         }
@@ -115,7 +119,7 @@ impl Streams {
 }
 
 impl Streams {
-    /// To be called at every look.
+    /// Call it on every tick.
     pub(crate) fn poll(&mut self, host: &Observed<'_>) {
         let device = host.devices.index(Encapsulation::Vxlan);
         if device == 0 {
@@ -132,8 +136,8 @@ impl Streams {
     }
 }
 
-/// Reads what came: answers are the asker's; what arrived of others' tests comes back, by its ends, ours first, with the
-/// test's nonce. What of a test is not here yet is told at the next look.
+/// Reads the pending frames and passes answers to `asker`. Returns the peers' tests to answer: their addresses (ours
+/// first), nonce and received segments. Segments that arrive later are answered in the next tick.
 fn hear(wire: &mut Wire, asker: &mut Asker, own: impl Fn(bool) -> Option<IpAddr>) -> Vec<(Ends, (Nonce, Arrived))> {
     let mut tests: BTreeMap<(Ends, Nonce), Arrived> = BTreeMap::new();
     wire.receive(FRAMES, |bytes| {
@@ -174,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_keeps_from_testing_is_a_problem() {
+    fn socket_failure_is_reported_as_a_problem() {
         let mut streams = Streams::default();
         let refused = io::Error::from(io::ErrorKind::PermissionDenied);
         streams.tell(Some(refused), &BTreeMap::new());
@@ -188,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_problem_names_host_card_and_remedy() {
+    fn problem_names_peer_nic_and_remedy() {
         let broken = Broken {
             remote: [192, 0, 2, 2].into(),
             arrived: Arrived {

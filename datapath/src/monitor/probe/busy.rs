@@ -1,5 +1,5 @@
-//! Which other hosts carry this host's live flows: the decisions that the programs remember say where packets go and come
-//! from. Read some at a time, for their table is large; exact it need not be, since it only says whom to ask first.
+//! Finds the peers that carry most of this host's active flows, by scanning the flow cache. The cache is large, so the
+//! scan is incremental. The result may be approximate, because it only decides which paths are probed first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,13 +15,13 @@ use crate::table::tables::ip;
 
 const FLOWS: &str = "FLOWS";
 const PEERS: &str = "PEERS";
-/// About how many flows are looked at in a step. All of them take 16 steps.
+/// Approximate number of flows examined per step. A full cache takes 16 steps.
 const STEP: usize = 8192;
-/// A flow is live whose connection was told so within this many ticks (`TICK_SHIFT`): 8 s where the kernel counts 1000 a
-/// second, 33 s where it counts 250.
+/// A flow is active if it refreshed its conntrack entry within this many ticks (`TICK_SHIFT`): 8 s at `HZ=1000`, 33 s
+/// at `HZ=250`.
 const LIVE: u32 = 32;
 
-/// The walk over the flows.
+/// An incremental scan of the flow cache.
 #[derive(Debug)]
 pub(crate) struct Busy {
     flows: Elements<FlowKey, Flow>,
@@ -30,25 +30,25 @@ pub(crate) struct Busy {
     tally: Tally,
 }
 
-/// Where the other end of a flow's tunnel is.
+/// The remote end of a flow's tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
-    /// The peer with this number.
+    /// The tunnel ID of an outgoing flow.
     Peer(u32),
-    /// The host that sends from here.
+    /// The outer source address of an incoming flow.
     Outer(Address),
 }
 
-/// Live flows by their end.
+/// The number of active flows per remote end.
 #[derive(Debug, Default)]
 struct Tally {
     flows: BTreeMap<End, usize>,
-    /// The latest tick that a flow was told in, of this walk or one before: what time it is.
+    /// The newest refresh time seen in any scan, which serves as the current time.
     latest: Option<u32>,
 }
 
 impl Busy {
-    /// Of the pinned maps.
+    /// Opens the pinned maps.
     pub(crate) fn open(pins: &Pins) -> Result<Self, Error> {
         let open = |name| {
             let map = MapData::from_pin(pins.map(name)).and_then(Map::from_map_data);
@@ -66,7 +66,7 @@ impl Busy {
         })
     }
 
-    /// Looks at some flows; at the end of a walk over all, the far ends that carry most of the live ones, `most` of them.
+    /// Scans the next slice of flows. When a scan completes, returns the `most` peers with the most active flows.
     pub(crate) fn step(&mut self, most: usize) -> Result<Option<BTreeSet<IpAddr>>, Error> {
         let mut looked_at = 0;
         while looked_at < STEP && !self.cursor.is_over() {
@@ -84,7 +84,7 @@ impl Busy {
                 End::Outer(address) => Some(address),
                 End::Peer(number) => self.peers.get(&number)?.map(|peer| peer.remote),
             };
-            // A peer that left is all zero.
+            // The entry of a removed peer is all zeros.
             if let Some(address) = address.filter(|address| *address != [0; 16]) {
                 *flows.entry(address).or_default() += count;
             }
@@ -112,7 +112,7 @@ impl Tally {
         }
     }
 
-    /// What was counted; the next walk begins.
+    /// Returns the counts and resets them for the next scan.
     fn end(&mut self) -> BTreeMap<End, usize> {
         std::mem::take(&mut self.flows)
     }
@@ -194,28 +194,29 @@ mod tests {
 
     fn walked(busy: &mut Busy, most: usize) -> BTreeSet<IpAddr> {
         loop {
-            if let Some(ends) = busy.step(most).expect("the maps can be read") {
+            if let Some(ends) = busy.step(most).expect("read the maps") {
                 return ends;
             }
         }
     }
 
     #[test]
-    fn those_that_carry_most_live_flows_in_either_direction() {
-        if !privileged("those_that_carry_most_live_flows_in_either_direction") {
+    fn peers_are_ranked_by_active_flows_in_both_directions() {
+        if !privileged("peers_are_ranked_by_active_flows_in_both_directions") {
             return;
         }
-        let ebpf = EbpfLoader::new().load(OBJECT).expect("the maps are made");
+        let ebpf = EbpfLoader::new().load(OBJECT).expect("create the maps");
         let map = |name| ebpf.map(name).expect("a map");
         let mut busy = Busy::of(map(FLOWS), map(PEERS)).expect("the sizes agree");
         assert_eq!(walked(&mut busy, 3), BTreeSet::new());
 
         let all: Vec<_> = (1..=3000).map(peer).collect();
-        busy.peers.put(&all).expect("there is room");
+        busy.peers.put(&all).expect("write the peers");
         let now = 5_000_000;
-        // One live flow to each peer, more to some, many old ones to others, many that stay here.
+        // One active flow per peer and extra ones for a few, plus many stale and many local flows.
         let mut flows: Vec<(FlowKey, Flow)> = Vec::new();
-        let mut add = |ingress, flow| flows.push((key(u32::try_from(flows.len()).expect("few"), ingress), flow));
+        let mut add =
+            |ingress, flow| flows.push((key(u32::try_from(flows.len()).expect("fits in u32"), ingress), flow));
         for number in 1..=3000 {
             add(7, flow(FLOW_ENCAPSULATE, number, [0; 16], now - LIVE + 1));
         }
@@ -229,8 +230,8 @@ mod tests {
             add(7, flow(FLOW_ENCAPSULATE, 1, [0; 16], now - LIVE));
             add(7, flow(HERE, 4, [0; 16], now));
         }
-        busy.flows.put(&flows).expect("there is room");
-        // The first walk finds out what time it is.
+        busy.flows.put(&flows).expect("write the flows");
+        // The first scan only establishes the current time.
         walked(&mut busy, 3);
         let expected = |numbers: &[u32]| numbers.iter().map(|number| remote(*number).into()).collect();
         assert_eq!(walked(&mut busy, 1), expected(&[2000]));
@@ -240,15 +241,15 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_left_is_nobody() {
-        if !privileged("a_peer_that_left_is_nobody") {
+    fn removed_peer_is_ignored() {
+        if !privileged("removed_peer_is_ignored") {
             return;
         }
-        let ebpf = EbpfLoader::new().load(OBJECT).expect("the maps are made");
+        let ebpf = EbpfLoader::new().load(OBJECT).expect("create the maps");
         let map = |name| ebpf.map(name).expect("a map");
         let mut busy = Busy::of(map(FLOWS), map(PEERS)).expect("the sizes agree");
         let flows = [(key(1, 7), flow(FLOW_ENCAPSULATE, 9, [0; 16], 1))];
-        busy.flows.put(&flows).expect("there is room");
+        busy.flows.put(&flows).expect("write the flows");
         assert_eq!(walked(&mut busy, 3), BTreeSet::new());
     }
 }

@@ -1,14 +1,14 @@
-//! What became of the last 64 requests to a host, and whether the path is up by them.
+//! The outcomes of the last 64 probes to a host, from which the path's up/down state and loss rate follow.
 
 use super::PathVerdict;
 
-/// So many of the last judged requests in a row must be lost for a path to go down.
+/// Consecutive lost probes after which a path is down.
 const DOWN: u32 = 5;
-/// So many of the last judged requests in a row must be answered for a path to come up.
+/// Consecutive answered probes after which a path is up.
 const UP: u32 = 2;
 
-/// Bit 0 is the request sent last. A request is judged when it is answered or lost; one that is lost can still be
-/// answered.
+/// Bitmaps of probe outcomes, with bit 0 for the newest probe. `judged` marks the probes that were answered or timed
+/// out. A late answer overrides a timeout.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct History {
     sent: u64,
@@ -17,7 +17,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// A request is sent; its index.
+    /// Records a sent probe and returns its index.
     pub(crate) fn sent(&mut self) -> u64 {
         self.sent += 1;
         self.judged <<= 1;
@@ -25,7 +25,7 @@ impl History {
         self.sent
     }
 
-    /// The request was answered.
+    /// Records an answer.
     pub(crate) fn answered(&mut self, index: u64) {
         if let Some(bit) = self.bit(index) {
             self.judged |= bit;
@@ -33,7 +33,7 @@ impl History {
         }
     }
 
-    /// The request was not answered in time.
+    /// Records a timeout.
     pub(crate) fn lost(&mut self, index: u64) {
         if let Some(bit) = self.bit(index) {
             self.judged |= bit;
@@ -50,14 +50,14 @@ impl History {
         1_u64.checked_shl(age)
     }
 
-    /// Percent of the judged requests that were lost, rounded up: nothing lost is 0, anything lost is not.
+    /// The percentage of completed probes that were lost. It is rounded up, so that any loss is above 0.
     pub(crate) fn loss_percent(&self) -> Option<u8> {
         let judged = self.judged.count_ones();
         let lost = (self.judged & !self.answered).count_ones();
         u8::try_from((lost * 100).checked_add(judged.checked_sub(1)?)? / judged).ok()
     }
 
-    /// What the last requests say of a path that was `before`: in the order of sending, whatever the order of answers.
+    /// The new state of a path that was in state `before`. Probes count in the order of sending, not of their answers.
     pub(crate) fn verdict(&self, before: PathVerdict) -> PathVerdict {
         if self.last(DOWN, false) {
             PathVerdict::Down
@@ -68,7 +68,7 @@ impl History {
         }
     }
 
-    /// Whether the last `count` judged requests all had this end.
+    /// Whether the last `count` completed probes were all answered, or all lost if `answered` is false.
     fn last(&self, count: u32, answered: bool) -> bool {
         let mut judged = self.judged;
         for _ in 0..count {
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// `+` answered, `-` lost, `?` not judged; the first is the oldest.
+    /// Builds a history, oldest probe first: `+` is answered, `-` lost and `?` pending.
     fn of(pattern: &str) -> History {
         let mut history = History::default();
         for end in pattern.chars() {
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn loss_is_of_the_last_64_and_never_rounded_to_nothing() {
+    fn loss_covers_the_last_64_probes_and_rounds_up() {
         for (pattern, percent) in [
             (String::new(), None),
             ("???".into(), None),
@@ -158,7 +158,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_indices_do_no_harm(pattern in "[-+?]{0,200}", indices in prop::collection::vec(any::<u64>(), 0..20)) {
+        fn arbitrary_indices_preserve_invariants(pattern in "[-+?]{0,200}", indices in prop::collection::vec(any::<u64>(), 0..20)) {
             let mut history = of(&pattern);
             for index in indices {
                 history.answered(index);

@@ -1,24 +1,24 @@
 //! Path probes, which measure reachability, round-trip time and MTU and are answered in eBPF.
 //!
-//! The programs of the other host answer, not its daemon: this alone decides that a path is down. It observes and
-//! changes nothing of the forwarding.
+//! The peer's eBPF programs answer, not its daemon, so a path's state depends only on the data plane. Probing only
+//! observes, and does not change forwarding.
 //!
 //! ```text
 //!  Forwarding.hosts ─► want ─► Rounds ─► requests ─► sockets ─► underlay ─► the other host's from_underlay
-//!                               ▲ judges                                      │ answers in place
+//!                               ▲ evaluates                                   │ answers in place
 //!                    paths ◄────┴── PROBES ◄── our from_underlay ◄────────────┘
 //! ```
 //!
-//! | file | noun |
+//! | file | content |
 //! |---|---|
-//! | `prober` | the shell: clock, map, sockets |
-//! | `rounds` | the core: which paths are asked when |
-//! | `busy` | which of them carry this host's live flows |
-//! | `path` | one path: what was asked, what came back |
-//! | `history` | the last 64 requests: up, down, loss. Up after 2 answers in a row, down after 5 losses in a row |
-//! | `rtt` | round-trip time, and how long an answer is waited for |
-//! | `search` | path MTU |
-//! | `sockets` | how requests leave |
+//! | `prober` | the I/O shell: clock, map and sockets |
+//! | `rounds` | the I/O-free core, which schedules the probes |
+//! | `busy` | finds the paths that carry active flows |
+//! | `path` | the outstanding probes and the state of one path |
+//! | `history` | the last 64 probes and the loss rate; up after 2 answers in a row, down after 5 losses in a row |
+//! | `rtt` | round-trip time and probe timeout |
+//! | `search` | path MTU discovery |
+//! | `sockets` | the UDP sockets that send probes |
 
 mod busy;
 mod history;
@@ -37,7 +37,7 @@ use crate::underlay::nexthop::Ends;
 
 pub use prober::Prober;
 
-/// Between two rounds: call [`Prober::round`] that often.
+/// The interval at which to call [`Prober::round`].
 pub const PROBE_INTERVAL: Duration = rounds::INTERVAL;
 
 /// Whether a path is up.
@@ -47,52 +47,52 @@ pub enum PathVerdict {
     Up,
     /// The last five requests were lost.
     Down,
-    /// Not asked, or not long enough.
+    /// The path has not been probed enough yet.
     #[default]
     Unknown,
 }
 
-/// What is known of a path.
+/// The measured state of a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PathState {
     /// Whether it is up.
     pub verdict: PathVerdict,
-    /// Smoothed round-trip time; while it is up.
+    /// The smoothed round-trip time; `None` unless the path is up.
     pub rtt: Option<Duration>,
-    /// Of the last 64 requests, rounded up; `None` before one was judged.
+    /// The loss rate of the last 64 probes, rounded up; `None` until one was answered or timed out.
     pub loss_percent: Option<u8>,
-    /// Bytes of the largest IP packet that comes back; while it is up, as soon as it is found.
+    /// The path MTU, as the size of an IP packet; `None` unless the path is up and the search has finished.
     pub mtu: Option<u16>,
 }
 
-/// A path to be asked.
+/// A path to probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Target {
-    /// Our tunnel address and theirs.
+    /// The local and the remote tunnel address.
     pub(crate) ends: Ends,
-    /// Bytes of the largest IP packet that both ends declare.
+    /// The declared underlay MTU, which is the upper bound of the path MTU search.
     pub(crate) mtu: u16,
 }
 
-/// A request to be sent.
+/// A probe to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Request {
     pub(crate) ends: Ends,
     pub(crate) sequence: u32,
     pub(crate) nonce: u64,
-    /// Bytes of the whole IP packet.
+    /// The size of the whole IP packet, in bytes.
     pub(crate) size: u16,
-    /// Requests of one lane leave by one port.
+    /// Selects the source port: probes of one lane use the same one.
     pub(crate) lane: u64,
 }
 
 /// Why a request could not be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// Larger than the interface takes.
+    /// The probe exceeds the interface's MTU.
     TooLarge,
-    /// There is no way to the other host: as good as lost.
+    /// There is no route to the peer. The probe counts as lost.
     NoWay,
-    /// For a reason of this host's own, which says nothing of the path.
+    /// A local error, which says nothing about the path.
     Here,
 }

@@ -1,4 +1,4 @@
-//! One path: what was asked, what came back, and what that says.
+//! Tracks the outstanding probes of one path, and derives its state from the answers.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,46 +10,45 @@ use super::rtt::Rtt;
 use super::search::Search;
 use super::{PathState, PathVerdict, Refusal, Request, Target};
 
-/// Bytes of the shortest request as an IP packet: IP, UDP, then what is always there.
+/// The size of the smallest probe as an IP packet: the IP and UDP headers plus the fixed payload.
 pub(crate) fn least(target: &Target) -> u16 {
     let ip = if target.ends.1.is_ipv4() { 20 } else { 40 };
     ip + 8 + datapath_common::probe::PROBE_PAYLOAD as u16
 }
 
-/// Answers as the programs noted them, by sequence number modulo their count.
+/// The answers that the programs recorded, indexed by sequence number modulo `ECHOES`.
 pub(crate) type Echoes = [u64; ECHOES];
 
-/// A request whose answer may come.
+/// An outstanding probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Asked {
     sequence: u32,
     at: Duration,
-    /// Whether it was judged lost.
+    /// Whether it has timed out.
     lost: bool,
-    /// Of the round's short request.
+    /// The history index of this round's liveness probe.
     index: u64,
-    /// Of a request that tries a size.
+    /// The size being tested, if this is an MTU probe.
     size: Option<u16>,
 }
 
-/// One path.
+/// The probe state of one path.
 #[derive(Debug)]
 pub(crate) struct Path {
     target: Target,
     nonce: u64,
     sequence: u32,
-    /// The last [`ECHOES`] requests at most: answers to others cannot be told apart.
+    /// The outstanding probes. Only the last [`ECHOES`] are kept, because the map has no room for older answers.
     asked: VecDeque<Asked>,
     history: History,
     verdict: PathVerdict,
     rtt: Rtt,
     search: Search,
-    /// When it was asked last; `None` if never.
+    /// When the path was last probed; `None` if never.
     last: Option<Duration>,
 }
 
 impl Path {
-    /// Nothing is known yet.
     pub(crate) fn new(target: Target, nonce: u64) -> Self {
         Self {
             target,
@@ -64,12 +63,12 @@ impl Path {
         }
     }
 
-    /// Where it leads and what is declared of it.
+    /// The path's addresses and declared MTU.
     pub(crate) fn target(&self) -> &Target {
         &self.target
     }
 
-    /// The target with the same ends changed in something else.
+    /// Updates the target, whose addresses must be unchanged. A new MTU restarts the path MTU search.
     pub(crate) fn retarget(&mut self, target: Target) {
         self.target = target;
         if self.search.declared() != Search::new(least(&target), target.mtu).declared() {
@@ -77,22 +76,21 @@ impl Path {
         }
     }
 
-    /// What answers must carry.
+    /// The nonce that answers must echo.
     pub(crate) fn nonce(&self) -> u64 {
         self.nonce
     }
 
-    /// When it was asked last.
+    /// When the path was last probed.
     pub(crate) fn last(&self) -> Option<Duration> {
         self.last
     }
 
-    /// Whether an answer may come.
+    /// Whether any probe is outstanding.
     pub(crate) fn awaits(&self) -> bool {
         !self.asked.is_empty()
     }
 
-    /// What is known of it.
     pub(crate) fn state(&self) -> PathState {
         let up = self.verdict == PathVerdict::Up;
         PathState {
@@ -103,7 +101,7 @@ impl Path {
         }
     }
 
-    /// The requests of a round: a short one, and beside it one of a size that is to be tried, if none is on its way.
+    /// Creates this round's probes: a small liveness probe, plus an MTU probe if one is due and none is in flight.
     pub(crate) fn ask(&mut self, now: Duration) -> impl Iterator<Item = Request> {
         self.last = Some(now);
         let index = self.history.sent();
@@ -118,7 +116,7 @@ impl Path {
     }
 
     fn request(&mut self, now: Duration, index: u64, size: Option<u16>) -> Request {
-        // Zero is what stands where no answer came yet.
+        // Skip zero, which marks an empty answer slot.
         self.sequence = self.sequence.wrapping_add(1).max(1);
         while self
             .asked
@@ -143,14 +141,15 @@ impl Path {
         }
     }
 
-    /// Judges what was asked by what came back. `late`: this look came so late that a silence says nothing of the path.
+    /// Processes answers and timeouts. `late` means that this host stalled, so missing answers say nothing about the
+    /// path.
     pub(crate) fn look(&mut self, now: Duration, echoes: &Echoes, late: bool) {
         for asked in std::mem::take(&mut self.asked) {
             let (sequence, rtt) = echoed(echoes[asked.sequence as usize % ECHOES]);
             if sequence == asked.sequence {
                 self.answered(asked, Duration::from_nanos(rtt.into()), now);
             } else if follows(sequence, asked.sequence) || late {
-                // Its place is taken by a later answer, or it is let off.
+                // Discard the probe without a verdict: a later answer took its slot, or this host stalled.
             } else {
                 self.asked.push_back(asked);
             }
@@ -183,14 +182,14 @@ impl Path {
             self.asked[place].lost = true;
             match asked.size {
                 None => self.history.lost(asked.index),
-                // Where the short one beside it was lost, too, the size is not to blame (RFC 8899 section 4.3).
+                // Blame the size only if the liveness probe of the same round was answered (RFC 8899 section 4.3).
                 Some(size) if self.history.is_answered(asked.index) => self.search.fails(size, false, now),
                 Some(_) => {}
             }
         }
     }
 
-    /// A request of this round could not be sent.
+    /// Records that a probe of this round could not be sent.
     pub(crate) fn refused(&mut self, sequence: u32, why: Refusal, now: Duration) {
         let Some(place) = self.asked.iter().position(|asked| asked.sequence == sequence) else {
             return;

@@ -1,4 +1,4 @@
-//! The shell around the rounds: reads the clock and the map, sends.
+//! The I/O shell of the path probes: reads the clock and the `PROBES` map, and sends the probes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,16 +26,16 @@ use crate::error::Error;
 use crate::lower::Local;
 use crate::table::tables::address;
 
-/// Asks the paths to other hosts. Synchronous, never blocks; use it in the host's network namespace.
+/// Probes the paths to other hosts. It is synchronous and never blocks. Use it in the host's network namespace.
 pub struct Prober {
     rounds: Rounds,
     busy: Busy,
     sockets: Sockets,
     probed: HashMap<MapData, Address, Probed>,
     local: Local,
-    /// Far end of the tunnel to each host.
+    /// The remote tunnel address of each host.
     remotes: BTreeMap<NodeId, IpAddr>,
-    /// Whether all of the last round was let out.
+    /// Whether the last round was sent without local errors.
     lets_out: bool,
 }
 
@@ -48,13 +48,13 @@ impl fmt::Debug for Prober {
 }
 
 impl Prober {
-    /// Over the maps that [`crate::Datapath::open`] pinned. No path is asked until [`Self::want`].
+    /// Opens the maps that [`crate::Datapath::open`] pinned. Nothing is probed until [`Self::want`] is called.
     pub fn open(config: &Config) -> Result<Self, Error> {
         let pins = Pins::new(&config.bpffs, config.node);
         let map = MapData::from_pin(pins.map(PROBES)).and_then(Map::from_map_data);
         let mut probed: HashMap<MapData, Address, Probed> =
             map.and_then(HashMap::try_from).map_err(Error::map("open", PROBES))?;
-        // Answers to requests of an earlier run are nobody's.
+        // Discard the entries of an earlier run.
         let stale: Vec<Address> = probed.keys().filter_map(Result::ok).collect();
         for remote in stale {
             forget(&mut probed, remote)?;
@@ -76,7 +76,7 @@ impl Prober {
         })
     }
 
-    /// Asks the paths to these hosts and to no others. What is known of a path stays while its ends do.
+    /// Sets the hosts to probe. A path keeps its state as long as its addresses are unchanged.
     pub fn want(&mut self, hosts: &BTreeMap<NodeId, Vtep>) -> Result<(), Error> {
         let tunnels = hosts.iter().filter_map(|(node, vtep)| {
             let ends = self.local.tunnel(vtep)?;
@@ -99,7 +99,7 @@ impl Prober {
         Ok(())
     }
 
-    /// Looks at what came back, and sends what is due. To be called every [`super::PROBE_INTERVAL`].
+    /// Processes the answers and sends the probes that are due. Call it every [`super::PROBE_INTERVAL`].
     pub fn round(&mut self) -> Result<(), Error> {
         if self.rounds.are_crowded()
             && let Some(busy) = self.busy.step(BUSY_PER_ROUND)?
@@ -111,7 +111,7 @@ impl Prober {
         for (remote, nonce) in awaited {
             match self.probed.get(&address(remote), 0) {
                 Ok(probed) if probed.nonce == nonce => drop(echoes.insert(remote, probed.echoes)),
-                // Somebody emptied the map.
+                // Another process modified the map, so restore the entry.
                 Ok(_) | Err(MapError::KeyNotFound) => self.expect(remote, nonce)?,
                 Err(error) => return Err(Error::map("read", PROBES)(error)),
             }
@@ -123,7 +123,7 @@ impl Prober {
         Ok(())
     }
 
-    /// What is known of the path to each host that is asked.
+    /// The state of the path to each probed host.
     #[must_use]
     pub fn paths(&self) -> BTreeMap<NodeId, PathState> {
         let states = self.rounds.states();
@@ -133,7 +133,7 @@ impl Prober {
             .collect()
     }
 
-    /// Lets the programs take the answers of a far end.
+    /// Creates the map entry in which the programs record a peer's answers.
     fn expect(&mut self, remote: IpAddr, nonce: u64) -> Result<(), Error> {
         let nothing = Probed {
             nonce,
@@ -168,7 +168,7 @@ impl Prober {
     }
 }
 
-/// The datagram of a request, as large as makes the IP packet of its size.
+/// The UDP payload of a probe, padded so that the IP packet has the requested size.
 fn payload(one: &Request) -> Vec<u8> {
     let sent = u64::try_from(monotonic().as_nanos()).unwrap_or(u64::MAX);
     let mut payload = request(one.sequence, one.nonce, sent).to_vec();
@@ -182,7 +182,7 @@ fn forget(probed: &mut HashMap<MapData, Address, Probed>, remote: Address) -> Re
     crate::bpf::maps::absent_is_fine(probed.remove(&remote)).map_err(Error::map("write", PROBES))
 }
 
-/// The clock that the programs know, too.
+/// Reads the monotonic clock, which the eBPF programs also use.
 fn monotonic() -> Duration {
     let time = clock_gettime(ClockId::CLOCK_MONOTONIC);
     let nanoseconds = time.map_or(0, |time| time.num_nanoseconds());

@@ -1,7 +1,7 @@
-//! Which paths are asked in a round. The core of the probes: no sockets, no maps, no clock.
+//! Schedules the path probes. It uses no sockets, maps or clock.
 //!
-//! A round is due every 300 ms and asks at most 256 paths. Where there are more, up to 192 of those that carry live flows
-//! come first, and the others in turn: so none is forgotten, and a path that carries much is asked in every round.
+//! A round runs every 300 ms and probes at most 256 paths. If there are more, up to 192 paths with active flows go
+//! first, and the rest take turns. Busy paths are thus probed in every round, and no path starves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -12,41 +12,41 @@ use datapath_common::probe::{ECHOES, PROBES_MAX};
 use super::path::{Echoes, Path};
 use super::{PathState, Refusal, Request, Target};
 
-/// Between two rounds.
+/// The time between two rounds.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(300);
 /// The caller's timer jitters, so a round may start this much early. Otherwise every other one would be skipped.
 const JITTER: Duration = Duration::from_millis(50);
-/// Paths asked in a round.
+/// Maximum number of paths probed per round.
 const PER_ROUND: usize = 256;
-/// Of these, paths that are asked because they carry live flows.
+/// How many of those may be given to paths with active flows.
 pub(crate) const BUSY_PER_ROUND: usize = 192;
-/// Paths at all.
+/// Maximum number of paths in total.
 const PATHS_MAX: usize = PROBES_MAX as usize;
-/// Where this much time passes between two looks, this host was asleep: what was not answered then is let off.
+/// A longer gap between two calls means that this host stalled, so unanswered probes do not count as lost.
 const ASLEEP: Duration = Duration::from_secs(1);
 
 /// What [`Rounds::want`] changed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
-    /// Far ends that are asked from here on, each with its nonce. Nothing may be noted of them yet.
+    /// The added peers, with their nonces. Their map entries must start empty.
     pub(crate) fresh: Vec<(IpAddr, u64)>,
-    /// Far ends that are not asked any more.
+    /// The removed peers.
     pub(crate) gone: Vec<IpAddr>,
 }
 
-/// All paths, by their far end.
+/// All probed paths, by remote address.
 #[derive(Debug, Default)]
 pub(crate) struct Rounds {
     paths: BTreeMap<IpAddr, Path>,
-    /// Far ends that carry live flows.
+    /// The peers that carry active flows.
     busy: BTreeSet<IpAddr>,
     looked: Duration,
     next: Duration,
 }
 
 impl Rounds {
-    /// Asks these paths, and no others. What is known of one stays as long as both its ends do. `nonce` makes random
-    /// numbers; more paths than there is room for are left out.
+    /// Sets the paths to probe, ignoring any beyond `PATHS_MAX`. A path keeps its state as long as both its addresses
+    /// are unchanged. `nonce` generates random numbers.
     pub(crate) fn want(&mut self, targets: &[Target], mut nonce: impl FnMut() -> u64) -> Changes {
         let wanted: BTreeMap<IpAddr, Target> = targets
             .iter()
@@ -75,7 +75,7 @@ impl Rounds {
         changes
     }
 
-    /// Far ends from which an answer may have come, each with its nonce.
+    /// The peers with outstanding probes, and their nonces.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = (IpAddr, u64)> {
         self.paths
             .iter()
@@ -83,8 +83,8 @@ impl Rounds {
             .map(|(remote, path)| (*remote, path.nonce()))
     }
 
-    /// Judges by what came back (what is not in `echoes` did not answer), and says what to send, if a round is due.
-    /// `now` is a clock that should not jump; where it does, nothing is judged by it.
+    /// Processes the answers in `echoes`, and returns the probes to send if a round is due. A peer that is missing from
+    /// `echoes` has not answered. `now` should be monotonic; if it jumps, outstanding probes are not counted as lost.
     pub(crate) fn handle(&mut self, now: Duration, echoes: &BTreeMap<IpAddr, Echoes>) -> Vec<Request> {
         let asleep = now < self.looked || now - self.looked > ASLEEP;
         self.looked = now;
@@ -98,18 +98,18 @@ impl Rounds {
         self.ask(now)
     }
 
-    /// Whether a round has not room for all.
+    /// Whether there are more paths than one round can probe.
     pub(crate) fn are_crowded(&self) -> bool {
         self.paths.len() > PER_ROUND
     }
 
-    /// Says which far ends carry live flows.
+    /// Sets the peers that carry active flows.
     pub(crate) fn prefer(&mut self, busy: BTreeSet<IpAddr>) {
         self.busy = busy;
     }
 
     fn ask(&mut self, now: Duration) -> Vec<Request> {
-        // Where the clock went back, nobody is left out until it has caught up.
+        // Treat future timestamps as "never probed", so that a backward clock jump starves no path.
         let last = |path: &Path| path.last().filter(|last| *last <= now);
         let mut order: Vec<(Option<Duration>, IpAddr)> =
             self.paths.iter().map(|(remote, path)| (last(path), *remote)).collect();
@@ -131,7 +131,7 @@ impl Rounds {
         paths.flat_map(|(_, path)| path.ask(now)).collect()
     }
 
-    /// A request could not be sent.
+    /// Records that a probe could not be sent.
     pub(crate) fn refused(&mut self, request: &Request, why: Refusal) {
         let now = self.looked;
         if let Some(path) = self.paths.get_mut(&request.ends.1) {
@@ -139,7 +139,7 @@ impl Rounds {
         }
     }
 
-    /// What is known of each path, by its far end.
+    /// The state of each path, by remote address.
     pub(crate) fn states(&self) -> BTreeMap<IpAddr, PathState> {
         self.paths
             .iter()

@@ -1,15 +1,15 @@
-//! Smoothed round-trip time and how long an answer is waited for (RFC 6298).
+//! The smoothed round-trip time and the probe timeout (RFC 6298).
 
 use std::time::Duration;
 
-/// Before the first answer.
+/// The timeout before the first answer.
 const FIRST: Duration = Duration::from_secs(1);
-/// At least a round: answers are read once a round.
+/// The minimum timeout: one round, because answers are read once per round.
 const LEAST: Duration = Duration::from_millis(300);
-/// What the answers' table in the kernel can hold, less a round.
+/// The maximum timeout: the time span that the kernel's answer slots cover, minus one round.
 const MOST: Duration = Duration::from_millis(1500);
 
-/// The estimate.
+/// A round-trip time estimator.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Rtt {
     smoothed: Option<Duration>,
@@ -17,7 +17,7 @@ pub(crate) struct Rtt {
 }
 
 impl Rtt {
-    /// An answer took this long (RFC 6298 section 2.2 and 2.3).
+    /// Adds a measurement (RFC 6298 sections 2.2 and 2.3).
     pub(crate) fn sample(&mut self, rtt: Duration) {
         match self.smoothed {
             None => (self.smoothed, self.variation) = (Some(rtt), rtt / 2),
@@ -33,7 +33,7 @@ impl Rtt {
         self.smoothed
     }
 
-    /// A request without an answer for this long is lost, until its answer comes after all.
+    /// The time after which an unanswered probe counts as lost, unless its answer still arrives.
     pub(crate) fn timeout(self) -> Duration {
         self.smoothed
             .map_or(FIRST, |smoothed| (smoothed + 4 * self.variation).clamp(LEAST, MOST))
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn the_formulas_of_rfc_6298() {
+    fn estimate_follows_rfc_6298() {
         let mut rtt = Rtt::default();
         assert_eq!((rtt.smoothed(), rtt.timeout()), (None, ms(1000)));
         rtt.sample(ms(160));
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wait_has_limits() {
+    fn timeout_is_clamped() {
         for (sample, wait) in [
             (Duration::ZERO, LEAST),
             (Duration::from_micros(80), LEAST),

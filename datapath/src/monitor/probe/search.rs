@@ -1,29 +1,29 @@
-//! The search for a path's MTU by packets of that size (RFC 8899): the declared size first, then halving between the
-//! largest that came back and the smallest that did not. What is found is confirmed every 10 s, and a larger one is
-//! looked for every 10 minutes. ICMP is not listened to.
+//! Packetization layer path MTU discovery (RFC 8899). It tries the declared MTU first, then bisects between the largest
+//! size that was answered and the smallest that was not. The result is confirmed every 10 s, and a larger MTU is sought
+//! every 10 minutes. ICMP errors are ignored.
 
 use std::time::Duration;
 
-/// A size is refuted when it is lost so many times in a row while small packets come back (`MAX_PROBES`).
+/// A size fails after this many consecutive losses while small probes are answered (`MAX_PROBES`).
 const ATTEMPTS: u8 = 3;
-/// Between two confirmations of what was found.
+/// The interval for confirming the discovered MTU.
 const CONFIRM: Duration = Duration::from_secs(10);
-/// Between two looks for more (`PMTU_RAISE_TIMER`).
+/// The interval for trying a larger MTU (`PMTU_RAISE_TIMER`).
 const RAISE: Duration = Duration::from_secs(600);
 
 /// One path's search. Sizes are whole IP packets in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Search {
-    /// Of the shortest packet: it comes back, or nothing is asked.
+    /// The size of the smallest probe. It is assumed to work, because only paths that are up are searched.
     least: u16,
-    /// What both ends say.
+    /// The declared MTU, which is the upper bound.
     declared: u16,
-    /// The largest that came back.
+    /// The largest size that was answered.
     works: u16,
-    /// The smallest that did not, or one more than declared.
+    /// The smallest size that failed, or the declared MTU plus one.
     fails: u16,
     lost: u8,
-    /// What the last finished search found.
+    /// The result of the last finished search.
     found: Option<Found>,
 }
 
@@ -35,7 +35,7 @@ struct Found {
 }
 
 impl Search {
-    /// Between the shortest packet and what both ends declare.
+    /// Starts a search between the smallest probe size and the declared MTU.
     pub(crate) fn new(least: u16, declared: u16) -> Self {
         let declared = declared.clamp(least, u16::MAX - 1);
         Self {
@@ -48,22 +48,21 @@ impl Search {
         }
     }
 
-    /// From the start, as on a path that was down.
+    /// Discards all results, for a path that has come up again.
     pub(crate) fn restart(&mut self) {
         *self = Self::new(self.least, self.declared);
     }
 
-    /// What both ends say.
     pub(crate) fn declared(&self) -> u16 {
         self.declared
     }
 
-    /// What was found; `None` until it is.
+    /// The discovered path MTU; `None` until the search finishes.
     pub(crate) fn mtu(&self) -> Option<u16> {
         self.found.map(|found| found.mtu)
     }
 
-    /// Which size is to be tried, if any.
+    /// The size to probe now, if any.
     pub(crate) fn candidate(&mut self, now: Duration) -> Option<u16> {
         if self.works + 1 < self.fails {
             return Some(self.next());
@@ -80,7 +79,7 @@ impl Search {
         (now.abs_diff(found.confirmed) >= CONFIRM).then_some(self.works)
     }
 
-    /// The declared size before all others.
+    /// The next size to search: the declared MTU first, then the midpoint.
     fn next(&self) -> u16 {
         if self.fails > self.declared {
             self.declared
@@ -89,7 +88,7 @@ impl Search {
         }
     }
 
-    /// A packet of this size came back.
+    /// Records that a probe of this size was answered.
     pub(crate) fn works(&mut self, size: u16, now: Duration) {
         self.lost = 0;
         if size > self.works && size <= self.declared {
@@ -104,7 +103,8 @@ impl Search {
         self.finish(now);
     }
 
-    /// A packet of this size did not come back although small ones did; `certain` if the kernel refused to send it.
+    /// Records that a probe of this size was lost although small ones were answered. `certain` means that the kernel
+    /// refused to send it.
     pub(crate) fn fails(&mut self, size: u16, certain: bool, now: Duration) {
         self.lost += 1;
         if self.lost < ATTEMPTS && !certain {
@@ -112,11 +112,11 @@ impl Search {
         }
         self.lost = 0;
         if size <= self.least {
-            // It is as short as what comes back: no size is to blame.
+            // The smallest size is known to work, so the loss has another cause.
             return;
         }
         if size <= self.works {
-            // A black hole: what was found is not true any more.
+            // Black hole: a size that used to work fails, so search again.
             self.found = None;
             self.works = self.least;
         }
@@ -124,7 +124,7 @@ impl Search {
         self.finish(now);
     }
 
-    /// Notes the result of a search that has none left to try.
+    /// Records the result once the bounds have converged.
     fn finish(&mut self, now: Duration) {
         if self.works + 1 < self.fails {
             return;
@@ -149,7 +149,7 @@ mod tests {
     const LEAST: u16 = 74;
     const ROUND: Duration = Duration::from_millis(300);
 
-    /// A path and its clock.
+    /// A simulated path with its own clock.
     struct Path {
         search: Search,
         mtu: u16,
@@ -167,7 +167,7 @@ mod tests {
             }
         }
 
-        /// Passes time; packets that fit come back.
+        /// Advances the clock, answering the probes that fit the MTU.
         fn pass(&mut self, time: Duration) {
             let end = self.now + time;
             while self.now < end {
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn the_declared_size_is_tried_first_and_is_enough() {
+    fn declared_mtu_is_tried_first_and_ends_the_search() {
         let mut path = Path::new(1500, 9000);
         path.pass(ROUND);
         assert_eq!((path.asked.as_slice(), path.found()), (&[1500][..], Some(1500)));
@@ -200,15 +200,19 @@ mod tests {
     }
 
     #[test]
-    fn a_smaller_one_is_found_to_the_byte() {
+    fn smaller_mtu_is_found_exactly() {
         let mut path = Path::new(1500, 1423);
         path.pass(Duration::from_secs(15));
-        assert_eq!(path.asked[..3], [1500; 3], "three times before it is refuted");
+        assert_eq!(
+            path.asked[..3],
+            [1500; 3],
+            "a size is tried three times before it fails"
+        );
         assert_eq!(path.found(), Some(1423));
     }
 
     #[test]
-    fn a_path_that_shrinks_is_noticed_and_one_that_grows_is_within_ten_minutes() {
+    fn mtu_decrease_is_found_quickly_and_increase_within_ten_minutes() {
         let mut path = Path::new(1500, 1500);
         path.pass(Duration::from_secs(20));
         path.mtu = 1400;
@@ -222,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn while_more_is_looked_for_what_was_found_stands() {
+    fn known_mtu_is_kept_while_a_larger_one_is_tried() {
         let mut path = Path::new(1500, 1400);
         path.pass(Duration::from_secs(15));
         let tried = |path: &Path| path.asked.iter().filter(|size| **size == 1500).count();
@@ -232,11 +236,11 @@ mod tests {
             assert_eq!(path.found(), Some(1400));
             tries.push(tried(&path));
         }
-        assert_eq!((tries[0], tries[2199]), (3, 6), "it was looked for again, once");
+        assert_eq!((tries[0], tries[2199]), (3, 6), "the search was repeated once");
     }
 
     #[test]
-    fn what_the_kernel_refuses_is_not_tried_again() {
+    fn size_refused_by_the_kernel_is_not_retried() {
         let mut search = Search::new(LEAST, 9000);
         assert_eq!(search.candidate(ROUND), Some(9000));
         search.fails(9000, true, ROUND);
@@ -244,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_for_nothing_but_the_shortest() {
+    fn mtu_never_falls_below_the_smallest_probe() {
         let mut path = Path::new(1500, LEAST);
         path.pass(Duration::from_secs(20));
         assert_eq!(path.found(), Some(LEAST));
@@ -259,7 +263,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_path_is_found_to_the_byte(declared: u16, mtu in LEAST..) {
+        fn any_mtu_is_found_exactly(declared: u16, mtu in LEAST..) {
             let mut path = Path::new(declared, mtu);
             path.pass(ROUND * 64);
             let expected = declared.clamp(LEAST, u16::MAX - 1).min(mtu);
@@ -267,7 +271,7 @@ mod tests {
         }
 
         #[test]
-        fn any_story_keeps_the_bounds(
+        fn any_event_sequence_keeps_the_bounds(
             declared: u16,
             story in prop::collection::vec((any::<u16>(), any::<bool>(), any::<bool>(), 0..2_000_000_u64), 0..100),
         ) {

@@ -1,4 +1,4 @@
-//! The UDP sockets that requests leave by. Nothing is read from them: answers never leave the programs.
+//! The UDP sockets that send probes. They are never read, because the eBPF programs consume the answers.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -11,24 +11,24 @@ use nix::sys::socket::{setsockopt, sockopt};
 
 use super::{Refusal, Request};
 
-/// Sockets of an address, each with a port of its own, so that an underlay with several paths carries requests on more
-/// than one.
+/// Number of sockets per local address. Each has its own source port, so that probes take several ECMP paths.
 const LANES: u64 = 4;
-/// Source ports of tunnels (RFC 7348 section 5).
+/// The start of the source port range for tunnels (RFC 7348 section 5).
 const PORT_MIN: u16 = 49_152;
-/// How many ports are tried for a socket.
+/// Number of source ports to try when binding a socket.
 const TRIES: u64 = 64;
-/// What a socket may hold that waits for its next hop to be found: unreachable hosts must not stop others.
+/// Send buffer size. It is large, so that probes waiting for neighbour resolution of dead hosts do not block the
+/// others.
 const BUFFER: usize = 4 << 20;
 
-/// Sockets by local address and lane, made when they are needed.
+/// Sockets by local address and lane, opened on demand.
 #[derive(Debug, Default)]
 pub(crate) struct Sockets {
     open: BTreeMap<(IpAddr, u64), UdpSocket>,
 }
 
 impl Sockets {
-    /// Sends a request's datagram to the tunnels' port of its far end.
+    /// Sends a probe's payload to the peer's tunnel port.
     pub(crate) fn send(&mut self, request: &Request, port: u16, payload: &[u8]) -> Result<(), (Refusal, io::Error)> {
         let socket = self.of(request).map_err(|error| (Refusal::Here, error))?;
         match socket.send_to(payload, SocketAddr::new(request.ends.1, port)) {
@@ -49,7 +49,7 @@ impl Sockets {
     }
 }
 
-/// A socket on a random port.
+/// Opens a socket on a random source port.
 fn open(address: IpAddr, random: u64) -> io::Result<UdpSocket> {
     let mut last = io::ErrorKind::AddrInUse.into();
     for attempt in 0..TRIES {
@@ -63,7 +63,7 @@ fn open(address: IpAddr, random: u64) -> io::Result<UdpSocket> {
     Err(last)
 }
 
-/// As a tunnel packet is: DF set whatever the kernel knows of the path, no checksum.
+/// Makes probes look like tunnel packets: DF is set regardless of the cached path MTU, and there is no UDP checksum.
 fn prepare(socket: UdpSocket) -> io::Result<UdpSocket> {
     socket.set_nonblocking(true)?;
     setsockopt(&socket, sockopt::SndBufForce, &BUFFER)?;
@@ -87,7 +87,7 @@ fn prepare(socket: UdpSocket) -> io::Result<UdpSocket> {
 const UDP_NO_CHECK6_TX: libc::c_int = 101;
 
 fn set(fd: BorrowedFd<'_>, level: libc::c_int, option: libc::c_int, value: libc::c_int) -> io::Result<()> {
-    // SAFETY: the pointer and the size are of the same live value.
+    // SAFETY: the pointer and the size describe the same live value.
     let result = unsafe {
         libc::setsockopt(
             fd.as_raw_fd(),
@@ -103,7 +103,7 @@ fn set(fd: BorrowedFd<'_>, level: libc::c_int, option: libc::c_int, value: libc:
     }
 }
 
-/// What the kernel's refusal to send says of the path.
+/// Classifies a send error.
 fn refusal(error: &io::Error) -> Refusal {
     match error.raw_os_error() {
         Some(libc::EMSGSIZE) => Refusal::TooLarge,
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_here_is_told_from_a_path_that_is_not() {
+    fn send_errors_are_classified_by_errno() {
         for (errno, expected) in [
             (libc::EMSGSIZE, Refusal::TooLarge),
             (libc::ENETUNREACH, Refusal::NoWay),
@@ -131,13 +131,13 @@ mod tests {
     }
 
     #[test]
-    fn lanes_have_ports_of_tunnels_and_fail_where_the_address_is_not() {
+    fn sockets_use_tunnel_source_ports_and_need_a_local_address() {
         let here = IpAddr::from([127, 0, 0, 1]);
         let socket = open(here, 0x1234).and_then(|first| Ok((open(here, 0x1234)?, first)));
         let Ok((second, first)) = socket else {
             return assert!(!nix::unistd::geteuid().is_root(), "{socket:?}");
         };
-        let ports = [first, second].map(|socket| socket.local_addr().expect("it is bound").port());
+        let ports = [first, second].map(|socket| socket.local_addr().expect("local address").port());
         assert!(
             ports.iter().all(|port| *port >= PORT_MIN) && ports[0] != ports[1],
             "{ports:?}"

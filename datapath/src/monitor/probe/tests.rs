@@ -1,4 +1,4 @@
-//! The rounds over a simulated underlay.
+//! Tests of the probe scheduler on a simulated underlay.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -27,10 +27,11 @@ fn target(remote: IpAddr) -> Target {
     }
 }
 
-/// What an underlay does to one request: nothing comes back, or an answer after some time, perhaps twice.
+/// The simulated outcome of a probe: `None` if it is lost, else the round-trip time and whether the answer is
+/// duplicated.
 type Fate = Option<(Duration, bool)>;
 
-/// Rounds, their clock, and what the programs have noted.
+/// The scheduler with a simulated clock and a simulated `PROBES` map.
 struct Sim {
     rounds: Rounds,
     now: Duration,
@@ -72,19 +73,19 @@ impl Sim {
         }
     }
 
-    /// What the programs do with an answer.
+    /// Records an answer as the eBPF programs would.
     fn note(&mut self, answer: &Request, rtt: Duration) {
         if let Some((nonce, echoes)) = self.noted.get_mut(&answer.ends.1)
             && *nonce == answer.nonce
         {
             let slot = &mut echoes[answer.sequence as usize % ECHOES];
             if follows(answer.sequence, echoed(*slot).0) {
-                *slot = echo(answer.sequence, rtt.as_nanos().try_into().expect("short"));
+                *slot = echo(answer.sequence, rtt.as_nanos().try_into().expect("the RTT fits"));
             }
         }
     }
 
-    /// One round after some time; requests meet their fate.
+    /// Advances the clock and runs one round. `fate` decides the outcome of each probe.
     fn round(&mut self, after: Duration, mut fate: impl FnMut(&Request) -> Fate) {
         self.now += after;
         let (due, later): (Vec<_>, Vec<_>) = self.on_the_way.drain(..).partition(|(at, ..)| *at <= self.now);
@@ -127,16 +128,16 @@ fn lost(_: &Request) -> Fate {
 }
 
 #[test]
-fn no_network_can_have_the_vni_of_probes() {
+fn probe_vni_is_reserved() {
     assert!(Vni::try_from(u64::from(PROBE_VNI)).is_err());
 }
 
 #[test]
-fn a_good_path_is_up_with_time_loss_and_size() {
+fn healthy_path_is_up_with_rtt_loss_and_mtu() {
     let mut sim = Sim::new(&[B]);
     assert_eq!(sim.state(B), PathState::default());
     sim.rounds(2, good);
-    assert_eq!(sim.verdict(B), PathVerdict::Unknown, "one answer is none");
+    assert_eq!(sim.verdict(B), PathVerdict::Unknown, "one answer is not enough");
     sim.rounds(20, good);
     let expected = PathState {
         verdict: PathVerdict::Up,
@@ -148,7 +149,7 @@ fn a_good_path_is_up_with_time_loss_and_size() {
 }
 
 #[test]
-fn requests_are_numbered_short_and_of_changing_lanes() {
+fn probes_are_sequential_small_and_rotate_lanes() {
     let mut sim = Sim::new(&[B]);
     sim.rounds(10, lost);
     let sequences: Vec<u32> = sim.sent.iter().map(|request| request.sequence).collect();
@@ -181,7 +182,7 @@ fn a_path_that_never_answered_is_down_too() {
     assert_eq!(
         sim.verdict(B),
         PathVerdict::Unknown,
-        "a second is waited for a first answer"
+        "the initial timeout is one second"
     );
     sim.rounds(2, lost);
     assert_eq!(
@@ -206,7 +207,7 @@ fn a_slow_path_is_up() {
 }
 
 #[test]
-fn one_path_of_four_lost_is_loss_and_not_down() {
+fn one_dead_ecmp_path_of_four_shows_as_loss_only() {
     let mut sim = Sim::new(&[B]);
     sim.rounds(100, |request| (request.lane % 4 != 0).then_some((ms(1), false)));
     let state = sim.state(B);
@@ -215,11 +216,11 @@ fn one_path_of_four_lost_is_loss_and_not_down() {
         state.loss_percent.is_some_and(|percent| (24..=26).contains(&percent)),
         "{state:?}"
     );
-    assert_eq!(state.mtu, Some(1500), "loss does not make it smaller");
+    assert_eq!(state.mtu, Some(1500), "loss does not lower the MTU");
 }
 
 #[test]
-fn a_path_for_smaller_packets_is_up_and_its_size_is_found() {
+fn path_with_smaller_mtu_is_up_and_measured() {
     let mut sim = Sim::new(&[B]);
     let narrow = |request: &Request| (request.size <= 1413).then_some((ms(1), false));
     sim.rounds(90, narrow);
@@ -231,7 +232,7 @@ fn a_path_for_smaller_packets_is_up_and_its_size_is_found() {
 }
 
 #[test]
-fn answers_twice_and_out_of_order_are_answers_once() {
+fn duplicated_and_reordered_answers_count_once() {
     let mut sim = Sim::new(&[B]);
     let mut count = 0;
     sim.rounds(64, |_| {
@@ -243,7 +244,7 @@ fn answers_twice_and_out_of_order_are_answers_once() {
 }
 
 #[test]
-fn answers_of_an_earlier_life_are_not_taken() {
+fn answers_with_an_old_nonce_are_ignored() {
     let mut sim = Sim::new(&[B]);
     sim.rounds(6, lost);
     let old = sim.sent.clone();
@@ -262,7 +263,7 @@ fn answers_of_an_earlier_life_are_not_taken() {
 }
 
 #[test]
-fn what_is_known_stays_while_the_ends_do() {
+fn path_state_is_kept_until_its_addresses_change() {
     let mut sim = Sim::new(&[B]);
     sim.rounds(20, good);
     let known = sim.state(B);
@@ -273,7 +274,7 @@ fn what_is_known_stays_while_the_ends_do() {
     assert_eq!(
         (sim.state(B).verdict, sim.state(B).mtu),
         (PathVerdict::Up, None),
-        "another size is declared"
+        "a new declared MTU restarts the search"
     );
     sim.rounds(4, good);
     assert_eq!(sim.state(B).mtu, Some(9000));
@@ -286,7 +287,7 @@ fn what_is_known_stays_while_the_ends_do() {
 }
 
 #[test]
-fn a_host_that_was_asleep_judges_nobody() {
+fn stalled_host_declares_no_path_down() {
     let mut sim = Sim::new(&[B]);
     sim.rounds(20, good);
     for _ in 0..10 {
@@ -295,11 +296,11 @@ fn a_host_that_was_asleep_judges_nobody() {
     assert_eq!(sim.verdict(B), PathVerdict::Up);
     assert_eq!(sim.state(B).loss_percent, Some(0));
     sim.rounds(7, lost);
-    assert_eq!(sim.verdict(B), PathVerdict::Down, "awake it does");
+    assert_eq!(sim.verdict(B), PathVerdict::Down, "losses count again after the stall");
 }
 
 #[test]
-fn a_clock_that_goes_back_stops_nothing() {
+fn probing_continues_after_a_backward_clock_jump() {
     let mut sim = Sim::new(&[B]);
     sim.rounds(20, good);
     sim.now = ms(5);
@@ -323,7 +324,7 @@ fn rounds_keep_their_interval_despite_timer_jitter() {
 }
 
 #[test]
-fn what_this_host_refuses_is_told_from_what_the_path_loses() {
+fn local_send_errors_are_distinguished_from_path_loss() {
     for (why, verdict, percent) in [
         (Refusal::Here, PathVerdict::Unknown, None),
         (Refusal::NoWay, PathVerdict::Down, Some(100)),
@@ -331,7 +332,7 @@ fn what_this_host_refuses_is_told_from_what_the_path_loses() {
         let mut sim = Sim::new(&[B]);
         for _ in 0..20 {
             sim.rounds(1, lost);
-            let last = *sim.sent.last().expect("one was sent");
+            let last = *sim.sent.last().expect("a probe was sent");
             sim.rounds.refused(&last, why);
         }
         sim.rounds(1, lost);
@@ -354,7 +355,7 @@ fn many(count: u32) -> Vec<Target> {
 }
 
 #[test]
-fn a_round_is_bounded_and_all_have_their_turn() {
+fn rounds_are_bounded_and_cover_all_paths() {
     let mut sim = Sim::new(&[]);
     sim.want_targets(&many(1000));
     for _ in 0..4 {
@@ -366,13 +367,13 @@ fn a_round_is_bounded_and_all_have_their_turn() {
     assert_eq!(
         sim.sent.len(),
         24,
-        "after 1000 first requests in 4 rounds the first have their second"
+        "four rounds probe all 1000 paths once and 24 of them twice"
     );
     sim.want_targets(&many(5000));
     assert_eq!(sim.rounds.states().len(), 4096);
 }
 
-/// How often each of these was asked.
+/// The number of probes sent to each target.
 fn asked(sim: &Sim, targets: &[Target]) -> Vec<usize> {
     let mut counts: BTreeMap<IpAddr, usize> = BTreeMap::new();
     for request in &sim.sent {
@@ -383,8 +384,8 @@ fn asked(sim: &Sim, targets: &[Target]) -> Vec<usize> {
 }
 
 #[test]
-fn paths_with_flows_go_first_and_the_others_are_not_forgotten() {
-    // As many as there are at most; without a preference, each would be asked in every sixteenth round.
+fn busy_paths_go_first_without_starving_the_others() {
+    // The maximum number of paths. Without a preference, each is probed in every sixteenth round.
     let targets = many(4096);
     let mut sim = Sim::new(&[]);
     sim.want_targets(&targets);
@@ -394,16 +395,19 @@ fn paths_with_flows_go_first_and_the_others_are_not_forgotten() {
     let busy = &targets[3000..3150];
     sim.rounds.prefer(busy.iter().map(|target| target.ends.1).collect());
     sim.rounds(100, lost);
-    assert!(asked(&sim, busy).iter().all(|count| *count == 100), "in every round");
+    assert!(
+        asked(&sim, busy).iter().all(|count| *count == 100),
+        "busy paths are probed in every round"
+    );
     let others = [asked(&sim, &targets[..3000]), asked(&sim, &targets[3150..])].concat();
     assert!(
         others.iter().all(|count| (2..=3).contains(count)),
-        "in their turn: {others:?}"
+        "other paths take turns: {others:?}"
     );
 }
 
 #[test]
-fn too_many_with_flows_leave_room_for_the_others() {
+fn many_busy_paths_leave_room_for_the_others() {
     let targets = many(2000);
     let mut sim = Sim::new(&[]);
     sim.want_targets(&targets);
@@ -416,10 +420,10 @@ fn too_many_with_flows_leave_room_for_the_others() {
 }
 
 proptest! {
-    /// Whatever an underlay does: nothing panics, and a path of which all is lost for 4 s is down, one that answers all
-    /// for 4 s is up, without loss among the last once 64 rounds were good.
+    /// After any underlay behaviour, 4 s of total loss take a path down and 4 s without loss bring it up. After 64 good
+    /// rounds, the loss rate is zero.
     #[test]
-    fn any_story_ends_as_the_path_is(
+    fn path_state_converges_after_any_event_sequence(
         story in prop::collection::vec((0..4_u8, 0..3000_u64, 0..3_u8), 0..120),
         ends_well: bool,
     ) {

@@ -1,6 +1,6 @@
-//! Sequences that aim at what is remembered: something changes between two packets of a flow that the fast path decided
-//! about, and every difference that was ever found. Each is played over IPv4 and IPv6, VXLAN and Geneve; verdict, bytes and
-//! counters are compared with the model as anywhere, and it is said here what has to come out.
+//! Scripted differential tests: flow cache invalidation when the configuration changes between two packets, and
+//! regression tests for each mismatch found so far. Each runs over IPv4 and IPv6, with VXLAN and Geneve. Verdicts,
+//! bytes and counters are compared with the model, and each step also states its expected outcome.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ fn deny(plan: &mut Plan) {
     plan.policies = rules::only(Action::Deny, Traffic::Any);
 }
 
-/// Who connects with whom: both here, one elsewhere; in a network, and by the router.
+/// Client and server pairs: both local or one remote, switched or routed.
 const PAIRS: [(usize, usize); 6] = [
     (WEB, API),
     (WEB, FAR),
@@ -29,7 +29,7 @@ const PAIRS: [(usize, usize); 6] = [
 ];
 
 #[test]
-fn a_policy_holds_between_two_packets() {
+fn policy_change_applies_to_cached_flows() {
     play(|at| {
         for (from, to) in PAIRS {
             let packets = at.connect(0, from, to);
@@ -46,7 +46,7 @@ fn a_policy_holds_between_two_packets() {
 }
 
 #[test]
-fn a_policy_of_one_label_holds_at_once() {
+fn label_change_applies_to_cached_flows() {
     play(|at| {
         let one_way = |world: &mut World| {
             world.plans[0].policies = rules::one_way();
@@ -70,7 +70,7 @@ fn a_policy_of_one_label_holds_at_once() {
 }
 
 #[test]
-fn an_endpoint_moves_and_comes_back() {
+fn cached_flows_follow_migrating_endpoint() {
     play(|at| {
         for (near, far, home, other) in [(WEB, FAR, B, C), (WEB, STORE, C, B)] {
             let [forth, back] = at.connect(0, near, far);
@@ -84,7 +84,7 @@ fn an_endpoint_moves_and_comes_back() {
                 assert_eq!(
                     from_there.packet == back.packet,
                     old == other,
-                    "it comes from where it is"
+                    "the packet's outer source is the endpoint's current host"
                 );
                 if host == other {
                     at.send(&back, "wrong_vtep");
@@ -105,7 +105,7 @@ fn an_endpoint_moves_and_comes_back() {
 }
 
 #[test]
-fn a_mac_address_gets_another_owner() {
+fn swapping_mac_addresses_invalidates_flows() {
     play(|at| {
         let [forth, back] = at.connect(0, WEB, API);
         let [out, into] = at.connect(0, WEB, FAR);
@@ -113,7 +113,7 @@ fn a_mac_address_gets_another_owner() {
             let endpoints = &mut world.plans[0].endpoints;
             (endpoints[API].mac, endpoints[FAR].mac) = (endpoints[FAR].mac, endpoints[API].mac);
         });
-        // Neither of them gets what is for the other's address.
+        // Neither endpoint receives packets for the other's IP address.
         at.send(&forth, "destination_address");
         at.send(&back, "source_mac");
         at.send(&out, "destination_address");
@@ -126,7 +126,7 @@ fn a_mac_address_gets_another_owner() {
 }
 
 #[test]
-fn an_address_gets_another_owner() {
+fn swapping_ip_addresses_invalidates_flows() {
     play(|at| {
         let [forth, back] = at.connect(0, APP, WEB);
         at.change("web and api exchange their addresses", &[0], |world| {
@@ -134,7 +134,7 @@ fn an_address_gets_another_owner() {
             (endpoints[WEB].last, endpoints[API].last) = (endpoints[API].last, endpoints[WEB].last);
         });
         at.send(&back, "source_address");
-        // Routed, it goes to whoever has the address.
+        // A routed packet goes to the address's new owner.
         at.warm(&forth, "deliver");
         let from_api = at.between(0, API, APP, tcp((80, 40_000), ACK));
         at.warm(&from_api, "deliver");
@@ -142,7 +142,7 @@ fn an_address_gets_another_owner() {
 }
 
 #[test]
-fn a_domain_gets_the_numbers_of_another() {
+fn reused_local_ids_inherit_no_state() {
     play(|at| {
         at.become_of("domains 1 and 2 go", &[1, 2], true, |world| {
             world.plans[1].gone = true;
@@ -170,7 +170,7 @@ fn a_domain_gets_the_numbers_of_another() {
 }
 
 #[test]
-fn a_vni_goes_to_another_domain() {
+fn reassigned_vni_inherits_no_flows() {
     play(|at| {
         let [_, into] = at.connect(0, WEB, FAR);
         let [_, routed] = at.connect(0, WEB, STORE);
@@ -185,7 +185,7 @@ fn a_vni_goes_to_another_domain() {
             &[0, 1],
             closed,
         );
-        // What comes in that VNI is for domain 1 from here on.
+        // Packets on that VNI belong to domain 1 after the swap.
         at.send(&into, "policy");
         let router_of_0 = "wrong_vtep";
         at.send(&routed, router_of_0);
@@ -195,7 +195,7 @@ fn a_vni_goes_to_another_domain() {
 }
 
 #[test]
-fn fragments_follow_what_is_allowed() {
+fn later_fragments_follow_policy_changes() {
     play(|at| {
         let piece = |offset| {
             Some(Piece {
@@ -220,7 +220,7 @@ fn fragments_follow_what_is_allowed() {
                     world.plans[0].networks[0].vni = one;
                     world.plans[1].networks[0].vni = zero;
                 });
-                // Domain 1 has seen no first one, and domain 0 none in its other VNI.
+                // Neither domain has seen a first fragment on its new VNI.
                 at.send(&later, "fragment_state");
                 let other = at.piece(0, from, to, udp(1000, 53), piece(9));
                 at.send(&other, "fragment_state");
@@ -230,7 +230,7 @@ fn fragments_follow_what_is_allowed() {
 }
 
 #[test]
-fn errors_quote_connections_of_their_own_domain() {
+fn icmp_errors_match_only_their_own_domain() {
     play(|at| {
         let [forth, _] = at.connect(0, WEB, API);
         let [out, _] = at.connect(0, WEB, FAR);
@@ -242,7 +242,7 @@ fn errors_quote_connections_of_their_own_domain() {
         }
         at.change("all is denied", &[0], |world| deny(&mut world.plans[0]));
         at.send(&forth, "policy");
-        // A connection that is denied is one: nobody is asked about errors.
+        // A denied connection keeps its conntrack entry, and related ICMP errors bypass the policy.
         let about = at.error(0, API, WEB, &forth);
         at.send(&about, "deliver");
         at.play.jump(Duration::from_secs(8000));
@@ -251,7 +251,7 @@ fn errors_quote_connections_of_their_own_domain() {
 }
 
 #[test]
-fn a_host_gets_another_address_or_that_of_another() {
+fn cached_flows_follow_peer_address_changes() {
     play(|at| {
         let [out, into] = at.connect(0, WEB, FAR);
         at.change("host b has another address", &[0, 1, 2], |world| {
@@ -272,13 +272,13 @@ fn a_host_gets_another_address_or_that_of_another() {
         });
         at.send(&out, "no_route");
         at.warm(&from_there, "deliver");
-        at.change("there is one", &[0, 1, 2], |world| world.unrouted.clear());
+        at.change("the route is back", &[0, 1, 2], |world| world.unrouted.clear());
         at.warm(&out, "encapsulate");
     });
 }
 
 #[test]
-fn a_network_leaves_its_router() {
+fn detaching_network_from_router_invalidates_flows() {
     play(|at| {
         let [forth, back] = at.connect(0, WEB, APP);
         let [_, into] = at.connect(0, WEB, STORE);
@@ -293,9 +293,9 @@ fn a_network_leaves_its_router() {
     });
 }
 
-/// Found: what was denied was forgotten, a reply in flight opened a connection of its own, and its replies passed.
+/// Regression: a denied connection was deleted, so a reply in flight opened a reversed one, whose replies passed.
 #[test]
-fn a_reply_in_flight_does_not_turn_a_denied_connection_round() {
+fn reply_in_flight_does_not_reverse_denied_connection() {
     play(|at| {
         for other in [API, APP] {
             let forth = at.between(0, WEB, other, udp(5000, 53));
@@ -318,9 +318,9 @@ fn a_reply_in_flight_does_not_turn_a_denied_connection_round() {
     });
 }
 
-/// Found: in the model, a SYN that is denied ended what was before it, and a reply in flight turned the connection round.
+/// Regression: in the model, a denied SYN deleted the previous connection, and a reply in flight then reversed it.
 #[test]
-fn a_denied_syn_does_not_take_the_place_of_what_ended() {
+fn denied_syn_does_not_replace_ended_connection() {
     play(|at| {
         for (other, ends_here) in [(API, false), (API, true), (APP, false), (APP, true)] {
             let [_, back] = at.connect(0, WEB, other);
@@ -348,9 +348,9 @@ fn a_denied_syn_does_not_take_the_place_of_what_ended() {
     });
 }
 
-/// Found: an ACK before the SYN|ACK was remembered, and the one that makes the connection went the same way.
+/// Regression: an ACK before the SYN-ACK was cached, so the handshake's final ACK took the fast path.
 #[test]
-fn an_early_ack_does_not_hide_the_one_that_counts() {
+fn early_ack_does_not_hide_final_handshake_ack() {
     play(|at| {
         for other in [API, APP] {
             at.change("the other may open nothing", &[0], |world| {
@@ -370,10 +370,9 @@ fn an_early_ack_does_not_hide_the_one_that_counts() {
     });
 }
 
-/// Found: a SYN of the responder's that was denied ended the connection that was closed before, and the responder's packets
-/// went on by what was remembered of it.
+/// Regression: the responder's denied SYN ended the closed connection, but its packets still matched the cached flow.
 #[test]
-fn what_a_denied_syn_ended_is_not_remembered() {
+fn connection_ended_by_denied_syn_leaves_no_cached_flow() {
     play(|at| {
         at.change("nobody may open to web", &[0], |world| {
             world.plans[0].policies = rules::closed(WEB);
@@ -391,10 +390,10 @@ fn what_a_denied_syn_ended_is_not_remembered() {
     });
 }
 
-/// Found: behind a SYN in the place of a closed connection, the other end's ACK went by what was remembered of that one, and
-/// did not establish the new one.
+/// Regression: after a SYN replaced a closed connection, the peer's ACK matched the old cached flow and did not
+/// establish the new connection.
 #[test]
-fn what_takes_the_place_of_a_connection_begins_anew() {
+fn replacement_connection_ignores_old_cached_flows() {
     play(|at| {
         at.change("nobody may open to web", &[0], |world| {
             world.plans[0].policies = rules::closed(WEB);
@@ -415,7 +414,7 @@ fn what_takes_the_place_of_a_connection_begins_anew() {
 }
 
 #[test]
-fn no_fragment_overwrites_what_was_decided_about() {
+fn fragments_cannot_overwrite_inspected_headers() {
     play(|at| {
         for (number, options) in [(7, false), (8, true)] {
             let piece = |offset| {
@@ -429,7 +428,7 @@ fn no_fragment_overwrites_what_was_decided_about() {
             for (from, to) in PAIRS {
                 let first = at.piece(0, from, to, udp(1000, 53), piece(0));
                 at.send(&first, at.way(0, to));
-                // Behind 8 bytes of UDP, and over IPv6 8 of options before them.
+                // The headers take 8 bytes for UDP, plus 8 for IPv6 destination options.
                 let header = if options && !at.is_v4() { 2 } else { 1 };
                 for offset in 1..4 {
                     let later = at.piece(0, from, to, udp(1000, 53), piece(offset));
@@ -445,9 +444,9 @@ fn no_fragment_overwrites_what_was_decided_about() {
     });
 }
 
-/// Found: stations at hosts without a tunnel were nobody, and their peers' drops `unknown_destination`.
+/// Regression: endpoints on hosts without a tunnel had no FDB entry, so the drop reason was `unknown_destination`.
 #[test]
-fn a_host_without_a_tunnel_is_no_route() {
+fn host_without_tunnel_drops_as_no_route() {
     play(|at| {
         for from in [WEB, APP] {
             let lost = at.between(0, from, LOST, udp(1000, 53));
@@ -456,10 +455,10 @@ fn a_host_without_a_tunnel_is_no_route() {
     });
 }
 
-/// Found: of three versions that were written at once, one of a priority of its own was counted twice, and the one that
-/// denies was not asked.
+/// Regression: of three concurrent policy versions, the one with a different priority counted twice, and the denying
+/// one was not evaluated.
 #[test]
-fn versions_of_several_priorities_agree() {
+fn policy_versions_with_different_priorities_must_all_allow() {
     play(|at| {
         let packet = at.between(0, WEB, API, udp(1000, 53));
         at.send(&packet, "deliver");

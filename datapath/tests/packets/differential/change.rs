@@ -1,4 +1,4 @@
-//! What operators, hosts and workloads do to domains while packets flow.
+//! Random configuration changes that are applied while packets flow.
 
 use overlay::object::domain::DefaultPolicy;
 
@@ -8,17 +8,17 @@ use super::plan::{LABELS, MTUS, Plan};
 use super::world::World;
 use super::{routes, rules};
 
-/// What changed.
+/// A description of one change.
 #[derive(Debug)]
 pub(crate) struct Changed {
     pub(crate) what: String,
-    /// Numbers of the domains that may be other ones.
+    /// The indexes of the domains that may have changed.
     pub(crate) domains: Vec<usize>,
-    /// Numbers of what is gone are given to others.
+    /// Whether the local IDs of removed objects are released for reuse.
     pub(crate) release: bool,
 }
 
-/// A random change; sometimes one that changes nothing.
+/// Makes a random change, which is sometimes a no-op.
 pub(crate) fn one(dice: &mut Dice, world: &mut World) -> Changed {
     let number = dice.below(world.plans.len());
     let all: Vec<usize> = (0..world.plans.len()).collect();
@@ -47,7 +47,7 @@ pub(crate) fn one(dice: &mut Dice, world: &mut World) -> Changed {
     }
 }
 
-/// Another host's tunnel end.
+/// Changes a peer's tunnel addresses or route.
 fn peer(dice: &mut Dice, world: &mut World) -> &'static str {
     let host = *dice.pick(&[B, C]);
     match dice.below(4) {
@@ -72,7 +72,7 @@ fn peer(dice: &mut Dice, world: &mut World) -> &'static str {
     }
 }
 
-/// Two domains exchange the number of a network.
+/// Swaps the VNIs of two networks in different domains.
 fn exchange(dice: &mut Dice, world: &mut World, number: usize) -> &'static str {
     let other = (number + 1) % world.plans.len();
     let [mine, theirs] = [number, other].map(|of| dice.below(world.plans[of].networks.len()));
@@ -81,7 +81,7 @@ fn exchange(dice: &mut Dice, world: &mut World, number: usize) -> &'static str {
     "a network exchanges its VNI with one of another domain"
 }
 
-/// Something of one domain.
+/// Changes something within one domain.
 fn within(dice: &mut Dice, plan: &mut Plan) -> &'static str {
     let one = dice.below(plan.endpoints.len());
     let network = plan.endpoints[one].network;

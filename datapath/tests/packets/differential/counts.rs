@@ -1,4 +1,4 @@
-//! What drop counters and audit rules have to count: what the model says, packet by packet.
+//! Checks the drop and audit counters against the model's per-packet expectations.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ type AuditKey = (DomainName, PolicyName, Direction, u16);
 /// Packets and bytes.
 type Sums<K> = BTreeMap<K, (u64, u64)>;
 
-/// What was counted when counting began, and what has to come to it.
+/// Drop and audit counters, each as the baseline and the expected increase.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     drops: [Sums<DropKey>; 2],
@@ -24,14 +24,14 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    /// Counting begins.
+    /// Takes a new baseline.
     pub(crate) fn begin(&mut self, maps: &Rehearsal) {
         self.drops = [drops(maps), Sums::new()];
         self.audits = [audits(maps), Sums::new()];
     }
 
-    /// A packet has to be counted so. Rules are not asked where a decision is remembered (`fast`); of a packet that is
-    /// dropped behind its decision, nobody says whether it was, so that both are right.
+    /// Records a packet's expected counts. Audit rules are not evaluated on the fast path (`fast`). A packet that is
+    /// dropped after the flow lookup does not reveal its path, so either audit count is accepted.
     pub(crate) fn add(&mut self, maps: &Rehearsal, sent: &Sent, expected: &Expected, fast: bool) {
         let dropped = match &expected.verdict {
             _ if expected.refused => Some(REFUSED),
@@ -67,18 +67,18 @@ impl Counts {
         }
     }
 
-    /// Whether all was counted as it had to be.
+    /// Compares the actual counters with the expected ones.
     pub(crate) fn settle(&self, maps: &Rehearsal) -> Result<(), String> {
         let (drops, audits) = (drops(maps), audits(maps));
         let differs = differences(&self.drops, &drops);
         if !differs.is_empty() {
-            return Err(format!("drops (had, has to have, has): {differs:#?}"));
+            return Err(format!("drops (baseline, expected, actual): {differs:#?}"));
         }
         let differs = differences(&self.audits, &audits);
         if differs.is_empty() {
             Ok(())
         } else {
-            Err(format!("audits (had, has to have, has): {differs:#?}"))
+            Err(format!("audits (baseline, expected, actual): {differs:#?}"))
         }
     }
 }
@@ -91,7 +91,7 @@ fn add<K: Ord>(sums: &mut Sums<K>, key: K, bytes: usize) {
 fn drops(maps: &Rehearsal) -> Sums<DropKey> {
     let counted = maps.drops().expect("counters can be read");
     let key = |of: &DropCount| (of.domain.clone(), of.endpoint.clone(), of.reason);
-    // The interfaces are made up: the kernel has none to copy to.
+    // The workload interfaces do not exist, so flooded copies to them fail as `kernel`.
     let real = counted.iter().filter(|of| of.reason != "kernel");
     real.map(|of| (key(of), (of.packets, of.bytes))).collect()
 }
@@ -102,7 +102,7 @@ fn audits(maps: &Rehearsal) -> Sums<AuditKey> {
     counted.iter().map(|of| (key(of), (of.packets, of.bytes))).collect()
 }
 
-/// Keys with what was counted, what has to be, and what is.
+/// The mismatching keys, each with its baseline, expected and actual value.
 fn differences<'a, K: Ord>(expected: &'a [Sums<K>; 2], is: &'a Sums<K>) -> BTreeMap<&'a K, [(u64, u64); 3]> {
     let [had, more] = expected;
     let keys = had.keys().chain(more.keys()).chain(is.keys());

@@ -1,6 +1,6 @@
-//! Chance that a seed repeats (splitmix64: Steele, Lea, Flood, "Fast splittable pseudorandom number generators", 2014).
+//! A seeded RNG (splitmix64: Steele, Lea, Flood, "Fast splittable pseudorandom number generators", 2014).
 
-/// Dice of a seed.
+/// A deterministic random number generator.
 #[derive(Debug, Clone)]
 pub(crate) struct Dice(u64);
 
@@ -17,12 +17,12 @@ impl Dice {
         z ^ (z >> 31)
     }
 
-    /// Below `limit`, which is not 0.
+    /// A number below `limit`, which must not be 0.
     pub(crate) fn below(&mut self, limit: usize) -> usize {
         (self.number() % limit as u64) as usize
     }
 
-    /// From `low` to `high`, both included.
+    /// A number in `low..=high`.
     pub(crate) fn between(&mut self, low: usize, high: usize) -> usize {
         low + self.below(high - low + 1)
     }
@@ -31,12 +31,12 @@ impl Dice {
         self.number() as u8
     }
 
-    /// In so many of a hundred cases.
+    /// True with a probability of `percent` in 100.
     pub(crate) fn percent(&mut self, percent: usize) -> bool {
         self.below(100) < percent
     }
 
-    /// One of several, of which there is one at least.
+    /// A random element of a non-empty slice.
     pub(crate) fn pick<'a, T>(&mut self, among: &'a [T]) -> &'a T {
         &among[self.below(among.len())]
     }

@@ -1,4 +1,4 @@
-//! A frame before it is bytes, so that single fields can be changed. Etherparse writes the headers.
+//! A frame as separate fields, so that tests can mutate them. Etherparse serializes the headers.
 
 use std::net::IpAddr;
 
@@ -11,7 +11,7 @@ pub(crate) struct Draft {
     pub(crate) to: [u8; 6],
     pub(crate) from: [u8; 6],
     pub(crate) vlan: bool,
-    /// If it is not the IP packet's.
+    /// Overrides the EtherType that the IP version implies.
     pub(crate) ether_type: Option<u16>,
     pub(crate) source: IpAddr,
     pub(crate) destination: IpAddr,
@@ -19,28 +19,28 @@ pub(crate) struct Draft {
     /// DSCP and ECN.
     pub(crate) class: u8,
     pub(crate) fragment: Option<Piece>,
-    /// Words of IPv4 options.
+    /// The length of the IPv4 options, in 32-bit words.
     pub(crate) options: usize,
-    /// Kinds of IPv6 extension headers.
+    /// The types of the IPv6 extension headers.
     pub(crate) extensions: Vec<u8>,
     pub(crate) upper: Upper,
     pub(crate) payload: usize,
-    /// Bytes behind the IP packet.
+    /// Bytes of padding after the IP packet.
     pub(crate) padding: usize,
 }
 
-/// Which piece of a datagram it is.
+/// A fragment's identification and position.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Piece {
     pub(crate) number: u16,
     /// In units of eight bytes.
     pub(crate) offset: u16,
     pub(crate) more: bool,
-    /// IPv6: destination options are the first of what is fragmented.
+    /// For IPv6: whether the fragmentable part starts with destination options.
     pub(crate) options: bool,
 }
 
-/// What an IP packet carries.
+/// The upper-layer protocol and its header fields.
 #[derive(Debug, Clone)]
 pub(crate) enum Upper {
     Tcp {
@@ -53,14 +53,14 @@ pub(crate) enum Upper {
     Sctp {
         ports: (u16, u16),
     },
-    /// ICMP of the family: type, code, the four bytes behind the checksum, and what follows.
+    /// ICMP or ICMPv6, depending on the IP version. `rest` is the four bytes after the checksum.
     Icmp {
         kind: u8,
         code: u8,
         rest: [u8; 4],
         body: Vec<u8>,
     },
-    /// Bytes of any protocol.
+    /// Any protocol number, with raw bytes.
     Other(u8, Vec<u8>),
 }
 
@@ -68,7 +68,7 @@ impl Draft {
     pub(crate) fn bytes(&self) -> Vec<u8> {
         let mut upper = self.upper();
         if let Some(piece) = self.fragment.filter(|piece| piece.offset > 0) {
-            // A later piece has no header of its own.
+            // A non-first fragment has no upper-layer header.
             upper = vec![piece.offset as u8; upper.len().clamp(8, 1400)];
         }
         let packet = match (self.source, self.destination) {
@@ -130,7 +130,7 @@ impl Draft {
             .collect();
         let next = |at: usize| kinds.get(at).copied().unwrap_or(self.protocol());
         let mut behind = Vec::new();
-        // In a later fragment, the options are only named.
+        // A non-first fragment names the options as its next header, but does not contain them.
         let later = self.fragment.is_some_and(|piece| piece.offset > 0);
         let written = kinds.len() - options.filter(|_| later).map_or(0, |_| 1);
         for (at, kind) in kinds.iter().enumerate().take(written) {

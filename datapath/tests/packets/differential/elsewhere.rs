@@ -1,11 +1,12 @@
-//! The reasons that the differential test does not compare: why not, and which test shows each.
+//! The drop reasons that the differential test does not cover, each with an explanation and the test that does cover
+//! it.
 
 use std::collections::BTreeSet;
 
 use datapath_common::Reason;
 use overlay::model;
 
-/// A reason, why the model and the facility have nothing to compare, the file of a test below `datapath`, and the test.
+/// A drop reason, why it is not compared, the source of the file that tests it, and the test's name.
 type Row = (Reason, &'static str, &'static str, &'static str);
 
 const ELSEWHERE: [Row; 21] = [
@@ -25,7 +26,7 @@ const ELSEWHERE: [Row; 21] = [
         Reason::NoGateway,
         "the model knows no next hops",
         include_str!("nat/mod.rs"),
-        "the_programs_translate_as_the_model",
+        "programs_translate_like_the_model",
     ),
     nat(Reason::PortsExhausted),
     nat(Reason::NoTranslation),
@@ -58,57 +59,57 @@ const ELSEWHERE: [Row; 21] = [
     ),
     (
         Reason::Kernel,
-        "the kernel refuses what the facility makes of a super-packet, or has no memory; copies to interfaces that are made up",
+        "needs a GSO packet that the kernel rejects, a lack of memory, or a copy to a missing interface",
         include_str!("../encapsulation.rs"),
-        "the_kernel_refuses",
+        "kernel_encapsulation_failure_is_counted",
     ),
     (
         Reason::NoProgram,
-        "a slot without its program is no state of a domain",
+        "an empty program slot is not part of a domain's state",
         include_str!("../hooks.rs"),
-        "a_stub_without_its_program",
+        "stub_without_program_drops_only_workload_packets",
     ),
     (
         Reason::Function,
-        "the model knows no functions; beside it, `functions.rs` says what they refuse",
+        "the model has no functions; `functions.rs` predicts their drops separately",
         include_str!("../chain.rs"),
-        "whatever_it_returns_is_next_drop_or_a_failure",
+        "any_return_value_means_next_drop_or_failure",
     ),
     (
         Reason::FunctionFailed,
         "functions are not modelled",
         include_str!("../chain.rs"),
-        "where_a_function_is_missing_its_fail_mode_decides",
+        "missing_function_follows_its_fail_mode",
     ),
     (
         Reason::DeviceReceive,
-        "no program says it: it is read from the counters of interfaces",
+        "it comes from interface counters, not from a program",
         include_str!("../../../src/monitor/link_drops.rs"),
-        "losses_are_added_up_over_interfaces_that_come_and_go",
+        "drops_accumulate_across_replaced_interfaces",
     ),
     (
         Reason::DeviceTransmit,
-        "no program says it: it is read from the counters of interfaces",
+        "it comes from interface counters, not from a program",
         include_str!("../../namespaces/device.rs"),
-        "what_the_kernel_drops_on_an_interface_is_counted_for_its_endpoint",
+        "kernel_drops_on_interface_are_counted_per_endpoint",
     ),
     (
         Reason::Unsegmentable,
-        "the facility has no super-packets that are in a tunnel already",
+        "BPF_PROG_TEST_RUN cannot create encapsulated GSO packets",
         include_str!("../../wire/carriers.rs"),
-        "without_the_device_they_are_dropped_and_counted",
+        "nested_tunnel_gso_packets_are_dropped_without_device",
     ),
     (
         Reason::OtherAddress,
-        "the facility has no packets that a tunnel device took out of a tunnel",
+        "BPF_PROG_TEST_RUN cannot create packets decapsulated by a tunnel device",
         include_str!("../../wire/carriers.rs"),
-        "what_comes_by_the_device_is_checked_like_the_underlay",
+        "vxlan_device_packets_are_validated",
     ),
     (
         Reason::ProbeRate,
-        "its bucket fills by the clock, which the facility does not let stand still",
+        "its token bucket refills in real time, which the test cannot stop",
         include_str!("../probes.rs"),
-        "a_host_that_asks_too_much_is_not_answered_for_a_while",
+        "probe_replies_are_rate_limited_per_peer",
     ),
 ];
 
@@ -117,16 +118,16 @@ const fn nat(reason: Reason) -> Row {
         reason,
         "compared with `model::nat`",
         include_str!("nat/mod.rs"),
-        "the_programs_translate_as_the_model",
+        "programs_translate_like_the_model",
     )
 }
 
 #[test]
-fn every_reason_is_compared_or_shown_elsewhere() {
+fn every_drop_reason_is_compared_or_tested_elsewhere() {
     let compared: BTreeSet<&str> = model::Reason::ALL.iter().map(|reason| reason.name()).collect();
     let elsewhere: BTreeSet<&str> = ELSEWHERE.iter().map(|(reason, ..)| reason.name()).collect();
     let both: Vec<_> = compared.intersection(&elsewhere).collect();
-    assert!(both.is_empty(), "compared, and said not to be: {both:?}");
+    assert!(both.is_empty(), "both compared and listed in ELSEWHERE: {both:?}");
     let all: BTreeSet<&str> = Reason::ALL.iter().map(|reason| reason.name()).collect();
     let known: BTreeSet<&str> = compared.union(&elsewhere).copied().collect();
     assert_eq!(known, all);
@@ -134,7 +135,7 @@ fn every_reason_is_compared_or_shown_elsewhere() {
         assert!(!why.is_empty());
         assert!(
             file.contains(&format!("fn {test}(")),
-            "no test {test} shows {}",
+            "the test {test} for {} does not exist",
             reason.name()
         );
     }

@@ -1,5 +1,5 @@
-//! A random flow of a domain: packets of both directions, some of them again, some with a field changed, with ICMP errors
-//! about them in between.
+//! Generates a random flow: packets in both directions, some repeated and some mutated, interleaved with ICMP errors
+//! about them.
 
 use std::net::IpAddr;
 
@@ -15,18 +15,18 @@ use super::tunnel::Tunnel;
 use super::world::{End, Entrance, World};
 use super::{neighbours, odd};
 
-/// A packet on its way in.
+/// A packet to inject.
 #[derive(Debug, Clone)]
 pub(crate) struct Sent {
     pub(crate) entrance: Entrance,
     pub(crate) packet: Vec<u8>,
-    /// What was changed in it.
+    /// A description of the mutation, or an empty string.
     pub(crate) odd: &'static str,
-    /// How often it is sent again while it is forwarded: most packets of a flow are like the ones before.
+    /// How often to repeat the packet while it is forwarded, since most packets of a real flow are alike.
     pub(crate) again: usize,
 }
 
-/// Who speaks with whom about what.
+/// A flow's endpoints and protocol.
 struct Flow<'a> {
     world: &'a World,
     domain: usize,
@@ -42,7 +42,7 @@ enum Spoken {
     Udp(u16, u16),
     Sctp(u16, u16),
     Echo(u8),
-    /// Of this type.
+    /// An ICMP message of this type.
     Icmp(u8),
     Number(u8),
     Fragments(u16, u16),
@@ -53,7 +53,7 @@ const SYN: u8 = 2;
 const RST: u8 = 4;
 const ACK: u8 = 16;
 
-/// All packets of a flow.
+/// Generates all packets of a random flow.
 pub(crate) fn random(dice: &mut Dice, world: &World) -> Vec<Sent> {
     let flow = Flow::random(dice, world);
     let mut sent = Vec::new();
@@ -114,7 +114,7 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// Who sends, and TCP flags or the place of a fragment.
+    /// The flow's packet sequence: whether each is a reply, and its TCP flags or fragment index.
     fn script(&self, dice: &mut Dice) -> Vec<(bool, u8)> {
         let mut script = match self.spoken {
             Spoken::Tcp(..) if dice.percent(85) => vec![(false, SYN), (true, SYN | ACK), (false, ACK)],
@@ -184,7 +184,7 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// Source and destination MAC address between two ends, as the sender sees it, or behind the tunnel.
+    /// The source and destination MAC address of a frame between two ends, as it enters this host.
     fn macs(&self, from: End, to: End) -> ([u8; 6], [u8; 6]) {
         let router = self.world.plans[self.domain].router_mac();
         let mac = |end: End| end.endpoint.map(|number| self.world.endpoint(self.domain, number));
@@ -197,7 +197,7 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// ARP or neighbour discovery of somebody.
+    /// An ARP or ND packet from a random endpoint.
     fn neighbour(&self, dice: &mut Dice) -> Option<Sent> {
         let here = local(dice, self.world, self.domain, true).endpoint;
         let any = dice.below(self.world.plans[self.domain].endpoints.len());
@@ -206,7 +206,7 @@ impl<'a> Flow<'a> {
         self.carried(endpoint, &frame, "neighbours")
     }
 
-    /// A frame that one does not get, or not only one.
+    /// A broadcast, multicast, unknown unicast or non-IP frame.
     fn to_everybody(&self, dice: &mut Dice) -> Option<Sent> {
         let reply = dice.percent(50);
         let sender = self.ends[usize::from(reply)].endpoint?;
@@ -220,7 +220,7 @@ impl<'a> Flow<'a> {
         self.carried(sender, &draft.bytes(), odd)
     }
 
-    /// A frame as its sender's host sends it in its segment.
+    /// Wraps a frame as it reaches this host: from a local port, or tunnelled from the sender's host.
     fn carried(&self, sender: usize, frame: &[u8], odd: &'static str) -> Option<Sent> {
         let plan = &self.world.plans[self.domain];
         let endpoint = &plan.endpoints[sender];
@@ -254,7 +254,7 @@ impl<'a> Flow<'a> {
         })
     }
 
-    /// Whether all its packets are alike.
+    /// Whether the flow's packets are alike, so that they can be repeated.
     fn is_steady(&self) -> bool {
         matches!(
             self.spoken,
@@ -262,7 +262,7 @@ impl<'a> Flow<'a> {
         )
     }
 
-    /// With bytes changed, now and then.
+    /// Like `send`, but sometimes also corrupts or truncates the bytes.
     fn send_odd(&self, dice: &mut Dice, reply: bool, draft: &Draft, odd: &'static str) -> Option<Sent> {
         let mut sent = self.send(dice, reply, draft, odd)?;
         if dice.percent(20) {
@@ -271,7 +271,7 @@ impl<'a> Flow<'a> {
         Some(sent)
     }
 
-    /// With something changed outside of the frame; none if it does not come through a tunnel.
+    /// Like `send`, but mutates the outer headers. Returns `None` if the packet is not tunnelled.
     fn send_by_odd_tunnel(&self, dice: &mut Dice, reply: bool, draft: &Draft) -> Option<Sent> {
         let (entrance, tunnel) = self.way(dice, reply)?;
         let mut tunnel = tunnel?;
@@ -285,17 +285,17 @@ impl<'a> Flow<'a> {
         })
     }
 
-    /// Where packets of an end come in, and in which tunnel; none if nobody sends them.
+    /// Where an end's packets enter this host, and in which tunnel. Returns `None` if the end sends nothing.
     fn way(&self, dice: &mut Dice, reply: bool) -> Option<(Entrance, Option<Tunnel>)> {
         let [from, to] = if reply { [self.ends[1], self.ends[0]] } else { self.ends };
         let plan = &self.world.plans[self.domain];
         let host_of = |number: usize| plan.endpoints[number].host.filter(|_| !plan.gone);
         let sender = from.endpoint.map(|number| (number, host_of(number)));
         let host = match sender {
-            // Who is attached nowhere is always dropped alike.
+            // Packets from detached endpoints are all dropped the same way, so keep them rare.
             Some((_, None)) if dice.percent(95) => return None,
             Some((number, Some(HERE) | None)) => return Some((Entrance::Port(self.domain, number), None)),
-            // A host without a tunnel end sends nothing; a stranger may.
+            // A host without a tunnel sends nothing, but an unknown host may spoof its packets.
             Some((_, Some(D))) if dice.percent(92) => return None,
             Some((_, Some(D))) => STRANGER,
             Some((_, Some(host))) => host,
@@ -309,7 +309,7 @@ impl<'a> Flow<'a> {
         Some((Entrance::Underlay, Some(tunnel)))
     }
 
-    /// Now and then, somebody else in the place of the end that sends the replies, or the other one.
+    /// Sometimes replaces the responder (if `reply`) or the initiator with a random endpoint.
     fn with_speaker(&self, dice: &mut Dice, reply: bool) -> Self {
         let mut ends = self.ends;
         if dice.percent(40) {
@@ -323,7 +323,7 @@ impl<'a> Flow<'a> {
         Self { ends, ..*self }
     }
 
-    /// An ICMP error of the other end about a packet.
+    /// An ICMP error about a packet, sent by its receiver.
     fn error(&self, dice: &mut Dice, reply: bool, about: &Draft) -> Draft {
         let mut error = self.draft(dice, !reply, ACK);
         let v4 = error.source.is_ipv4();
@@ -345,7 +345,7 @@ impl<'a> Flow<'a> {
     }
 }
 
-/// An end on this host, if anybody is here.
+/// Picks a local endpoint, or the first endpoint if none is local.
 fn local(dice: &mut Dice, world: &World, domain: usize, v4: bool) -> End {
     let plan = &world.plans[domain];
     let here: Vec<usize> = (0..plan.endpoints.len())
@@ -358,7 +358,7 @@ fn local(dice: &mut Dice, world: &World, domain: usize, v4: bool) -> End {
     }
 }
 
-/// Another end, which mostly can be reached from here.
+/// Picks the flow's other end, usually one that `here` can reach.
 fn remote(dice: &mut Dice, world: &World, domain: usize, v4: bool, here: End) -> End {
     let plan = &world.plans[domain];
     let own = here.endpoint.map(|number| &plan.endpoints[number]);
@@ -395,7 +395,7 @@ fn remote(dice: &mut Dice, world: &World, domain: usize, v4: bool, here: End) ->
     }
 }
 
-/// An address of an endpoint, or one behind it.
+/// Picks one of an endpoint's addresses, or an address in a prefix routed through it.
 fn address_of(dice: &mut Dice, world: &World, domain: usize, endpoint: usize, v4: bool) -> IpAddr {
     let endpoint = world.endpoint(domain, endpoint);
     let prefixes: Vec<_> = behind(endpoint.network, endpoint.number)
@@ -417,7 +417,7 @@ fn address_of(dice: &mut Dice, world: &World, domain: usize, endpoint: usize, v4
     addresses(endpoint.network, endpoint.last)[usize::from(!v4)]
 }
 
-/// The address so many further.
+/// Adds `by` to an address.
 fn next(address: IpAddr, by: usize) -> IpAddr {
     match address {
         IpAddr::V4(v4) => IpAddr::V4((u32::from(v4) + by as u32).into()),

@@ -1,6 +1,6 @@
-//! Functions of a domain that say no to what anybody can tell from the packet: `picky.c` in the kernel, and the same here
-//! beside the model, which knows none. They are asked behind rules and connections, and before all that can still go wrong
-//! on a packet's way out. What more than one gets, and what neighbours tell each other, they let through.
+//! Predicts the verdicts of the test function `picky.c`, since the model has no functions. It drops packets by address
+//! and length, and passes multicast, broadcast, ARP and ND. Functions run after policy and conntrack, but before the
+//! output checks.
 
 use aya::include_bytes_aligned;
 use overlay::model::{Account, Reason, Verdict};
@@ -9,16 +9,16 @@ use super::flow::Sent;
 use super::hosts::GENEVE;
 use super::world::{Entrance, World};
 
-/// The function, which is asked about flows and about packets.
+/// The function's object file. It is installed on both the flow and the packet hook.
 pub(crate) static PROGRAM: &[u8] = include_bytes_aligned!(concat!(env!("OUT_DIR"), "/picky.o"));
-/// The name of its no.
+/// The drop reason for packets that the function rejects.
 pub(crate) const REFUSED: &str = "function";
 
 const ETHERNET: usize = 14;
-/// UDP and VXLAN, or UDP and Geneve without options.
+/// The size of the UDP header plus a VXLAN header, or a Geneve header without options.
 const TUNNEL: usize = 16;
 
-/// Whether a domain's functions refuse a packet of which the model, which does not ask them, says this.
+/// Whether the domain's functions drop a packet, given the model's verdict for it.
 pub(crate) fn refuse(world: &World, sent: &Sent, verdict: &Verdict, account: &Account) -> bool {
     let is_asked = match verdict {
         Verdict::Deliver { .. } | Verdict::Encapsulate { .. } => true,
@@ -37,7 +37,7 @@ pub(crate) fn refuse(world: &World, sent: &Sent, verdict: &Verdict, account: &Ac
     }
 }
 
-/// Where the frame starts in a tunnel's packet that is one.
+/// The offset of the inner frame in a valid tunnel packet.
 fn start(packet: &[u8]) -> usize {
     let udp = match packet[12..14] {
         [0x08, 0x00] => ETHERNET + usize::from(packet[14] & 0xf) * 4,

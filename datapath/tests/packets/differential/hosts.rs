@@ -1,4 +1,4 @@
-//! The hosts of the differential test: this one, one over IPv4, one over IPv6, and one that listens on another port.
+//! The hosts of the differential test: the local one, an IPv4 peer, an IPv6 peer, and a peer on another UDP port.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,9 +11,9 @@ pub(crate) const HERE: u8 = 1;
 pub(crate) const B: u8 = 2;
 /// Reached over IPv6.
 pub(crate) const C: u8 = 3;
-/// Without a tunnel to it.
+/// Unreachable, because it uses another UDP port.
 pub(crate) const D: u8 = 4;
-/// Of no cluster.
+/// Not a member of the cluster.
 pub(crate) const STRANGER: u8 = 9;
 
 pub(crate) const VXLAN: u16 = 4789;
@@ -24,7 +24,7 @@ pub(crate) fn node(number: u8) -> NodeId {
     NodeId::of_key(&[number; 32])
 }
 
-/// IPv4 and IPv6 tunnel addresses of a host, if it has them.
+/// The IPv4 and IPv6 tunnel addresses for a host number.
 pub(crate) fn tunnel_ends(number: u8) -> [IpAddr; 2] {
     [
         [192, 0, 2, number].into(),
@@ -32,7 +32,7 @@ pub(crate) fn tunnel_ends(number: u8) -> [IpAddr; 2] {
     ]
 }
 
-/// A tunnel end at the addresses of a number.
+/// A VTEP with the selected address families of host `number`.
 pub(crate) fn vtep(number: u8, v4: bool, v6: bool) -> Vtep {
     let (IpAddr::V4(ipv4), IpAddr::V6(ipv6)) = tunnel_ends(number).into() else {
         panic!("an IPv4 and an IPv6 address")
@@ -45,7 +45,6 @@ pub(crate) fn vtep(number: u8, v4: bool, v6: bool) -> Vtep {
     }
 }
 
-/// All hosts.
 pub(crate) fn all() -> BTreeMap<NodeId, Vtep> {
     let other_port = Vtep {
         port: VXLAN + 1,

@@ -1,24 +1,25 @@
-//! The differential test: random domains, and random flows through them with one thing changed in between, through the
-//! reference model (`overlay::model`) and through the programs. Generation knows neither: it makes worlds, packets, changes.
+//! The differential test: sends random flows through random domains, with changes in between, and compares the eBPF
+//! programs with the reference model (`overlay::model`). The generators depend on neither of the two.
 //!
-//! | module | makes |
+//! | module | content |
 //! |---|---|
-//! | `dice` | chance that a seed repeats |
-//! | `hosts`, `plan`, `routes`, `rules`, `world` | objects of domains, compiled as this host has to do them |
-//! | `change` | what changes in them |
+//! | `dice` | the seeded RNG |
+//! | `hosts`, `plan`, `routes`, `rules`, `world` | random domains, compiled for this host |
+//! | `change` | random configuration changes |
 //! | `draft`, `tunnel` | packets, field by field |
-//! | `odd` | what is changed in a packet |
+//! | `odd` | packet mutations |
 //! | `flow`, `neighbours` | sequences of packets |
-//! | `run` | the loop (**start here**) |
-//! | `programs` | the programs, and their maps as the datapath fills them |
-//! | `functions` | what a domain's functions say, beside the model |
-//! | `seen`, `counts` | whether the programs did what the model says, and counted it |
-//! | `statistics` | what has to happen often enough |
-//! | `elsewhere` | why some reasons cannot happen here, and which tests show them |
-//! | `cases`, `owners`, `scene` | sequences that are no chance: aimed at what is remembered, at whose an address is, and every difference found |
+//! | `run` | the main loop (**start here**) |
+//! | `programs` | the eBPF programs, with maps filled by the datapath's own code |
+//! | `functions` | the expected verdicts of functions, which the model lacks |
+//! | `seen`, `counts` | comparison of output and counters with the model |
+//! | `statistics` | coverage of verdicts and drop reasons |
+//! | `elsewhere` | drop reasons that other tests cover |
+//! | `cases`, `owners`, `scene` | scripted sequences: flow cache invalidation, address ownership, regressions |
 //!
-//! `FABRIC_DIFFERENTIAL_PACKETS` and `FABRIC_DIFFERENTIAL_SEED` say how many packets, and from which seed on; with
-//! `FABRIC_LONG` it is ten million, on all cores. With a few hundred packets, counters are compared after each.
+//! `FABRIC_DIFFERENTIAL_PACKETS` sets the number of packets, and `FABRIC_DIFFERENTIAL_SEED` the first seed.
+//! `FABRIC_LONG` runs ten million packets on all cores. In runs of up to 1,000 packets, counters are compared after
+//! each packet.
 
 mod cases;
 mod change;
@@ -49,15 +50,15 @@ use std::num::NonZero;
 use std::sync::atomic::AtomicU64;
 use std::thread;
 
-/// Packets, unless it is said otherwise.
+/// The default number of packets.
 const PACKETS: usize = 60_000;
-/// The same with `FABRIC_LONG`.
+/// The number of packets with `FABRIC_LONG`.
 const LONG: usize = 10_000_000;
-/// Up to so many are for looking at a world.
+/// Runs of up to this many packets are for debugging, and compare counters after each packet.
 const FEW: usize = 1000;
-/// The first seed, unless it is said otherwise.
+/// The default first seed.
 const SEED: u64 = 1;
-/// How often everything has to happen in `PACKETS`.
+/// The minimum number of occurrences of each verdict and drop reason per `PACKETS` packets.
 const LEAST: usize = 100;
 
 fn number(name: &str) -> Option<u64> {
@@ -79,7 +80,7 @@ fn seed() -> AtomicU64 {
         .into()
 }
 
-/// Fewer than usual do not have to have everything in them.
+/// Asserts that every verdict and drop reason occurred often enough. Short runs are exempt.
 fn assert_all_happened(statistics: &statistics::Statistics) {
     eprintln!("{statistics}");
     if statistics.packets >= PACKETS {
@@ -89,19 +90,19 @@ fn assert_all_happened(statistics: &statistics::Statistics) {
 }
 
 #[test]
-fn everything_happens_in_the_model() {
+fn generator_covers_all_verdicts_and_drop_reasons() {
     let packets = packets().min(PACKETS);
     assert_all_happened(&run::run(&seed(), packets, &mut run::Alone));
 }
 
 #[test]
-fn the_programs_do_as_the_model() {
+fn programs_match_the_model() {
     let packets = packets();
     if !crate::bench::privileged() {
         return;
     }
     let cores = thread::available_parallelism().map_or(1, NonZero::get);
-    // Loading takes as long as some ten thousand packets.
+    // Use one thread for short runs: loading the programs costs as much as tens of thousands of packets.
     let threads = if packets > PACKETS { cores } else { 1 };
     let seed = seed();
     let part = || {
@@ -112,7 +113,9 @@ fn the_programs_do_as_the_model() {
     };
     let statistics = thread::scope(|scope| {
         let parts: Vec<_> = (0..threads).map(|_| scope.spawn(part)).collect();
-        let parts = parts.into_iter().map(|part| part.join().expect("its panic says why"));
+        let parts = parts
+            .into_iter()
+            .map(|part| part.join().expect("a worker thread panicked"));
         parts.reduce(|all, part| all.with(&part)).expect("one part")
     });
     assert_all_happened(&statistics);

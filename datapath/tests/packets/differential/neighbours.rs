@@ -1,4 +1,4 @@
-//! ARP and neighbour discovery of an endpoint, right and wrong.
+//! Generates valid and invalid ARP and ND packets.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -11,10 +11,10 @@ use super::odd;
 use super::plan::addresses;
 use super::world::World;
 
-/// A link-local address of a station's own choice.
+/// A link-local address that is not derived from a MAC address.
 const CHOSEN: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0x77);
 
-/// A frame.
+/// A random ARP or ND frame from an endpoint.
 pub(crate) fn random(dice: &mut Dice, world: &World, domain: usize, endpoint: usize) -> Vec<u8> {
     let router = Mac::try_from(world.plans[domain].router_mac()).unwrap();
     let endpoint = world.endpoint(domain, endpoint);
@@ -63,7 +63,7 @@ fn v6(address: IpAddr) -> Ipv6Addr {
     }
 }
 
-/// Some station's MAC address, or everybody's.
+/// Picks a destination MAC address: usually `group`, sometimes an endpoint's.
 fn to(dice: &mut Dice, group: [u8; 6]) -> [u8; 6] {
     let station = [2, 0xaa, 0, 0, dice.below(2) as u8, 10 + dice.below(4) as u8];
     *dice.pick(&[group, group, group, station])

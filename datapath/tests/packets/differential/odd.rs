@@ -1,4 +1,4 @@
-//! What is done to a packet: one field of a frame, one of the tunnel, or its bytes.
+//! Packet mutations: of one inner field, one tunnel field, or raw bytes.
 
 use std::net::IpAddr;
 
@@ -27,7 +27,7 @@ const MARTIANS: [[&str; 6]; 2] = [
     ],
 ];
 
-/// Changes a field of a frame; what was changed.
+/// Mutates one field of a frame and returns a description.
 pub(crate) fn field(dice: &mut Dice, draft: &mut Draft, ends: &[IpAddr; 2], router: [u8; 6]) -> &'static str {
     let v4 = draft.source.is_ipv4();
     match dice.below(65) {
@@ -164,7 +164,7 @@ pub(crate) fn field(dice: &mut Dice, draft: &mut Draft, ends: &[IpAddr; 2], rout
     }
 }
 
-/// Makes it a frame that one does not get, or not only one; what it is.
+/// Turns a frame into a broadcast, multicast, unknown unicast or non-IP frame, and returns a description.
 pub(crate) fn everybody(dice: &mut Dice, draft: &mut Draft) -> &'static str {
     let v4 = draft.source.is_ipv4();
     let groups: [([u8; 6], &str); 4] = if v4 {
@@ -258,7 +258,7 @@ fn next(address: IpAddr) -> IpAddr {
     }
 }
 
-/// The first address of its network.
+/// The router address of the subnet that contains `address`.
 fn gateway(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(v4) => IpAddr::V4((u32::from(v4) & !0xff | 1).into()),
@@ -269,7 +269,7 @@ fn gateway(address: IpAddr) -> IpAddr {
 /// VNI of path probes.
 const PROBES: u32 = 0xff_fffe;
 
-/// Changes a field of a tunnel; what was changed.
+/// Mutates one field of a tunnel and returns a description.
 pub(crate) fn tunnel(dice: &mut Dice, tunnel: &mut Tunnel) -> &'static str {
     let family = usize::from(!tunnel.source.is_ipv4());
     let arms: &[u8] = if tunnel.is_geneve() {
@@ -334,7 +334,7 @@ pub(crate) fn tunnel(dice: &mut Dice, tunnel: &mut Tunnel) -> &'static str {
     }
 }
 
-/// A few options, the last of which may contradict the others.
+/// Generates a few Geneve options, sometimes with an inconsistent length.
 fn options(dice: &mut Dice) -> Vec<u8> {
     let mut options = Vec::new();
     for _ in 0..dice.between(1, 5) {
@@ -349,13 +349,13 @@ fn options(dice: &mut Dice) -> Vec<u8> {
     options
 }
 
-/// Changes what no field of a tunnel stands for.
+/// Applies the mutations of the outer headers that `Tunnel` has no field for.
 pub(crate) fn outside(dice: &mut Dice, tunnel: &Tunnel, mut packet: Vec<u8>, odd: &str) -> Vec<u8> {
     let header = tunnel.header();
     match odd {
         "outer header" => outer_header(dice, tunnel.source.is_ipv4(), header - 8, &mut packet),
         "a probe" if dice.percent(50) && packet.len() >= header + 8 + 18 => {
-            // An answer, which nobody here asked for.
+            // Turn the packet into an unsolicited probe reply.
             packet[header + 20..header + 26].copy_from_slice(&[0x88, 0xb5, b'F', b'P', 1, 2]);
         }
         "reserved bits" => packet[header + *dice.pick(&[0, 1, 2, 3, 7])] |= 1 << dice.below(8),
@@ -365,18 +365,18 @@ pub(crate) fn outside(dice: &mut Dice, tunnel: &Tunnel, mut packet: Vec<u8>, odd
         return packet;
     }
     match dice.below(15) {
-        // More fragments, or a later one.
+        // Set the More Fragments flag or a fragment offset.
         0..5 | 13.. if tunnel.source.is_ipv4() => packet[20] = 0x20,
         5 if tunnel.source.is_ipv4() => packet[21] = 1,
         12 => packet[header - 3] = dice.byte() & 0x1f,
-        // Flags of VXLAN; version and length of options of Geneve.
+        // The VXLAN flags, or the Geneve version and options length.
         6..12 => packet[header] = dice.byte(),
         _ => packet.truncate(dice.between(header - 8, header + 30)),
     }
     packet
 }
 
-/// Hop limit 0, a wrong checksum, or lengths that contradict each other.
+/// Corrupts an outer header: hop limit 0, a bad checksum, or inconsistent lengths.
 fn outer_header(dice: &mut Dice, v4: bool, udp: usize, packet: &mut [u8]) {
     let arm = dice.below(16);
     let (hops, length) = if v4 { (22, 17) } else { (21, 19) };
@@ -395,7 +395,7 @@ fn outer_header(dice: &mut Dice, v4: bool, udp: usize, packet: &mut [u8]) {
     }
 }
 
-/// Changes bytes wherever they are, or how many there are.
+/// Overwrites random bytes or truncates the packet.
 pub(crate) fn bytes(dice: &mut Dice, packet: &mut Vec<u8>) -> &'static str {
     if dice.percent(35) {
         packet.truncate(dice.between(0, packet.len()));

@@ -1,5 +1,6 @@
-//! Sequences about whose an address is and whose the MAC address beside it, and who may report about a connection. As in
-//! `cases`, verdict, bytes and counters are compared with the model, and it is said here what has to come out.
+//! Scripted differential tests of address ownership: frames whose IP and MAC address belong to different endpoints, and
+//! who may send ICMP errors about a connection. As in `cases`, each step is compared with the model and states its
+//! expected outcome.
 
 use overlay::object::domain::DefaultPolicy;
 
@@ -8,14 +9,14 @@ use super::rules;
 use super::scene::{ACK, API, APP, FAR, STORE, SYN, WEB, play, tcp, udp};
 use super::world::World;
 
-/// Web may open connections to api, and nobody else to anybody.
+/// Allows only connections from web to api.
 fn one_way(world: &mut World) {
     world.plans[0].policies = rules::one_way();
     world.plans[0].default_policy = DefaultPolicy::Deny;
 }
 
 #[test]
-fn nobody_gets_what_is_for_another_one() {
+fn frame_with_another_endpoints_ip_is_dropped() {
     play(|at| {
         for (from, to, gets) in [(WEB, FAR, API), (WEB, API, FAR), (FAR, API, WEB), (FAR, WEB, API)] {
             let honest = at.between(0, from, gets, udp(1000, 53));
@@ -29,9 +30,9 @@ fn nobody_gets_what_is_for_another_one() {
 }
 
 #[test]
-fn rules_ask_for_who_gets_it() {
+fn policy_applies_to_the_mac_addresses_owner() {
     play(|at| {
-        // The address is in another network: whoever gets it may be a router.
+        // The destination IP is in another network, so the frame's receiver may be acting as a router.
         let [to_api, to_far] = [API, FAR].map(|gets| at.astray(0, WEB, STORE, gets, udp(1000, 53)));
         at.send(&to_api, "deliver");
         at.send(&to_far, "encapsulate");
@@ -48,7 +49,7 @@ fn rules_ask_for_who_gets_it() {
 }
 
 #[test]
-fn an_answer_to_one_is_not_for_another() {
+fn reply_cannot_be_redirected_to_another_endpoint() {
     play(|at| {
         at.change("web may open to api and far only", &[0], |world| {
             one_way(world);
@@ -56,7 +57,7 @@ fn an_answer_to_one_is_not_for_another() {
         });
         let [_, back] = at.connect(0, WEB, FAR);
         at.warm(&back, "deliver");
-        // Nobody may open a connection to api but web; far hands it an answer to web's.
+        // Only web may connect to api. Far sends a reply of web's connection to api's MAC address.
         let astray = at.astray(0, FAR, WEB, API, tcp((80, 40_000), ACK));
         at.send(&astray, "destination_address");
         let opens = at.between(0, FAR, API, tcp((80, 40_000), SYN));
@@ -65,7 +66,7 @@ fn an_answer_to_one_is_not_for_another() {
 }
 
 #[test]
-fn errors_come_from_who_has_business_with_the_connection() {
+fn icmp_errors_from_third_parties_are_dropped() {
     play(|at| {
         for (to, strangers) in [
             (API, [FAR, APP, STORE]),
@@ -84,9 +85,9 @@ fn errors_come_from_who_has_business_with_the_connection() {
     });
 }
 
-/// As those by which a sender learns how large the datagrams may be that it cuts up.
+/// Path MTU discovery for fragmented datagrams depends on such errors.
 #[test]
-fn errors_quote_first_fragments() {
+fn icmp_errors_may_quote_only_first_fragments() {
     play(|at| {
         let piece = |offset| {
             Some(Piece {
@@ -112,7 +113,7 @@ fn errors_quote_first_fragments() {
 }
 
 #[test]
-fn an_address_that_goes_over_is_its_new_owners() {
+fn reassigned_address_is_delivered_to_its_new_owner() {
     play(|at| {
         let astray = at.astray(0, WEB, API, FAR, udp(1000, 53));
         at.send(&astray, "destination_address");
@@ -129,9 +130,9 @@ fn an_address_that_goes_over_is_its_new_owners() {
     });
 }
 
-/// Found: in the model, a first fragment for everybody that was refused spoke for the later ones.
+/// Regression: in the model, a dropped broadcast first fragment admitted the later fragments.
 #[test]
-fn a_first_fragment_that_is_anothers_speaks_for_none() {
+fn misaddressed_first_fragment_admits_no_later_ones() {
     play(|at| {
         let piece = |offset| {
             Some(Piece {
@@ -142,7 +143,7 @@ fn a_first_fragment_that_is_anothers_speaks_for_none() {
             })
         };
         let mut first = at.piece(0, FAR, WEB, udp(1000, 53), piece(0));
-        // Behind the outer headers and the tunnel's.
+        // Overwrite the inner destination MAC address, after the outer and tunnel headers.
         first.packet[14 + 20 + 8 + 8..][..6].fill(0xff);
         let later = at.piece(0, FAR, WEB, udp(1000, 53), piece(9));
         at.send(&first, "destination_address");

@@ -1,5 +1,5 @@
-//! A random domain as operators and hosts write it: networks, a router, policies, endpoints here and elsewhere. Every
-//! domain has the same MAC and IP addresses.
+//! Generates a random domain's objects and facts: networks, a router, policies, and local and remote endpoints. All
+//! domains use the same MAC and IP addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -25,13 +25,13 @@ use super::dice::Dice;
 use super::hosts::{B, C, D, HERE, node};
 use super::{routes, rules};
 
-/// Labels of endpoints, from 0; nobody has the next one.
+/// Endpoints use the labels `0..LABELS`.
 pub(crate) const LABELS: usize = 4;
 /// The last octets of an address and a MAC address that endpoints of the first network may share.
 pub(crate) const SHARED: u8 = 100;
 pub(crate) const VIRTUAL_MAC: u8 = 99;
 
-/// A domain as objects and facts say it, in short.
+/// A compact description of a domain's objects and facts.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
     pub(crate) number: usize,
@@ -40,43 +40,41 @@ pub(crate) struct Plan {
     pub(crate) networks: Vec<Net>,
     pub(crate) router: bool,
     pub(crate) endpoints: Vec<Endpoint>,
-    /// Besides the subnets.
+    /// Static routes, in addition to the connected subnets.
     pub(crate) routes: Vec<StaticRoute>,
     pub(crate) policies: BTreeMap<PolicyName, Vec<PolicyVersion>>,
-    /// Whether it has those of `functions`.
+    /// Whether the domain has the test function from `functions.rs`.
     pub(crate) functions: bool,
-    /// Nobody is attached, whatever endpoints say.
+    /// Treats all endpoints as detached, which removes the domain from this host.
     pub(crate) gone: bool,
 }
 
-/// A network.
 #[derive(Debug, Clone)]
 pub(crate) struct Net {
     pub(crate) vni: u32,
     pub(crate) mtu: u16,
-    /// With the router.
+    /// Whether the network is attached to the router.
     pub(crate) joined: bool,
-    /// Unknown unicast.
+    /// Whether unknown unicast is flooded.
     pub(crate) flood: bool,
 }
 
-/// An endpoint of a network.
 #[derive(Debug, Clone)]
 pub(crate) struct Endpoint {
     pub(crate) network: usize,
     pub(crate) number: u8,
-    /// Last part of its MAC address, and of its addresses.
+    /// The last octet of its MAC address. `last` is that of its IP addresses.
     pub(crate) mac: u8,
     pub(crate) last: u8,
-    /// On which host, if it is attached.
+    /// The endpoint's host, if it is attached.
     pub(crate) host: Option<u8>,
     pub(crate) labels: BTreeSet<usize>,
-    /// Whether it may send from the prefixes behind it.
+    /// Whether it may send from its routed prefixes (see `behind`).
     pub(crate) leads: bool,
-    /// Whether it is allowed a prefix around [`SHARED`], and [`VIRTUAL_MAC`].
+    /// Whether it may use [`VIRTUAL_MAC`] and a prefix that contains [`SHARED`].
     pub(crate) shares: bool,
     pub(crate) learned: Learned,
-    /// Whether it came from another host.
+    /// Whether it migrated from another host.
     pub(crate) moved: bool,
 }
 
@@ -96,7 +94,7 @@ impl Plan {
                 endpoints.push(Endpoint::random(dice, network, number as u8));
             }
         }
-        // Somebody is here.
+        // At least one endpoint is local.
         endpoints[0].host = Some(HERE);
         let mut plan = Self {
             number,
@@ -126,7 +124,7 @@ impl Plan {
         format!("domain-{}", self.number).parse().unwrap()
     }
 
-    /// What this host has to do for it.
+    /// Compiles the domain for this host.
     pub(crate) fn forwarding(&self, hosts: &BTreeMap<NodeId, Vtep>) -> Forwarding {
         overlay::compile(&self.view(hosts), node(HERE))
     }
@@ -170,7 +168,7 @@ impl Plan {
         }
     }
 
-    /// Functions refuse what is flooded before rules were asked about each copy: where there are some, nothing is.
+    /// Disables flooding in domains with functions, because they drop a flooded frame before each copy's policy check.
     fn seen(&self, net: &Net, number: usize) -> SeenNetwork {
         net.seen(number, net.flood && !self.functions)
     }
@@ -179,7 +177,7 @@ impl Plan {
         (0..self.networks.len()).filter(|network| self.router && self.networks[*network].joined)
     }
 
-    /// Of its router, if it has one.
+    /// The MAC address of the domain's router.
     pub(crate) fn router_mac(&self) -> [u8; 6] {
         address::router_mac(&self.domain(), &router_name()).octets()
     }
@@ -209,7 +207,7 @@ impl Net {
     }
 }
 
-/// MTUs of networks.
+/// The network MTUs to choose from.
 pub(crate) const MTUS: [u16; 4] = [1280, 1400, 1430, 1500];
 
 impl Endpoint {
@@ -285,14 +283,14 @@ impl Endpoint {
         Mac::try_from([2, 0xaa, 0, 0, self.network as u8, self.mac]).unwrap()
     }
 
-    /// MAC of the host side of its link; every other one is a tap.
+    /// The MAC address of the link's host side. Odd-numbered endpoints are taps and have none.
     pub(crate) fn host_mac(&self) -> Option<Mac> {
         let mac = Mac::try_from([2, 0xfa, 0, 0, self.network as u8, 10 + self.number]).unwrap();
         self.number.is_multiple_of(2).then_some(mac)
     }
 }
 
-/// Extra prefixes of an endpoint that is a router itself: no two have the same.
+/// The prefixes that an endpoint routes for. Each endpoint of a network has different ones.
 pub(crate) fn behind(network: usize, number: u8) -> BTreeSet<IpNet> {
     let mut prefixes: BTreeSet<IpNet> = [
         format!("10.{}.{}.0/24", 100 + network, number),
@@ -315,7 +313,7 @@ fn router_name() -> RouterName {
     "router".parse().unwrap()
 }
 
-/// The IPv4 and the IPv6 address with this last part in a network.
+/// A network's IPv4 and IPv6 address with the given last octet.
 pub(crate) fn addresses(network: usize, last: u8) -> [IpAddr; 2] {
     let v6 = format!("fd00:{network}::{last:x}").parse().unwrap();
     [[10, network as u8, 0, last].into(), v6]

@@ -1,5 +1,5 @@
-//! The programs in the kernel, compared with the model. Their maps are filled by the datapath's own lowering, difference
-//! and operations; interfaces and routes are made up.
+//! The eBPF side of the differential test. The datapath's own lowering and diff code fills the maps. Interfaces and
+//! routes are simulated.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -33,38 +33,38 @@ use super::run::{Expected, Programs};
 use super::seen::{Copies, Place, Seen};
 use super::world::{Entrance, World};
 
-/// What the programs return.
+/// The programs' return values: `TC_ACT_UNSPEC` and `TC_ACT_SHOT`.
 const PASSED: u32 = u32::MAX;
 const DROPPED: u32 = 2;
-/// Interfaces of the underlay, to hosts with even and odd addresses. They exist: copies are sent there.
+/// The uplinks to peers with even and odd addresses. They are real, because flooded copies are transmitted on them.
 const UNDERLAY: [u32; 2] = [book::LOOPBACK, 77];
-/// Buckets filled then get no more until something is taken.
+/// A refill time in the far future, which stops a token bucket from refilling.
 const NEVER: u64 = u64::MAX / 2;
-/// Nanoseconds in which a thousandth of a token of `LIMIT_ICMP` comes.
+/// Nanoseconds per thousandth of a `LIMIT_ICMP` token.
 const FILL: u128 = 10_000;
 
-/// Nobody's: loading takes longer than most tests.
+/// A pool of unused instances, since loading takes longer than most tests.
 static IDLE: Mutex<Vec<Kernel>> = Mutex::new(Vec::new());
 
-/// The programs and what is in their maps.
+/// The loaded programs and their map contents.
 pub(crate) struct Kernel {
     bench: Bench,
     maps: Rehearsal,
-    /// The functions of a domain that has some, as `Domain` has them.
+    /// The chain for domains with functions, as `Domain` encodes it.
     chain: u32,
     counts: Counts,
-    /// Where the interfaces of the underlay are: its packets run on a thread in it.
+    /// The namespace of the uplinks. The thread that runs the packets must be in it.
     namespace: File,
-    /// Of which domain and endpoint the packets of the facility's interface are.
+    /// The domain and endpoint that the `BPF_PROG_TEST_RUN` interface currently stands for.
     port: Option<(usize, usize)>,
-    /// Counters are compared after each packet, not only now and then: it takes long.
+    /// Whether to compare the counters after every packet, which is slow.
     careful: bool,
 }
 
 impl Kernel {
-    /// All programs, loaded here or by who is done with them; none if they cannot be.
+    /// Takes an instance from the pool or loads one. Returns `None` without privileges.
     pub(crate) fn new(careful: bool) -> Option<Self> {
-        let idle = IDLE.lock().expect("nobody panics with the lock").pop();
+        let idle = IDLE.lock().expect("lock poisoned").pop();
         if let Some(kernel) = &idle {
             setns(&kernel.namespace, CloneFlags::CLONE_NEWNET).expect("root may enter it");
         }
@@ -72,9 +72,9 @@ impl Kernel {
         Some(Self { careful, ..kernel })
     }
 
-    /// Lets another one use them.
+    /// Returns the instance to the pool.
     pub(crate) fn leave(self) {
-        IDLE.lock().expect("nobody panics with the lock").push(self);
+        IDLE.lock().expect("lock poisoned").push(self);
     }
 
     fn load() -> Option<Self> {
@@ -120,7 +120,7 @@ impl Kernel {
         });
     }
 
-    /// Makes the maps what a domain is.
+    /// Applies a domain to the maps.
     fn apply(&mut self, world: &World, domain: usize) {
         let interfaces = interfaces(world, domain);
         let route = |local, remote| peer(world, local, remote);
@@ -132,7 +132,7 @@ impl Kernel {
         }
     }
 
-    /// Gives a domain its functions, of which the rehearsal knows nothing.
+    /// Adds the function chains to a domain's entry, since the map writer does not handle functions.
     fn give_functions(&mut self, domain: &DomainName) {
         let Some(number) = self.maps.number(domain, None) else {
             return;
@@ -145,11 +145,11 @@ impl Kernel {
             chain_packet: self.chain,
             ..is
         };
-        // Decisions of before ended when the domain was written, and nobody but the rehearsal may count generations.
+        // No invalidation is needed: applying the domain did that, and only the map writer may change generations.
         self.bench.domain(number, with);
     }
 
-    /// Lets the facility's interface be that of an endpoint.
+    /// Makes the `BPF_PROG_TEST_RUN` interface stand for an endpoint's port.
     fn set_port(&mut self, world: &World, domain: usize, endpoint: usize) {
         if self.port.replace((domain, endpoint)) == Some((domain, endpoint)) {
             return;
@@ -157,12 +157,12 @@ impl Kernel {
         let mut ports = HashMap::<&mut MapData, u32, Port>::try_from(self.bench.map("PORTS")).unwrap();
         match ports.get(&ifindex(world, domain, endpoint), 0) {
             Ok(port) => ports.insert(book::LOOPBACK, port, 0).unwrap(),
-            // It may not have been there.
+            // The entry may already be absent.
             Err(_) => drop(ports.remove(&book::LOOPBACK)),
         }
     }
 
-    /// The bucket of ICMP errors of who sends from a port.
+    /// The key of the sender's `LIMIT_ICMP` bucket, for packets from a port.
     fn bucket(&self, world: &World, sent: &Sent) -> Option<LimitKey> {
         let Entrance::Port(domain, endpoint) = sent.entrance else {
             return None;
@@ -177,7 +177,7 @@ impl Kernel {
         })
     }
 
-    /// Takes all slow-path runs of an endpoint, and all that is remembered.
+    /// Empties an endpoint's slow-path token bucket and clears the flow cache.
     fn exhaust(&mut self, world: &World, domain: usize, endpoint: usize) {
         let plan = &world.plans[domain];
         let name = plan.endpoints[endpoint].name();
@@ -187,7 +187,7 @@ impl Kernel {
         self.bench.forget_flows();
     }
 
-    /// Gives buckets of slow-path runs back.
+    /// Resets all slow-path token buckets.
     fn recover(&mut self) {
         let mut limits = HashMap::<&mut MapData, LimitKey, Bucket>::try_from(self.bench.map("LIMITS")).unwrap();
         let keys: Vec<LimitKey> = limits.keys().map(Result::unwrap).collect();
@@ -201,7 +201,9 @@ impl Kernel {
         let held = tokens(expected.errors_left[1]);
         match self.bench.limit(key) {
             Some(bucket) if bucket.tokens == held => Ok(()),
-            other => Err(format!("the model leaves {held} of {key:?}, the programs {other:?}")),
+            other => Err(format!(
+                "the model has {held} tokens in {key:?}, the programs {other:?}"
+            )),
         }
     }
 }
@@ -214,9 +216,9 @@ impl Programs for Kernel {
             let applied = self
                 .maps
                 .apply(&nothing, &BTreeMap::new(), |local, remote| peer(world, local, remote));
-            applied.expect("removing needs no room");
+            applied.expect("removal cannot fill a map");
         }
-        self.maps.release_numbers().expect("removing needs no room");
+        self.maps.release_numbers().expect("removal cannot fill a map");
         let bench = &mut self.bench;
         bench.empty::<ConnectionKey, Connection>("CONNECTIONS");
         bench.empty::<ConnectionKey, Connection>("HALF_OPEN");
@@ -238,7 +240,7 @@ impl Programs for Kernel {
             self.apply(world, *domain);
         }
         if changed.release {
-            self.maps.release_numbers().expect("removing needs no room");
+            self.maps.release_numbers().expect("removal cannot fill a map");
         }
         self.counts.begin(&self.maps);
         Ok(())
@@ -339,7 +341,7 @@ impl Programs for Kernel {
     }
 }
 
-/// Numbers of the endpoints, and addresses of the hosts, that got copies.
+/// The endpoints' local IDs and the peers' addresses that received a flooded copy.
 fn copies(bench: &mut Bench, trace: &Trace) -> Copies {
     let mut copies = Copies::default();
     if trace.flags & FLOW_FLOOD == 0 {
@@ -361,12 +363,12 @@ fn copies(bench: &mut Bench, trace: &Trace) -> Copies {
     copies
 }
 
-/// Thousandths of tokens that come in a time.
+/// The thousandths of a token that accrue in `time`.
 fn tokens(time: Duration) -> u64 {
     u64::try_from(time.as_nanos() / FILL).unwrap()
 }
 
-/// The connections between addresses that a packet carries.
+/// The conntrack entries whose two addresses both occur in the packet, for failure messages.
 fn connections(bench: &mut Bench, packet: &[u8]) -> Vec<(&'static str, ConnectionKey, Connection)> {
     let carries = |address: &[u8; 16]| packet.windows(4).any(|bytes| bytes == &address[12..]);
     let mut found = Vec::new();
@@ -379,14 +381,14 @@ fn connections(bench: &mut Bench, packet: &[u8]) -> Vec<(&'static str, Connectio
     found
 }
 
-/// Whose a number is next finds nothing under it.
+/// A domain that reuses a local ID must not inherit its state.
 #[test]
-fn traffic_goes_with_the_number_of_its_domain() {
+fn releasing_local_id_clears_fragment_state() {
     let Some(mut kernel) = Kernel::new(false) else { return };
     let nothing = World::nothing(0);
     let no_peer = |_, _| unreachable!("it has no hosts");
     let applied = kernel.maps.apply(&nothing, &BTreeMap::new(), no_peer);
-    applied.expect("a name has room");
+    applied.expect("apply the empty domain");
     let key = FragmentKey {
         domain: kernel.maps.number(&nothing.domain, None).expect("it was applied"),
         ingress: 1,
@@ -405,13 +407,13 @@ fn traffic_goes_with_the_number_of_its_domain() {
     for map in MAPS {
         kernel.bench.put(map, key, first);
     }
-    kernel.maps.release_numbers().expect("removing needs no room");
+    kernel.maps.release_numbers().expect("removal cannot fill a map");
     let left = MAPS.map(|map| kernel.bench.value::<_, FragmentState>(map, &key));
     assert_eq!(left, [None, None]);
     kernel.leave();
 }
 
-/// Changes every value.
+/// Modifies every value of a hash map.
 fn each<K: Pod, V: Pod>(bench: &mut Bench, name: &str, change: impl Fn(&mut V)) {
     let mut map = HashMap::<&mut MapData, K, V>::try_from(bench.map(name)).unwrap();
     let entries: Vec<(K, V)> = map.iter().map(Result::unwrap).collect();
@@ -421,7 +423,7 @@ fn each<K: Pod, V: Pod>(bench: &mut Bench, name: &str, change: impl Fn(&mut V)) 
     }
 }
 
-/// An address as it stands in maps.
+/// Converts an address to map format.
 pub(crate) fn address(address: IpAddr) -> Address {
     match address {
         IpAddr::V4(v4) => v4.to_ipv6_mapped().octets(),
@@ -429,8 +431,7 @@ pub(crate) fn address(address: IpAddr) -> Address {
     }
 }
 
-/// A network namespace with the interfaces of the underlay, which this thread enters. It has no name and ends with who has
-/// it open.
+/// Moves this thread into a new anonymous network namespace that has the uplinks. It lives until its last user is gone.
 fn namespace() -> File {
     unshare(CloneFlags::CLONE_NEWNET).expect("root may make one");
     for arguments in [
@@ -441,10 +442,10 @@ fn namespace() -> File {
     ] {
         must(Command::new("ip").args(arguments.split(' ')));
     }
-    File::open("/proc/thread-self/ns/net").expect("it is there")
+    File::open("/proc/thread-self/ns/net").expect("exists")
 }
 
-/// The interface of an endpoint, if it is here.
+/// The simulated ifindex of an endpoint.
 fn ifindex(world: &World, domain: usize, endpoint: usize) -> u32 {
     (10_000 + 100 * world.plans[domain].number + endpoint) as u32
 }
@@ -461,7 +462,7 @@ fn interfaces(world: &World, domain: usize) -> BTreeMap<EndpointName, Interface>
         .collect()
 }
 
-/// The interface of an endpoint by its name.
+/// The simulated ifindex of an endpoint, by name.
 pub(crate) fn interface(world: &World, domain: &DomainName, name: &EndpointName) -> Option<u32> {
     let number = world.plans.iter().position(|plan| plan.domain() == *domain)?;
     let endpoints = &world.plans[number].endpoints;
@@ -469,7 +470,7 @@ pub(crate) fn interface(world: &World, domain: &DomainName, name: &EndpointName)
     Some(ifindex(world, number, endpoint))
 }
 
-/// The tunnel between two addresses, as the kernel's routes have it: each host is behind a next hop of its own.
+/// The simulated route for a tunnel between two addresses. Each peer has its own next hop.
 pub(crate) fn peer(world: &World, local: IpAddr, remote: IpAddr) -> Peer {
     let mut hosts = world.hosts.iter();
     let host = hosts.find(|(_, vtep)| vtep.addresses().any(|address| address == remote));

@@ -39,7 +39,7 @@ pub(crate) fn random(dice: &mut Dice, plan: &Plan) -> Vec<StaticRoute> {
     if dice.percent(30) {
         routes.push(route("0.0.0.0/0".parse().unwrap(), one(dice, plan, true)));
     }
-    // What is before one endpoint, by the router.
+    // Add a host route that overrides the connected route to one endpoint.
     if dice.percent(25) {
         let (endpoint, v4) = (dice.pick(&plan.endpoints), dice.percent(50));
         let before = addresses(endpoint.network, endpoint.last)[usize::from(!v4)];
@@ -60,7 +60,7 @@ fn one(dice: &mut Dice, plan: &Plan, v4: bool) -> Target {
     let of_family = |network, last| addresses(network, last)[usize::from(!v4)];
     match dice.below(10) {
         0..4 => Target::Blackhole,
-        // Nobody has it.
+        // An unassigned next hop.
         4 => via(vec![of_family(0, 99)]),
         _ => {
             let joined = plan

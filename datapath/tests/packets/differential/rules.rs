@@ -14,7 +14,7 @@ use overlay::view::PolicyVersion;
 use super::dice::Dice;
 use super::plan::LABELS;
 
-/// Ports that packets and rules like.
+/// The ports that generated packets and rules use, so that they often match.
 pub(crate) const PORTS: [u16; 5] = [53, 80, 443, 8080, 40_000];
 
 type Policies = BTreeMap<PolicyName, Vec<PolicyVersion>>;
@@ -51,7 +51,7 @@ fn version(dice: &mut Dice) -> PolicyVersion {
     }
 }
 
-/// Label 0 may open connections to label 1, and nobody else any: all else passes as an answer or not at all.
+/// Allows only connections from label 0 to label 1. With default deny, only their replies pass otherwise.
 pub(crate) fn one_way() -> Policies {
     let [zero, one] = [0, 1].map(selector);
     let allow = |peer: &Selector| vec![rule(Action::Allow, Some(Peer::Selector(peer.clone())), Traffic::Any)];
@@ -70,17 +70,17 @@ pub(crate) fn one_way() -> Policies {
     .into()
 }
 
-/// One policy for all of the domain, of one rule in each direction.
+/// A domain-wide policy with one rule in each direction.
 pub(crate) fn only(action: Action, traffic: Traffic) -> Policies {
     [("only".parse().unwrap(), vec![everywhere(1000, action, traffic)])].into()
 }
 
-/// Those with a label may open nothing.
+/// Denies all egress from endpoints with the label.
 pub(crate) fn silent(label: usize) -> Policies {
     denied(label, |deny| Rules::new(vec![], deny).unwrap())
 }
 
-/// To those with a label nobody may open anything.
+/// Denies all ingress to endpoints with the label.
 pub(crate) fn closed(label: usize) -> Policies {
     denied(label, |deny| Rules::new(deny, vec![]).unwrap())
 }
@@ -95,7 +95,7 @@ fn denied(label: usize, rules: impl Fn(Vec<Rule>) -> Rules) -> Policies {
     [("denied".parse().unwrap(), vec![version])].into()
 }
 
-/// One policy of several versions, which speak of everything.
+/// One policy with several concurrent versions, each of which matches all traffic.
 pub(crate) fn versions(said: &[(u16, Action)]) -> Policies {
     let versions = said
         .iter()
@@ -131,7 +131,7 @@ fn action(dice: &mut Dice) -> Action {
 }
 
 fn label(dice: &mut Dice) -> Selector {
-    // Nobody has the last one.
+    // No endpoint has the last label.
     selector(dice.below(LABELS + 1))
 }
 

@@ -1,4 +1,4 @@
-//! The loop: worlds, flows, changes and jumps of time through the model, and through whoever is compared with it.
+//! The main loop: runs flows, configuration changes and time jumps through the model and the implementation under test.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,51 +14,51 @@ use super::hosts::{HERE, node};
 use super::statistics::Statistics;
 use super::world::{Entrance, World};
 
-/// Packets of a world.
+/// The number of packets per random world.
 const WORLD: usize = 400;
-/// Between two packets, mostly: an endpoint's bucket of ICMP errors never runs dry.
+/// The usual time between two packets. It is long enough that an endpoint's ICMP error bucket never empties.
 const STEP: Duration = Duration::from_millis(11);
-/// Jumps of time, in seconds: neither one nor two of them end near a timeout.
+/// Time jumps, in seconds. Neither a single jump nor the sum of two is close to a timeout.
 const JUMPS: [u64; 9] = [7, 18, 18, 75, 75, 160, 260, 400, 8000];
 
-/// What the model says of a packet.
+/// The model's prediction for a packet.
 #[derive(Debug)]
 pub(crate) struct Expected {
     pub(crate) verdict: Verdict,
     pub(crate) account: Account,
-    /// Functions of its domain, of which the model knows nothing, say no to what it says.
+    /// Whether the domain's functions drop the packet, overriding the model's verdict.
     pub(crate) refused: bool,
-    /// What the sender's bucket of ICMP errors holds before and after it.
+    /// The level of the sender's ICMP error bucket before and after the packet.
     pub(crate) errors_left: [Duration; 2],
 }
 
-/// What became of a packet.
+/// The outcome of a packet.
 #[derive(Debug)]
 pub(crate) struct Done {
     pub(crate) verdict: Verdict,
-    /// Functions said no to that.
+    /// Whether a function dropped the packet.
     pub(crate) refused: bool,
-    /// The fast path decided about it.
+    /// Whether the packet took the fast path.
     pub(crate) fast: bool,
 }
 
-/// Who does the same as the model. What is wrong is said as text.
+/// An implementation to compare with the model. Errors describe a mismatch.
 pub(crate) trait Programs {
-    /// Everything begins anew, in this world.
+    /// Clears all state and applies `world`.
     fn begin(&mut self, world: &World);
-    /// The world is another; what was remembered stays.
+    /// Applies a configuration change and keeps the runtime state.
     fn change(&mut self, world: &World, changed: &Changed) -> Result<(), String>;
-    /// All that was remembered is older.
+    /// Ages the runtime state by `by`.
     fn age(&mut self, by: Duration);
-    /// Whether such a packet can be given to them.
+    /// Whether the packet can be injected.
     fn takes(&self, packet: &[u8]) -> bool;
-    /// Whether the fast path decided about a packet, if what became of it is right.
+    /// Runs a packet and checks it against `expected`. Returns whether it took the fast path.
     fn packet(&mut self, world: &World, sent: &Sent, expected: &Expected) -> Result<bool, String>;
-    /// Whether all was counted that had to be.
+    /// Checks the counters.
     fn end(&mut self) -> Result<(), String>;
 }
 
-/// Nobody.
+/// A no-op implementation, for running only the model.
 pub(crate) struct Alone;
 
 impl Programs for Alone {
@@ -83,13 +83,13 @@ impl Programs for Alone {
     }
 }
 
-/// A world on its way through time, in the model and in whoever is compared with it.
+/// Drives a world through time, in both the model and the implementation under test.
 pub(crate) struct Play<'a> {
     pub(crate) world: World,
     model: Model,
     programs: &'a mut dyn Programs,
     now: Duration,
-    /// Changes, jumps and packets, as they are told where something is wrong.
+    /// A log of changes, time jumps and packets, for failure messages.
     pub(crate) story: Vec<String>,
 }
 
@@ -105,7 +105,6 @@ impl<'a> Play<'a> {
         }
     }
 
-    /// Changes the world.
     pub(crate) fn change(&mut self, change: impl FnOnce(&mut World) -> Changed) -> Result<(), String> {
         let changed = change(&mut self.world);
         self.story.push(format!(" {}", changed.what));
@@ -116,19 +115,19 @@ impl<'a> Play<'a> {
         self.programs.change(&self.world, &changed)
     }
 
-    /// Time passes, at once.
+    /// Advances the time and ages the runtime state.
     pub(crate) fn jump(&mut self, by: Duration) {
         self.story.push(format!(" {} s later", by.as_secs()));
         self.now += by;
         self.programs.age(by);
     }
 
-    /// Time passes that nobody notices but buckets.
+    /// Advances the model's time slightly, which affects only token buckets.
     pub(crate) fn wait(&mut self, by: Duration) {
         self.now += by;
     }
 
-    /// Sends a packet.
+    /// Runs a packet through the model and the implementation, and compares them.
     pub(crate) fn send(&mut self, sent: &Sent) -> Result<Done, String> {
         let errors_left = |play: &Self| match sent.entrance {
             Entrance::Port(domain, endpoint) => play.model.errors_left(&play.world.ingress(domain, endpoint), play.now),
@@ -159,7 +158,7 @@ impl<'a> Play<'a> {
             verdict,
             account,
             refused,
-            // Who is refused is not told of anything else.
+            // A packet that a function drops causes no ICMP error.
             errors_left: [before, if refused { before } else { errors_left(self) }],
         };
         let fast = self.programs.packet(&self.world, sent, &expected)?;
@@ -175,18 +174,18 @@ impl<'a> Play<'a> {
         self.programs.takes(&sent.packet)
     }
 
-    /// Compares what was counted.
+    /// Checks the counters.
     pub(crate) fn end(&mut self) -> Result<(), String> {
         self.programs.end()
     }
 }
 
-/// Sends so many packets in the worlds of seeds that nobody else takes; a difference panics with all that is needed to
-/// see it again.
+/// Sends `packets` packets through random worlds, taking seeds from the shared counter. A mismatch panics with
+/// everything needed to reproduce it.
 pub(crate) fn run(seeds: &AtomicU64, packets: usize, programs: &mut dyn Programs) -> Statistics {
     let mut statistics = Statistics::default();
     while statistics.packets < packets {
-        // A world can be seen again by itself.
+        // Each world has its own seed, so that it can be replayed alone.
         let seed = seeds.fetch_add(1, Ordering::Relaxed);
         world(seed, WORLD.min(packets - statistics.packets), programs, &mut statistics);
     }
@@ -206,7 +205,7 @@ fn world(seed: u64, packets: usize, programs: &mut dyn Programs, statistics: &mu
     }
 }
 
-/// Flows, and what happens in between.
+/// Runs random flows, interleaved with changes and time jumps.
 fn scenes(
     dice: &mut Dice,
     play: &mut Play<'_>,
@@ -216,7 +215,7 @@ fn scenes(
 ) -> Result<(), String> {
     while *done < packets {
         let flow = flow::random(dice, &play.world);
-        // Of earlier flows nothing is told: what a world is like, it says itself.
+        // Log only the current flow. A failure message also prints the domains.
         play.story.clear();
         let mut flow: VecDeque<Sent> = flow.into_iter().filter(|sent| play.takes(sent)).collect();
         let step = if dice.percent(5) { Duration::ZERO } else { STEP };
@@ -239,7 +238,7 @@ fn scenes(
             let goes_on = matches!(became.verdict, Verdict::Deliver { .. } | Verdict::Encapsulate { .. });
             let told = matches!(became.verdict, Verdict::Drop { error: Some(_), .. });
             if became.refused {
-                // A no is not remembered; most packets are to be those of flows that are.
+                // Function drops are not cached. Limit the repeats, so that most packets take the fast path.
                 sent.again = sent.again.min(1);
             }
             if sent.again > 0 && (goes_on || told && step.is_zero()) {
@@ -251,7 +250,7 @@ fn scenes(
     Ok(())
 }
 
-/// Now and then, a workload's frame once more: when it has no slow-path run left, or out of its own host side.
+/// Occasionally repeats a workload's frame, either with an empty slow-path bucket or as sent out of its host side.
 fn beside(dice: &mut Dice, sent: &Sent) -> Option<Sent> {
     let Entrance::Port(domain, endpoint) = sent.entrance else {
         return None;

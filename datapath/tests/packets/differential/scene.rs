@@ -1,4 +1,4 @@
-//! Domains that are no chance, and a play in them whose every step has to come out as it is said: for `cases`.
+//! Fixed domains and helpers for the scripted differential tests, in which each step has an expected outcome.
 
 use std::collections::BTreeMap;
 
@@ -20,16 +20,16 @@ pub(crate) const SYN: u8 = 2;
 pub(crate) const RST: u8 = 4;
 pub(crate) const ACK: u8 = 16;
 
-/// Endpoints of each domain: three of the first network, two of the second.
+/// The endpoints of each domain. The first three are in the first network, the others in the second.
 pub(crate) const WEB: usize = 0;
 pub(crate) const API: usize = 1;
 pub(crate) const FAR: usize = 2;
 pub(crate) const APP: usize = 3;
 pub(crate) const STORE: usize = 4;
-/// At a host without a tunnel.
+/// On a host without a tunnel.
 pub(crate) const LOST: usize = 5;
 
-/// Families and encapsulations.
+/// The tested combinations of inner IP version (true for IPv4) and encapsulation.
 const WAYS: [(bool, Encapsulation); 4] = [
     (true, Encapsulation::Vxlan),
     (false, Encapsulation::Vxlan),
@@ -71,13 +71,13 @@ pub(super) fn plan(number: usize, encapsulation: Encapsulation) -> Plan {
     }
 }
 
-/// A play, and the family of its packets.
+/// A running scripted test and the IP version of its packets.
 pub(crate) struct Scene<'a> {
     pub(crate) play: Play<'a>,
     v4: bool,
 }
 
-/// Plays a scene in all ways.
+/// Runs a script once for each IP version and encapsulation.
 pub(crate) fn play(scene: impl Fn(&mut Scene<'_>)) {
     let Some(mut kernel) = Kernel::new(true) else { return };
     for (v4, encapsulation) in WAYS {
@@ -99,7 +99,7 @@ impl Scene<'_> {
         self.v4
     }
 
-    /// A packet between two endpoints of a domain, as its sender sends it at this moment.
+    /// Builds a packet between two endpoints of a domain, with their current addresses and hosts.
     pub(crate) fn between(&self, domain: usize, from: usize, to: usize, upper: Upper) -> Sent {
         self.piece(domain, from, to, upper, None)
     }
@@ -108,7 +108,7 @@ impl Scene<'_> {
         self.for_mac(domain, from, (to, to), upper, fragment)
     }
 
-    /// A packet to the address of one endpoint, in a frame to the MAC address of another one of the sender's network.
+    /// Builds a packet to the IP address of `to` and the MAC address of `gets`, which is in the sender's network.
     pub(crate) fn astray(&self, domain: usize, from: usize, to: usize, gets: usize, upper: Upper) -> Sent {
         self.for_mac(domain, from, (to, gets), upper, None)
     }
@@ -164,7 +164,7 @@ impl Scene<'_> {
         }
     }
 
-    /// Sends a packet, of which this has to become: `deliver`, `encapsulate`, or a reason.
+    /// Sends a packet and asserts its outcome: a verdict name or a drop reason. Returns whether it took the fast path.
     pub(crate) fn send(&mut self, sent: &Sent, expected: &str) -> bool {
         let Done { verdict, fast, .. } = self.play.send(sent).unwrap_or_else(|why| {
             let story = self.play.story.join("\n");
@@ -182,14 +182,14 @@ impl Scene<'_> {
         fast
     }
 
-    /// Sends a packet until the fast path decides about it.
+    /// Sends a packet twice and asserts that the second takes the fast path.
     pub(crate) fn warm(&mut self, sent: &Sent, expected: &str) {
         self.send(sent, expected);
         let fast = self.send(sent, expected);
-        assert!(fast, "not remembered:\n{}", self.play.story.join("\n"));
+        assert!(fast, "the flow was not cached:\n{}", self.play.story.join("\n"));
     }
 
-    /// A TCP connection between two endpoints, remembered both ways; the packets of its two ends.
+    /// Opens a TCP connection and caches both directions. Returns an ACK from each end.
     pub(crate) fn connect(&mut self, domain: usize, from: usize, to: usize) -> [Sent; 2] {
         let there = |flags| tcp((40_000, 80), flags);
         let back = |flags| tcp((80, 40_000), flags);
@@ -208,7 +208,7 @@ impl Scene<'_> {
         packets
     }
 
-    /// What becomes of a packet for an endpoint.
+    /// The expected verdict for a packet to an endpoint.
     pub(crate) fn way(&self, domain: usize, to: usize) -> &'static str {
         match self.play.world.plans[domain].endpoints[to].host {
             Some(HERE) => "deliver",
@@ -216,12 +216,12 @@ impl Scene<'_> {
         }
     }
 
-    /// Changes some domains.
+    /// Changes the world and reapplies the given domains.
     pub(crate) fn change(&mut self, what: &str, domains: &[usize], change: impl FnOnce(&mut World)) {
         self.become_of(what, domains, false, change);
     }
 
-    /// The same; then what is gone gives up its numbers.
+    /// Like `change`. With `release`, also releases the local IDs of removed objects.
     pub(crate) fn become_of(&mut self, what: &str, domains: &[usize], release: bool, change: impl FnOnce(&mut World)) {
         let changed = Changed {
             what: what.to_owned(),
@@ -236,7 +236,7 @@ impl Scene<'_> {
         done.unwrap();
     }
 
-    /// An ICMP error from one endpoint to another, about a packet that the other sent.
+    /// Builds an ICMP error from one endpoint to another, quoting a packet that the latter sent.
     pub(crate) fn error(&self, domain: usize, from: usize, to: usize, about: &Sent) -> Sent {
         let body = about.packet[14..].iter().copied().take(64).collect();
         let upper = Upper::Icmp {

@@ -1,4 +1,4 @@
-//! Whether what the programs did with a packet is what the model says.
+//! Compares the programs' output for a packet with the model's verdict.
 
 use std::collections::BTreeSet;
 
@@ -21,12 +21,12 @@ use super::hosts::{GENEVE, VXLAN};
 use super::programs::{address, interface, peer};
 use super::world::{Entrance, World};
 
-/// The shortest frame on a wire: shorter ones may be filled up.
+/// The minimum Ethernet frame size. Shorter frames may be padded to it.
 const SHORTEST: usize = 60;
-/// Most bytes of an ICMP error's IP packet (RFC 1812 section 4.3.2.3) and of an ICMPv6 one (RFC 4443 section 2.4).
+/// The maximum IP packet size of an ICMP error (RFC 1812 section 4.3.2.3) and an ICMPv6 error (RFC 4443 section 2.4).
 const ERROR_MAX: [usize; 2] = [576, 1280];
 
-/// What the programs did.
+/// The observed result of running a packet.
 #[derive(Debug)]
 pub(crate) struct Seen {
     pub(crate) returned: u32,
@@ -34,19 +34,19 @@ pub(crate) struct Seen {
     pub(crate) dropped: bool,
     pub(crate) out: Vec<u8>,
     pub(crate) trace: Trace,
-    /// The tunnel that it was sent through, if it was.
+    /// The peer that the packet was tunnelled to, if any.
     pub(crate) peer: Option<Peer>,
     pub(crate) copies: Copies,
 }
 
-/// Who got copies: numbers of endpoints, addresses of hosts.
+/// The receivers of flooded copies: local IDs of endpoints and addresses of peers.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Copies {
     pub(crate) endpoints: BTreeSet<u32>,
     pub(crate) hosts: BTreeSet<Address>,
 }
 
-/// Where it happened: what there is, and by which numbers the programs know it.
+/// The context of a comparison: the world, and the local IDs that the maps use for it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Place<'a> {
     pub(crate) world: &'a World,
@@ -60,7 +60,7 @@ impl Place<'_> {
         self.world.domains[domain].ports.contains_key(&name)
     }
 
-    /// Numbers of a domain and of an endpoint of it.
+    /// The local IDs of a domain and one of its endpoints.
     fn numbers(&self, domain: &DomainName, endpoint: &EndpointName) -> Option<(u32, u32)> {
         let domain_number = self.maps.number(domain, None)?;
         Some((domain_number, self.maps.number(domain, Some(endpoint))?))
@@ -68,7 +68,7 @@ impl Place<'_> {
 }
 
 impl Seen {
-    /// Nothing, or what is different.
+    /// Checks the result against the model's verdict. The error describes the mismatch.
     pub(crate) fn agrees(&self, place: Place<'_>, sent: &Sent, verdict: &Verdict) -> Result<(), String> {
         let right = match verdict {
             Verdict::Pass => self.passed && self.out == sent.packet,
@@ -118,12 +118,12 @@ impl Seen {
         )
     }
 
-    /// The same of a packet that functions refuse.
+    /// Like `agrees`, for a packet that a function must drop.
     pub(crate) fn is_refused(&self, place: Place<'_>, sent: &Sent, verdict: &Verdict) -> Result<(), String> {
         if self.dropped && self.reason(REFUSED) && self.is_of(place, sent) {
             Ok(())
         } else {
-            Err(format!("functions refuse it; {}", self.describe(verdict)))
+            Err(format!("a function should drop the packet; {}", self.describe(verdict)))
         }
     }
 
@@ -131,7 +131,7 @@ impl Seen {
         !self.passed && !self.dropped && self.trace.reason == 0
     }
 
-    /// Whether it leaves by the interface it came in by, which is the facility's.
+    /// Whether the packet leaves by its ingress interface, the loopback of `BPF_PROG_TEST_RUN`.
     fn goes_back(&self) -> bool {
         (self.trace.egress, self.trace.peer) == (LOOPBACK, 0)
     }
@@ -140,7 +140,7 @@ impl Seen {
         Reason::from_number(self.trace.reason).is_some_and(|reason| reason.name() == name)
     }
 
-    /// Whether domain and endpoint are those of who sent it; of a tunnel the counters say it.
+    /// Whether the trace names the sender's domain and endpoint. For tunnel packets, the counters check this instead.
     fn is_of(&self, place: Place<'_>, sent: &Sent) -> bool {
         let named = (self.trace.domain, self.trace.endpoint);
         match sent.entrance {
@@ -184,7 +184,7 @@ impl Seen {
             endpoints: numbers.map(Option::unwrap_or_default).collect(),
             hosts: hosts.values().map(|(_, remote)| address(*remote)).collect(),
         };
-        // What is left behind is the last copy.
+        // The output buffer holds the last copy.
         let bytes = if hosts.is_empty() {
             same(frame, &self.out)
         } else {
@@ -196,8 +196,8 @@ impl Seen {
         self.dropped && self.trace.reason == 0 && self.is_of(place, sent) && self.copies == copies && bytes
     }
 
-    /// Whether what left is the frame in this tunnel, to the last byte; but for what spreads flows over paths: the source
-    /// port, of which the range is known, and the flow label.
+    /// Whether the output is exactly `frame` encapsulated for this peer. The entropy fields are exempt: the flow label
+    /// is ignored, and the source port only has to be in range.
     fn is_around(&self, peer: &Peer, encapsulation: Encapsulation, vni: u32, frame: &[u8]) -> bool {
         let out = &self.out;
         let udp = 14 + if pretends(&peer.remote) { 20 } else { 40 };
@@ -219,7 +219,7 @@ fn pretends(address: &Address) -> bool {
     address.starts_with(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff])
 }
 
-/// A frame as it leaves through a tunnel.
+/// Builds the expected encapsulation of a frame.
 fn around(peer: &Peer, encapsulation: Encapsulation, vni: u32, frame: &[u8]) -> Vec<u8> {
     let class = match frame[12..14] {
         [0x08, 0] => frame[15],
@@ -264,14 +264,14 @@ fn around(peer: &Peer, encapsulation: Encapsulation, vni: u32, frame: &[u8]) -> 
     [&link.to_bytes()[..], &ip, &udp.to_bytes(), &header, frame].concat()
 }
 
-/// The frame, or the frame filled up with zeros to the shortest of a wire.
+/// Whether `out` is `frame`, possibly zero-padded to the minimum frame size.
 fn same(frame: &[u8], out: &[u8]) -> bool {
     let padding = out.strip_prefix(frame);
     padding
         .is_some_and(|padding| padding.is_empty() || (out.len() == SHORTEST && padding.iter().all(|byte| *byte == 0)))
 }
 
-/// Whether an ICMP error is the expected one, but for how much it quotes of the packet.
+/// Whether an ICMP error matches the expected one, apart from the length of the quote.
 fn tells(expected: &[u8], out: &[u8], about: &[u8]) -> bool {
     let v4 = expected[12..14] == [0x08, 0];
     let (header, most) = if v4 { (20, ERROR_MAX[0]) } else { (40, ERROR_MAX[1]) };
@@ -279,7 +279,7 @@ fn tells(expected: &[u8], out: &[u8], about: &[u8]) -> bool {
     if out.len() < expected.len() || out.len() - 14 > most {
         return false;
     }
-    // All but lengths and checksums.
+    // Compare everything except lengths and checksums.
     let blank = |frame: &[u8]| {
         let mut frame = frame[..quote].to_vec();
         let (length, ip_sum) = if v4 { (16, Some(24)) } else { (18, None) };
@@ -293,7 +293,7 @@ fn tells(expected: &[u8], out: &[u8], about: &[u8]) -> bool {
     about[14..].starts_with(quoted) && blank(expected) == blank(out) && checked(out, v4)
 }
 
-/// Whether lengths and checksums of an ICMP packet are right.
+/// Whether an ICMP packet's lengths and checksums are valid.
 fn checked(frame: &[u8], v4: bool) -> bool {
     let packet = &frame[14..];
     if v4 {

@@ -1,4 +1,4 @@
-//! What came out of a run: if something hardly happens, it is hardly tested.
+//! Coverage statistics of a run, to detect outcomes that occur too rarely to be tested well.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,17 +8,17 @@ use overlay::model::{Reason, Verdict};
 use super::functions::REFUSED;
 use super::run::Done;
 
-/// How often what happened.
+/// Counts of verdicts and drop reasons.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Statistics {
     pub(crate) packets: usize,
-    /// Decided by the fast path.
+    /// Packets that took the fast path.
     pub(crate) fast: usize,
     verdicts: BTreeMap<&'static str, usize>,
     reasons: BTreeMap<&'static str, usize>,
 }
 
-/// All verdicts, drops that the workload is told of, and what functions refuse.
+/// All verdicts, plus drops with an ICMP error (`told`) and drops by functions.
 const VERDICTS: [&str; 8] = [
     "pass",
     "deliver",
@@ -52,7 +52,7 @@ impl Statistics {
         }
     }
 
-    /// With what another one counted.
+    /// Merges the counts of another run.
     pub(crate) fn with(mut self, other: &Self) -> Self {
         self.packets += other.packets;
         self.fast += other.fast;
@@ -68,7 +68,7 @@ impl Statistics {
         self
     }
 
-    /// What happened less often than so many times in `PACKETS`.
+    /// The outcomes that occurred fewer than `least` times per `PACKETS` packets.
     pub(crate) fn rare(&self, least: usize) -> Vec<&'static str> {
         let least = least * self.packets / super::PACKETS;
         let reasons = Reason::ALL.iter().map(|reason| reason.name());

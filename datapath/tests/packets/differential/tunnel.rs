@@ -1,4 +1,4 @@
-//! The outer headers of a packet from the underlay, before they are bytes.
+//! The outer headers of a tunnel packet as separate fields, so that tests can mutate them.
 
 use std::net::IpAddr;
 
@@ -7,13 +7,13 @@ use overlay::object::domain::Encapsulation;
 
 use super::hosts::VXLAN;
 
-/// Makes the checksum of a packet's IPv4 header right.
+/// Recomputes a packet's IPv4 header checksum.
 pub(crate) fn resum(packet: &mut [u8]) {
     let header = Ipv4HeaderSlice::from_slice(&packet[14..]).unwrap().to_header();
     packet[24..26].copy_from_slice(&header.calc_header_checksum().to_be_bytes());
 }
 
-/// Around a frame.
+/// The outer IP, UDP and VXLAN or Geneve header fields.
 #[derive(Debug, Clone)]
 pub(crate) struct Tunnel {
     pub(crate) source: IpAddr,
@@ -21,10 +21,10 @@ pub(crate) struct Tunnel {
     /// DSCP and ECN.
     pub(crate) class: u8,
     pub(crate) port: u16,
-    /// The first byte of VXLAN, the second of Geneve.
+    /// The first byte of a VXLAN header, or the second of a Geneve header.
     pub(crate) flags: u8,
     pub(crate) vni: u32,
-    /// Of Geneve.
+    /// Geneve only.
     pub(crate) options: Vec<u8>,
     pub(crate) protocol: u16,
 }
@@ -48,7 +48,7 @@ impl Tunnel {
         self.port == 6081
     }
 
-    /// Where the tunnel's header starts in the packet.
+    /// The offset of the VXLAN or Geneve header in the packet.
     pub(crate) fn header(&self) -> usize {
         14 + if self.source.is_ipv4() { 20 } else { 40 } + 8
     }

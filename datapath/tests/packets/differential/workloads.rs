@@ -1,4 +1,4 @@
-//! Shared addresses, additional MAC addresses, migration, stray resets and reordered fragments, compared with the model.
+//! Differential tests of shared addresses, additional MAC addresses, migration, stray resets and reordered fragments.
 
 use std::net::IpAddr;
 
@@ -34,7 +34,7 @@ fn announce(at: &mut Scene<'_>, endpoint: usize, mac: Option<u8>, millis: u64) {
     });
 }
 
-/// A datagram in which one endpoint has other last octets of its MAC and IP address.
+/// Builds a datagram in which the endpoint `who` uses other last octets for its MAC and IP address.
 fn disguised(at: &mut Scene<'_>, (from, to): (usize, usize), who: usize, mac: Option<u8>, last: u8) -> Sent {
     let endpoint = &mut at.play.world.plans[0].endpoints[who];
     let real = endpoint.clone();

@@ -1,4 +1,4 @@
-//! Some domains on this host, and who is where in them.
+//! The simulated world: a few domains on this host, and the peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,28 +13,28 @@ use super::dice::Dice;
 use super::hosts::{self, HERE, node, tunnel_ends};
 use super::plan::{Endpoint, Plan};
 
-/// The domains.
+/// The configuration under test.
 #[derive(Debug, Clone)]
 pub(crate) struct World {
     pub(crate) plans: Vec<Plan>,
-    /// Tunnel ends of all hosts.
+    /// The VTEPs of all hosts.
     pub(crate) hosts: BTreeMap<NodeId, Vtep>,
     /// Hosts to which there is no route.
     pub(crate) unrouted: BTreeSet<NodeId>,
-    /// Whether this host refuses reserved bits of VXLAN.
+    /// Whether this host drops VXLAN packets with reserved bits set.
     pub(crate) strict: bool,
-    /// The plans as they are compiled.
+    /// The compiled plans.
     pub(crate) domains: Vec<Forwarding>,
 }
 
-/// Where a packet comes in.
+/// Where a packet enters the datapath.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Entrance {
-    /// From an endpoint (its number) of a domain (its number), whether it is here or not.
+    /// From an endpoint's port, by domain and endpoint index. The endpoint need not be local.
     Port(usize, usize),
-    /// The same, of an endpoint that has no slow-path run left and of which nothing is remembered.
+    /// Like `Port`, with an empty slow-path token bucket and an empty flow cache.
     Exhausted(usize, usize),
-    /// Out of an endpoint's host side, with our mark or without.
+    /// Sent out of the host side of an endpoint's link, with or without Fabric's mark.
     Stack(usize, usize, bool),
     /// From the underlay.
     Underlay,
@@ -44,7 +44,7 @@ pub(crate) enum Entrance {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct End {
     pub(crate) address: IpAddr,
-    /// Whose it is, or behind whom, as a number of the plan's endpoints.
+    /// The index of the endpoint that owns or routes the address.
     pub(crate) endpoint: Option<usize>,
 }
 
@@ -83,14 +83,14 @@ impl World {
         Model::of([(node(HERE), self.host())])
     }
 
-    /// Changes something.
+    /// Makes a random change and recompiles the affected domains.
     pub(crate) fn change(&mut self, dice: &mut Dice) -> Changed {
         let changed = change::one(dice, self);
         self.compile(&changed.domains);
         changed
     }
 
-    /// A domain of which nothing is here.
+    /// The forwarding state of a domain without attached endpoints.
     pub(crate) fn nothing(number: usize) -> Forwarding {
         let plan = Plan {
             gone: true,
@@ -99,7 +99,7 @@ impl World {
         plan.forwarding(&hosts::all())
     }
 
-    /// Compiles these domains, as their plans are by then.
+    /// Recompiles these domains from their plans.
     pub(crate) fn compile(&mut self, domains: &[usize]) {
         for number in domains {
             self.domains[*number] = self.plans[*number].forwarding(&self.hosts);
@@ -120,7 +120,7 @@ impl World {
         }
     }
 
-    /// The tunnel to a host, whether it exists or not: our address, and its own.
+    /// The local and remote tunnel address for a host. Falls back to its default IPv4 address if there is no tunnel.
     pub(crate) fn tunnel(&self, host: u8) -> (IpAddr, IpAddr) {
         let ours = &self.hosts[&node(HERE)];
         let path = self.hosts.get(&node(host)).and_then(|theirs| ours.path_to(theirs));

@@ -15,7 +15,7 @@ use crate::differential::scene;
 /// Last bytes of external addresses.
 pub(super) const SNAT: u8 = 10;
 pub(super) const SERVICE: u8 = 30;
-/// Of the endpoints 1 and 4.
+/// The floating IPs of the endpoints 1 and 4.
 pub(super) const FLOATING: [u8; 2] = [17, 20];
 /// The last byte of the internal load balancer's addresses in the first network.
 pub(super) const INTERNAL: u8 = 100;

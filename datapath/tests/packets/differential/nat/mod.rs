@@ -1,5 +1,5 @@
-//! Compares every translation with `overlay::model::nat`, byte by byte and across two hosts. Connections use few source ports, so
-//! that their tuples collide.
+//! Compares every translation with `overlay::model::nat`, byte by byte and across two hosts. Connections use few source
+//! ports, so that their tuples collide.
 
 mod cluster;
 mod domains;
@@ -25,7 +25,7 @@ struct Run<'a> {
 }
 
 #[test]
-fn the_programs_translate_as_the_model() {
+fn programs_translate_like_the_model() {
     let Some(mut cluster) = Cluster::load() else { return };
     let (mut dice, mut drops) = (Dice::of(super::seed().into_inner()), BTreeSet::new());
     for (mode, underlay_v4) in ["host", "nat", "routed"]

@@ -8,7 +8,7 @@ use etherparse::{
 use overlay::model::nat::{Flow, Party};
 
 const PAYLOAD: [u8; 64] = [0x5a; 64];
-/// Where a fragmented packet is cut, in bytes behind its IP header.
+/// The size of the first fragment's payload.
 const CUT: usize = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
