@@ -12,7 +12,7 @@ use time::format_description::well_known::Rfc3339;
 use crate::api::types::PeerState;
 use crate::api::types::error::ApiError;
 
-/// What an object is called, as `Network red/front`.
+/// The display name of an object, such as `Network red/front`.
 pub(crate) fn title(kind: Kind, domain: &Label, name: &Label) -> String {
     match kind {
         Kind::Domain => format!("Domain {name}"),
@@ -20,7 +20,7 @@ pub(crate) fn title(kind: Kind, domain: &Label, name: &Label) -> String {
     }
 }
 
-/// What to say about an object that is not there.
+/// The error for an object that does not exist.
 pub(crate) fn missing(kind: Kind, domain: &Label, name: &Label) -> ApiError {
     match kind {
         Kind::Domain => no_domain(name),
@@ -30,12 +30,12 @@ pub(crate) fn missing(kind: Kind, domain: &Label, name: &Label) -> ApiError {
     }
 }
 
-/// What to say about a domain that is not there.
+/// The error for a domain that does not exist.
 pub(crate) fn no_domain(domain: &Label) -> ApiError {
     ApiError::not_found(format!("there is no domain {domain}; create it with `fabricctl apply`"))
 }
 
-/// A stamp as people read it.
+/// Formats a stamp as RFC 3339, or as milliseconds if it is out of range.
 pub(crate) fn rfc3339(stamp: Stamp) -> String {
     let nanos = i128::from(stamp.millis) * 1_000_000;
     let time = OffsetDateTime::from_unix_timestamp_nanos(nanos).ok();
@@ -43,13 +43,13 @@ pub(crate) fn rfc3339(stamp: Stamp) -> String {
         .unwrap_or_else(|| format!("{} ms", stamp.millis))
 }
 
-/// The names of nodes; the id of one whose name is not known here.
+/// The names of the nodes, with the ID in place of an unknown name.
 pub(crate) fn called(nodes: &[NodeId], names: &BTreeMap<NodeId, Label>) -> Vec<String> {
     let name = |node: &NodeId| names.get(node).map_or_else(|| node.to_string(), ToString::to_string);
     nodes.iter().map(name).collect()
 }
 
-/// How a node looks, in the words of the API.
+/// Converts a node's liveness to the API type.
 pub(crate) fn state(liveness: Liveness) -> PeerState {
     match liveness {
         Liveness::Live => PeerState::Live,

@@ -1,5 +1,5 @@
-//! What reads bytes from outside, as functions of bytes alone: for fuzzers (`tests/fuzz`) and for the test that replays
-//! their corpus. Nothing else uses it. What a target reads it writes again and reads the same.
+//! Fuzz targets for the parsers of untrusted input, used only by `tests/fuzz` and the corpus replay test. Targets for
+//! formats with an encoder also check the round trip.
 
 use std::fmt::Debug;
 use std::path::Path;
@@ -17,10 +17,10 @@ use crate::api::types::{Apply, Attach, FunctionLoad, TokenRequest, UserRequest};
 use crate::reconcile::{quarantine, wire};
 use crate::{backup, config, discovery, services};
 
-/// A function of any bytes.
+/// A fuzz target, which must accept arbitrary bytes.
 pub type Target = fn(&[u8]);
 
-/// All of them with the names of their corpora.
+/// All targets, by corpus name.
 pub const TARGETS: &[(&str, Target)] = &[
     ("fabric-node-api", api),
     ("fabric-node-call", call),
@@ -32,7 +32,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("fabric-node-dns", dns),
 ];
 
-/// Bodies of requests to the API.
+/// API request bodies.
 pub fn api(bytes: &[u8]) {
     fn same<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
         if let Ok(value) = serde_json::from_slice::<T>(bytes) {
@@ -61,12 +61,12 @@ pub fn dns(bytes: &[u8]) {
     services::fuzzing::dns(bytes);
 }
 
-/// Calls of other nodes.
+/// RPCs from other nodes.
 pub fn call(bytes: &[u8]) {
     wire::read_call(bytes);
 }
 
-/// The configuration file, and what a node keeps beside its key: settings, and notes about domains that crashed it.
+/// The configuration file and two files in the data directory: the saved settings and the quarantine records.
 pub fn config(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {
         let _read = config::Config::parse(Path::new("fuzz"), text);
@@ -75,12 +75,12 @@ pub fn config(bytes: &[u8]) {
     quarantine::read_notes(bytes);
 }
 
-/// What stands in etcd, where anybody may write.
+/// Discovery entries in etcd, which is not trusted.
 pub fn etcd(bytes: &[u8]) {
     discovery::read_entry(bytes);
 }
 
-/// Moments and versions as people and clients write them.
+/// Points in time and version preconditions, from the command line or HTTP.
 pub fn moment(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {
         let _moment = text.parse::<Moment>();
@@ -89,7 +89,7 @@ pub fn moment(bytes: &[u8]) {
     }
 }
 
-/// Backups: as they are, and with a last line that fits all lines before the last.
+/// Backups, both unchanged and with the last line replaced by a valid trailer, so that the checksum passes.
 pub fn backup(bytes: &[u8]) {
     let _read = backup::read(bytes);
     let end = bytes.trim_ascii_end().iter().rposition(|byte| *byte == b'\n');
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     fn json(value: &impl Serialize) -> Vec<u8> {
-        serde_json::to_vec(value).expect("it has a JSON form")
+        serde_json::to_vec(value).expect("value serializes to JSON")
     }
 
     fn bodies() -> Vec<Vec<u8>> {
@@ -131,7 +131,7 @@ mod tests {
         ]
     }
 
-    /// Files as a node finds them.
+    /// Seed inputs for the `config` target.
     fn files() -> Vec<Vec<u8>> {
         let kept =
             b"version = 1\n[given]\nlisten = \"192.0.2.1:5\"\nadvertise = [\"[2001:db8::1]:9\"]\nsocket = \"/s\"\n";
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn no_target_fails_on_its_corpus_nor_near_it() {
+    fn targets_survive_corpus_and_mutations() {
         for (name, target) in TARGETS {
             let made = match *name {
                 "fabric-node-api" => bodies(),

@@ -1,5 +1,5 @@
-//! The daemon `fabric-node` and its command line `fabricctl`: the only crate that knows all others, and nothing but
-//! the wiring between them.
+//! The daemon `fabric-node` and its command-line client `fabricctl`. This crate wires the others together and is the
+//! only one that depends on all of them.
 //!
 //! Start at [`api`], then [`daemon`]. `deploy/guide/architecture.md` has the folder map.
 
@@ -30,5 +30,5 @@ mod status;
 mod wallclock;
 mod write_lock;
 
-// Released paths.
+// Kept for compatibility with earlier releases.
 pub use self::config::args as node_args;

@@ -7,8 +7,8 @@ use clap::Parser;
 use fabric_node::exit::Exit;
 use fabric_node::{daemon, node_args};
 
-/// Compiling a domain of 100,000 endpoints takes much memory for a moment, on several threads: this allocator gives it back
-/// to the kernel, which takes half of what stays.
+/// Compiling a domain of 100,000 endpoints causes a short memory peak on several threads. mimalloc returns that memory
+/// to the kernel, which halves the resident size afterwards.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -18,7 +18,7 @@ async fn main() -> ExitCode {
     match daemon::main(cli, &mut std::io::stdout()).await {
         Ok(()) => Exit::Done.into(),
         Err(failure) => {
-            // Nobody is left to be told if standard error is closed.
+            // If standard error is closed, there is nowhere to report that.
             let _closed = std::io::stderr().write_all(failure.text().as_bytes());
             failure.exit.into()
         }

@@ -60,7 +60,7 @@ impl Packages {
     }
 }
 
-/// The package that a version of an object names.
+/// The digest of the package that a Function version refers to. `None` for other kinds and for deletions.
 pub(crate) fn digest(version: &Intent) -> Option<Digest> {
     let body = version
         .body

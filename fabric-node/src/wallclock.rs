@@ -1,4 +1,4 @@
-//! The one place of this crate that reads the clock of the calendar, by which certificates live.
+//! The only place where this crate reads the wall clock, which certificate validity depends on.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,7 +1,6 @@
-//! The write lock, which keeps what admission checked true until it is written.
+//! The write lock, which keeps the result of admission valid until the objects are written.
 //!
-//! Applies that do not touch each other are written beside each other, so that they share a sync of the disk; whatever
-//! else is written has a turn of its own.
+//! Independent applies share the lock, so that they can share a disk sync. All other writes hold it exclusively.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,12 +11,12 @@ use overlay::name::{DomainName, EndpointName};
 use overlay::object::Object;
 use tokio::sync::{OwnedMutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-/// The turns of one node.
+/// A node's write lock, with its per-domain and per-endpoint locks.
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
     gate: RwLock<()>,
     domains: Mutex<BTreeMap<DomainName, Arc<RwLock<()>>>>,
-    /// What applies are writing, until the catalogue has it.
+    /// Objects that applies are writing and that are not yet in the catalogue.
     ahead: Mutex<Ahead>,
     attaches: Mutex<BTreeMap<(DomainName, EndpointName), Attaching>>,
 }
@@ -30,7 +29,7 @@ struct Ahead {
     objects: BTreeMap<u64, Vec<Object>>,
 }
 
-/// Objects that are being written beside others.
+/// A shared hold on the write lock. Its objects count as in flight until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Beside<'a> {
     turns: &'a Turns,
@@ -39,21 +38,21 @@ pub(crate) struct Beside<'a> {
 }
 
 impl Turns {
-    /// The lock of a domain. A large apply holds it exclusively instead of a turn, so that it delays no other domain. Other writers
-    /// share it before they take their turn. Several domains are locked in the order of their names.
+    /// The lock of a domain. A large apply holds it exclusively instead of the write lock, so that it delays no other
+    /// domain. Other writers share it before they take the write lock. Several domains are locked in name order.
     pub(crate) fn domain(&self, domain: &DomainName) -> Arc<RwLock<()>> {
         let mut domains = self.domains.lock().unwrap_or_else(PoisonError::into_inner);
         domains.retain(|_, lock| Arc::strong_count(lock) > 1);
         domains.entry(domain.clone()).or_default().clone()
     }
 
-    /// A turn of its own: nothing else is written as long as it lasts.
+    /// Takes the write lock exclusively.
     pub(crate) async fn lock(&self) -> RwLockWriteGuard<'_, ()> {
         self.gate.write().await
     }
 
-    /// A turn beside other applies, and what is to be said of the objects; `None` if that depends on what is being written
-    /// at the moment. `look` shows the catalogue.
+    /// Takes the write lock shared and runs admission on the objects. Returns `None` if the verdicts depend on writes
+    /// in flight. `look` must call its argument with the current catalogue.
     pub(crate) async fn beside(
         &self,
         objects: &[Object],
@@ -75,11 +74,12 @@ impl Turns {
         Some((beside, verdicts))
     }
 
-    /// Has attaches of one endpoint come one after the other: one that fails takes back what the next one would rely on.
+    /// Serializes the attaches of one endpoint, because a failed attach undoes state that a concurrent one would rely
+    /// on.
     pub(crate) async fn attach(&self, domain: &DomainName, endpoint: &EndpointName) -> OwnedMutexGuard<()> {
         let turn = {
             let mut attaches = self.attaches.lock().unwrap_or_else(PoisonError::into_inner);
-            // Those that nobody has or waits for.
+            // Drop the locks that no task holds or waits for.
             attaches.retain(|_, turn| Arc::strong_count(turn) > 1);
             attaches.entry((domain.clone(), endpoint.clone())).or_default().clone()
         };
@@ -97,7 +97,7 @@ impl Drop for Beside<'_> {
     }
 }
 
-/// The verdicts on objects, if they are the same whether the others are written before, after or not at all.
+/// The admission verdicts for `objects`, if they hold whether `others` are written before, after or not at all.
 fn independent(catalogue: &Catalogue, others: &[Object], objects: &[Object]) -> Option<Verdicts> {
     let verdicts = admit(catalogue, objects);
     if others.is_empty() {
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     fn objects(text: &str) -> Vec<Object> {
-        let documents = manifest::parse("test", text).expect("good");
+        let documents = manifest::parse("test", text).expect("valid manifest");
         documents.into_iter().map(|document| document.object).collect()
     }
 
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_what_others_do_not_touch_is_written_beside_them() {
+    async fn only_independent_applies_share_the_lock() {
         let mut catalogue = Catalogue::default();
         let red = objects("{kind: Domain, name: red}").remove(0);
         catalogue.insert(red, Stamp::default());
@@ -150,20 +150,22 @@ mod tests {
         for (dependent, why) in [
             (&network("one", "10.0.3.0/24"), "the same object"),
             (&network("three", "10.0.2.0/25"), "overlaps"),
-            (&port, "its network is only being written"),
+            (&port, "its network is still being written"),
         ] {
             assert!(beside(&turns, &catalogue, dependent).await.is_none(), "{why}");
         }
         let mut alone = std::pin::pin!(turns.lock());
-        assert!(futures::poll!(&mut alone).is_pending(), "two are writing");
+        assert!(futures::poll!(&mut alone).is_pending(), "two applies hold the lock");
         drop((first, second));
         drop(alone.await);
-        let (_turn, refused) = beside(&turns, &catalogue, &port).await.expect("nobody else writes");
+        let (_turn, refused) = beside(&turns, &catalogue, &port)
+            .await
+            .expect("no other write is in flight");
         assert!(refused.values().all(Result::is_err), "there is no such network");
     }
 
     #[tokio::test]
-    async fn attaches_of_one_endpoint_come_one_after_the_other() {
+    async fn attaches_of_one_endpoint_are_serialized() {
         let name = |text: &str| text.parse().expect("a name");
         let (turns, red, web) = (Turns::default(), name("red"), name("web"));
         let first = turns.attach(&red, &web).await;

@@ -1,5 +1,6 @@
-//! The contract with scripts, through the real command line, the real client, a real socket and the real routes: JSON
-//! shapes and tables as golden files, exit codes, and what reaches the daemon. `BLESS=1` writes the golden files.
+//! Tests the interface that scripts rely on, using the real command line, client, socket and routes with a mock
+//! backend. Checks JSON and tables against golden files, exit codes, and the requests that reach the daemon. `BLESS=1`
+//! rewrites the golden files.
 
 #[path = "contract/authority.rs"]
 mod authority;
@@ -23,17 +24,17 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 
-/// Longest that anything may take, by the clock of the test.
+/// Timeout for any step, on the test's clock.
 const DEADLINE: std::time::Duration = std::time::Duration::from_secs(60);
 
-/// A daemon on a socket of its own.
+/// A mock daemon on its own socket.
 struct Daemon {
     dir: tempfile::TempDir,
     fleet: Arc<Fleet>,
     changes: TaskTracker,
 }
 
-/// What a command did.
+/// The exit code and output of a command.
 #[derive(Debug)]
 struct Done {
     code: u8,
@@ -62,7 +63,7 @@ impl Daemon {
     }
 
     fn asked(&self) -> Vec<String> {
-        std::mem::take(&mut self.fleet.asked.lock().expect("no panic before"))
+        std::mem::take(&mut self.fleet.asked.lock().expect("lock is not poisoned"))
     }
 
     fn file(&self, name: &str, text: &str) -> String {
@@ -71,14 +72,14 @@ impl Daemon {
         path.display().to_string()
     }
 
-    /// Speaks HTTP by hand; the status line and the body.
+    /// Sends a raw HTTP request and returns the status line and the JSON body.
     async fn raw(&self, head: &str, body: &str) -> (String, serde_json::Value) {
         let (head, body) = self.exchange(head, body).await;
         let status = head.lines().next().expect("a status line").to_owned();
         (status, serde_json::from_str(&body).unwrap_or_default())
     }
 
-    /// The same; the whole head and body of the answer.
+    /// Sends a raw HTTP request and returns the response's headers and body as text.
     async fn exchange(&self, head: &str, body: &str) -> (String, String) {
         let mut stream = UnixStream::connect(self.dir.path().join("api.sock"))
             .await
@@ -125,7 +126,7 @@ fn golden(name: &str, text: &str) {
 }
 
 #[tokio::test]
-async fn answers_have_the_shapes_of_the_contract() {
+async fn output_matches_golden_files() {
     let daemon = Daemon::start().await;
     let manifest = daemon.file("red.yaml", "kind: Domain");
     for (name, line) in [
@@ -186,7 +187,7 @@ async fn answers_have_the_shapes_of_the_contract() {
 }
 
 #[tokio::test]
-async fn a_list_in_yaml_can_be_applied() {
+async fn yaml_list_parses_as_manifests() {
     let daemon = Daemon::start().await;
     let listed = daemon.ctl("get endpoints -d red -o yaml").await;
     let read = overlay::manifest::parse("listed", &listed.out).expect("manifests");
@@ -250,7 +251,7 @@ async fn commands_reach_the_daemon_with_their_author() {
 }
 
 #[tokio::test]
-async fn refusals_end_with_their_code_and_say_why() {
+async fn errors_have_exit_code_and_explanation() {
     let daemon = Daemon::start().await;
     let wrong = daemon.file("wrong.yaml", "wrong");
     let good = daemon.file("good.yaml", "good");
@@ -329,7 +330,7 @@ async fn refusals_end_with_their_code_and_say_why() {
 }
 
 #[tokio::test]
-async fn a_version_that_is_not_there_is_refused_with_what_is() {
+async fn version_mismatch_is_refused_with_current_version() {
     let daemon = Daemon::start().await;
     let manifest = daemon.file("red.yaml", "kind: Domain");
     for version in ["v5f0e2c9a7b114d32", "v0123456789abcdef", "none"] {
@@ -358,7 +359,7 @@ async fn a_version_that_is_not_there_is_refused_with_what_is() {
 }
 
 #[tokio::test]
-async fn a_change_is_finished_although_its_caller_hung_up() {
+async fn write_completes_after_client_disconnects() {
     let daemon = Daemon::start().await;
     let gate = daemon.fleet.gate.lock().await;
     let mut stream = UnixStream::connect(daemon.dir.path().join("api.sock"))
@@ -371,32 +372,34 @@ async fn a_change_is_finished_although_its_caller_hung_up() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(DEADLINE, begun).await.expect("it begins");
+    timeout(DEADLINE, begun).await.expect("the write starts");
     stream.shutdown().await.expect("hung up");
     let mut answer = Vec::new();
     let ended = timeout(DEADLINE, stream.read_to_end(&mut answer)).await;
     assert!(matches!(ended, Ok(Ok(0))), "the connection is closed: {ended:?}");
     drop(gate);
     daemon.changes.close();
-    timeout(DEADLINE, daemon.changes.wait()).await.expect("it ends");
+    timeout(DEADLINE, daemon.changes.wait())
+        .await
+        .expect("the write finishes");
     assert_eq!(daemon.asked().len(), 1);
 }
 
 #[tokio::test]
-async fn a_node_is_disowned_only_if_that_is_asked() {
+async fn node_remove_disowns_only_with_flag() {
     let daemon = Daemon::start().await;
     for (line, asked) in [
         ("node remove h2", "remove node h2 by "),
         ("node remove --disown h2", "remove node h2 and disown it by "),
     ] {
         assert_eq!(daemon.ctl(line).await.code, 0);
-        let last = daemon.asked().pop().expect("it was asked");
+        let last = daemon.asked().pop().expect("a request was recorded");
         assert!(last.starts_with(asked), "{last}");
     }
 }
 
 #[tokio::test]
-async fn a_backup_is_whole_and_its_owners_or_not_there() {
+async fn backup_file_is_private_and_never_partial() {
     let daemon = Daemon::start().await;
     let file = daemon.dir.path().join("fabric.jsonl");
     let line = format!("backup {}", file.display());
@@ -406,7 +409,7 @@ async fn a_backup_is_whole_and_its_owners_or_not_there() {
     assert!(done.out.contains(told), "{done:?}");
     let mode = std::fs::metadata(&file).expect("a file").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
-    let read = backup::read(&std::fs::read(&file).expect("a file")[..]).expect("whole");
+    let read = backup::read(&std::fs::read(&file).expect("a file")[..]).expect("a complete backup");
     assert_eq!((read.head.cluster_name.as_str(), read.versions.len()), ("prod", 2));
 
     let again = daemon.ctl(&line).await;
@@ -428,7 +431,7 @@ async fn a_backup_is_whole_and_its_owners_or_not_there() {
 }
 
 #[tokio::test]
-async fn without_a_daemon_one_line_says_how_to_start_it() {
+async fn missing_daemon_error_explains_how_to_start_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let done = run(&format!(
         "fabricctl status --api unix:{}",
@@ -442,9 +445,8 @@ async fn without_a_daemon_one_line_says_how_to_start_it() {
     assert!(https.err.contains("fabricctl user create"), "{https:?}");
 }
 
-/// More connections than there are places, that ask nothing or only half of something.
 #[tokio::test]
-async fn a_node_without_the_key_says_where_users_are_made() {
+async fn user_create_without_ca_key_names_an_anchor() {
     let daemon = Daemon::start().await;
     let out = daemon.dir.path().join("alice.pem");
     let done = daemon.ctl(&format!("user create alice --out {}", out.display())).await;

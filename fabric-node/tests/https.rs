@@ -1,5 +1,5 @@
-//! The API over TLS: the real client and the real listener on loopback, with certificates of made-up clusters. Who gets
-//! in, who does not and is told why, and that nobody can hold a place for ever.
+//! Tests the API over TLS with the real client and listener on loopback, using certificates of test clusters. Covers
+//! authentication, the errors for refused clients, and the timeouts of idle connections.
 
 #[path = "contract/fleet.rs"]
 mod fleet;
@@ -29,18 +29,18 @@ use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 use tokio_util::task::TaskTracker;
 
-/// Longest that anything may take, by the clock of the test.
+/// Timeout for any step, on the test's clock.
 const DEADLINE: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// A cluster's authority.
+/// The CA of a test cluster.
 #[derive(Clone)]
 struct Cluster {
     authority: Arc<Authority>,
     roots: Roots,
 }
 
-/// Somebody's key and certificate.
+/// The key and certificate of a user or node.
 struct Person {
     key: NodeKey,
     certificate: Bytes,
@@ -91,7 +91,7 @@ impl Node {
         Self::start_as(cluster, &cluster.node()).await
     }
 
-    /// Trusts a cluster, and shows the certificate of whomever.
+    /// Starts a node that trusts `cluster` and presents the certificate of `shown`.
     async fn start_as(cluster: &Cluster, shown: &Person) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let fleet = Arc::new(Fleet {
@@ -125,7 +125,7 @@ impl Node {
         }
     }
 
-    /// A file as `user create` writes it.
+    /// Writes an identity file like that of `user create`.
     fn identity(&self, name: &str, person: &Person, cluster: &Cluster) -> PathBuf {
         let path = self.dir.path().join(name);
         let text = person.key.to_pem().expect("PEM").to_string()
@@ -168,7 +168,7 @@ impl Node {
     }
 }
 
-/// What a command did.
+/// The exit code and output of a command.
 #[derive(Debug)]
 struct Done {
     code: u8,
@@ -192,7 +192,7 @@ async fn run(line: &str) -> Done {
     Done { code, out, err }
 }
 
-/// Asks for the status by hand, and gives all that came.
+/// Sends a raw status request and returns the whole response.
 async fn ask(address: SocketAddr, client: ClientConfig, cluster: &Cluster) -> std::io::Result<String> {
     let tcp = TcpStream::connect(address).await?;
     let name = tls::any_node(&cluster.roots).expect("a name");
@@ -209,7 +209,7 @@ fn client(person: &Person, cluster: &Cluster) -> ClientConfig {
 }
 
 #[tokio::test]
-async fn a_user_does_everything_from_another_host() {
+async fn created_user_can_run_commands_over_tls() {
     let cluster = Cluster::new(1);
     let node = Node::start(&cluster).await;
     let file = node.dir.path().join("alice.pem");
@@ -243,7 +243,7 @@ async fn a_user_does_everything_from_another_host() {
         let done = node.remote(&file, line).await;
         assert_eq!(done.code, 0, "{line}: {done:?}");
     }
-    let asked = node.fleet.asked.lock().expect("no panic before").join("\n");
+    let asked = node.fleet.asked.lock().expect("lock is not poisoned").join("\n");
     assert!(
         asked.contains("user alice by ") && asked.contains(" for 28800 s"),
         "{asked}"
@@ -255,7 +255,7 @@ async fn a_user_does_everything_from_another_host() {
 }
 
 #[tokio::test]
-async fn a_user_cannot_let_in_users_or_nodes() {
+async fn remote_user_cannot_create_users_or_tokens() {
     let cluster = Cluster::new(1);
     let node = Node::start(&cluster).await;
     let file = node.identity("alice.pem", &cluster.user(now()), &cluster);
@@ -272,9 +272,9 @@ async fn a_user_cannot_let_in_users_or_nodes() {
 }
 
 #[tokio::test]
-async fn an_identity_of_another_cluster_is_of_no_use() {
+async fn identity_of_another_cluster_is_refused() {
     let (ours, other) = (Cluster::new(1), Cluster::new(2));
-    // It has our cluster's id, and not its key.
+    // The impostor has our cluster's ID but a different CA key.
     let impostor = Cluster::new(1);
     let node = Node::start(&ours).await;
     for (name, theirs) in [("other.pem", &other), ("impostor.pem", &impostor)] {
@@ -283,7 +283,7 @@ async fn an_identity_of_another_cluster_is_of_no_use() {
         assert_eq!((done.code, done.err.lines().count()), (77, 1), "{done:?}");
         assert!(done.err.contains("could not be verified as a node"), "{done:?}");
     }
-    // Who does not care whom it talks to is refused by the node.
+    // If the client trusts the node, it is the node that refuses the foreign certificate.
     for (number, (theirs, alert)) in [(&other, "UnknownCA"), (&impostor, "DecryptError")]
         .into_iter()
         .enumerate()
@@ -295,11 +295,11 @@ async fn an_identity_of_another_cluster_is_of_no_use() {
         assert!(refused.to_string().contains(alert), "{refused}");
         node.counted("api_refused_handshake", 3 + number as u64).await;
     }
-    assert!(node.fleet.asked.lock().expect("no panic before").is_empty());
+    assert!(node.fleet.asked.lock().expect("lock is not poisoned").is_empty());
 }
 
 #[tokio::test]
-async fn an_expired_identity_is_refused_on_both_sides() {
+async fn expired_identity_is_refused_by_client_and_node() {
     let cluster = Cluster::new(1);
     let node = Node::start(&cluster).await;
     let expired = cluster.user(now() - DAY);
@@ -319,7 +319,7 @@ async fn an_expired_identity_is_refused_on_both_sides() {
 }
 
 #[tokio::test]
-async fn a_nodes_certificate_opens_nothing_on_another_node() {
+async fn node_certificate_gives_no_api_access() {
     let cluster = Cluster::new(1);
     let node = Node::start(&cluster).await;
     let other = cluster.node();
@@ -335,7 +335,7 @@ async fn a_nodes_certificate_opens_nothing_on_another_node() {
 }
 
 #[tokio::test]
-async fn without_a_certificate_or_tls_there_is_no_answer() {
+async fn client_without_certificate_or_tls_is_refused() {
     let cluster = Cluster::new(1);
     let node = Node::start(&cluster).await;
     let mut nobody = client(&cluster.user(now()), &cluster);
@@ -355,7 +355,7 @@ async fn without_a_certificate_or_tls_there_is_no_answer() {
     node.counted("api_refused_handshake", 2).await;
 }
 
-/// Has no certificate to show.
+/// A certificate resolver that offers no client certificate.
 #[derive(Debug)]
 struct Nobody;
 
@@ -373,7 +373,7 @@ impl rustls::client::ResolvesClientCert for Nobody {
     }
 }
 
-/// A root takes the place of another one: who comes next meets the other certificate, who is there goes on.
+/// When the root is replaced, new connections use the new certificate and open ones continue.
 #[tokio::test]
 async fn credentials_change_without_a_restart() {
     let (before, after) = (Cluster::new(1), Cluster::new(1));
@@ -386,7 +386,7 @@ async fn credentials_change_without_a_restart() {
     let mut standing = connector.connect(name, stream).await.expect("a handshake");
     assert!(
         node.raw(new.0.clone(), new.1).await.is_err(),
-        "a root that is not trusted yet"
+        "the new root is not trusted yet"
     );
 
     let shown = after.node();
@@ -396,10 +396,7 @@ async fn credentials_change_without_a_restart() {
     });
     let answer = node.raw(new.0, new.1).await.expect("an answer");
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-    assert!(
-        node.raw(old.0, old.1).await.is_err(),
-        "a root that is not trusted any more"
-    );
+    assert!(node.raw(old.0, old.1).await.is_err(), "the old root is distrusted");
     let ask = b"GET /v1/status HTTP/1.1\r\nhost: any\r\nconnection: close\r\n\r\n";
     standing.write_all(ask).await.expect("written");
     let mut answer = String::new();
@@ -408,19 +405,19 @@ async fn credentials_change_without_a_restart() {
 }
 
 #[tokio::test]
-async fn only_a_node_of_the_cluster_is_believed() {
+async fn client_accepts_only_node_certificates_of_its_cluster() {
     let (ours, other) = (Cluster::new(1), Cluster::new(2));
     for shown in [other.node(), ours.user(now())] {
         let node = Node::start_as(&ours, &shown).await;
         let file = node.identity("alice.pem", &ours.user(now()), &ours);
         let done = node.remote(&file, "status").await;
         assert_eq!(done.code, 77, "{done:?}");
-        assert!(node.fleet.asked.lock().expect("no panic before").is_empty());
+        assert!(node.fleet.asked.lock().expect("lock is not poisoned").is_empty());
     }
 }
 
 #[tokio::test]
-async fn where_nobody_listens_one_line_says_what_to_do() {
+async fn refused_connection_error_explains_how_to_start_daemon() {
     let cluster = Cluster::new(1);
     let node = Node::start(&cluster).await;
     let file = node.identity("alice.pem", &cluster.user(now()), &cluster);
@@ -431,10 +428,10 @@ async fn where_nobody_listens_one_line_says_what_to_do() {
     assert!(done.err.contains("systemctl start fabric-node"), "{done:?}");
 }
 
-/// Senders that open connections and say nothing, or half of something. The clock stands only where nothing is left to
-/// do but to wait for it.
+/// Clients open connections and send nothing, or half a request. The clock is paused only while the test waits for a
+/// timeout.
 #[tokio::test]
-async fn who_says_nothing_loses_its_place() {
+async fn stalled_handshakes_and_requests_time_out() {
     let cluster = Cluster::new(1);
     let node = Node::start(&cluster).await;
     let mut silent = Vec::new();
@@ -442,11 +439,11 @@ async fn who_says_nothing_loses_its_place() {
         silent.push(TcpStream::connect(node.address).await.expect("connected"));
     }
     let mut beyond = TcpStream::connect(node.address).await.expect("connected");
-    ends(&mut beyond, "one more of the same sender").await;
+    ends(&mut beyond, "a handshake beyond the per-client limit").await;
     node.counted("api_refused_busy", 1).await;
     tokio::time::pause();
     for mut stream in silent {
-        ends(&mut stream, "a handshake that does not go on").await;
+        ends(&mut stream, "a stalled handshake").await;
     }
     tokio::time::resume();
     node.counted("api_refused_slow", 16).await;
@@ -455,7 +452,10 @@ async fn who_says_nothing_loses_its_place() {
         let tcp = TcpStream::connect(node.address).await.expect("connected");
         let name = tls::any_node(&cluster.roots).expect("a name");
         let config = Arc::new(client(&cluster.user(now()), &cluster));
-        let mut stream = TlsConnector::from(config).connect(name, tcp).await.expect("let in");
+        let mut stream = TlsConnector::from(config)
+            .connect(name, tcp)
+            .await
+            .expect("a handshake");
         stream.write_all(head.as_bytes()).await.expect("sent");
         tokio::time::pause();
         ends(&mut stream, "half a request").await;
@@ -466,8 +466,8 @@ async fn who_says_nothing_loses_its_place() {
     assert_eq!(done.code, 0, "{done:?}");
 }
 
-/// Nothing or an error: a connection that was cut off has no orderly end.
+/// Asserts that the server closes the connection, either cleanly or with an error.
 async fn ends(stream: &mut (impl AsyncRead + Unpin), what: &str) {
     let ended = tokio::time::timeout(DEADLINE, stream.read_to_end(&mut Vec::new())).await;
-    assert!(ended.is_ok(), "{what} is kept");
+    assert!(ended.is_ok(), "{what} was not closed");
 }

@@ -1,4 +1,4 @@
-//! The two programs as processes: exit codes, and messages on standard error.
+//! Runs `fabric-node` and `fabricctl` as processes, and checks their exit codes and error messages.
 
 use fabric_node::backup::{self, Head, Writer};
 use std::os::unix::fs::PermissionsExt;
@@ -29,7 +29,7 @@ fn config(dir: &Path, text: &str) -> String {
 }
 
 #[test]
-fn the_configuration_that_is_printed_is_accepted() {
+fn printed_default_config_is_valid() {
     let printed = node(&["config"]);
     assert_eq!(printed.status.code(), Some(0));
     let dir = tempfile::tempdir().expect("a directory");
@@ -46,7 +46,7 @@ fn the_configuration_that_is_printed_is_accepted() {
 }
 
 #[test]
-fn wrong_usage_ends_with_2() {
+fn invalid_usage_exits_with_2() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = config(dir.path(), "[mesh]\nlissten = \"::\"\n");
     let unknown = node(&["run", "--config", &file]);
@@ -70,7 +70,7 @@ fn wrong_usage_ends_with_2() {
 }
 
 #[test]
-fn a_data_directory_without_a_node_is_refused_with_what_to_do() {
+fn run_without_node_suggests_init() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name).display().to_string();
     let file = config(dir.path(), "");
@@ -91,7 +91,7 @@ fn a_data_directory_without_a_node_is_refused_with_what_to_do() {
 }
 
 #[test]
-fn init_twice_says_so_and_a_bad_token_is_wrong_usage() {
+fn init_is_idempotent_and_bad_token_is_usage_error() {
     let dir = tempfile::tempdir().expect("a directory");
     let (file, data) = (config(dir.path(), ""), dir.path().join("data").display().to_string());
     let flags = [
@@ -129,7 +129,7 @@ fn init_twice_says_so_and_a_bad_token_is_wrong_usage() {
 }
 
 #[test]
-fn a_cluster_is_made_from_a_backup_or_not_at_all() {
+fn restore_needs_valid_backup_and_no_existing_node() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name).display().to_string();
     let (file, saved) = (config(dir.path(), ""), at("fabric.jsonl"));
@@ -178,7 +178,7 @@ fn a_cluster_is_made_from_a_backup_or_not_at_all() {
 }
 
 #[test]
-fn run_goes_by_what_init_was_given() {
+fn run_uses_flags_saved_by_init() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name).display().to_string();
     let (file, data, taken) = (config(dir.path(), ""), at("data"), at("taken"));
@@ -199,7 +199,7 @@ fn run_goes_by_what_init_was_given() {
     let told = |output: &Output| String::from_utf8_lossy(&output.stdout).contains("not what it runs with");
     assert!(
         !told(&node(&[&["init"], &place[..], &given[..]].concat())),
-        "the same flags"
+        "identical flags cause no warning"
     );
     let other = node(&[&["init"], &place[..], &["--name", "h1", "--listen", "127.0.0.1:2"]].concat());
     assert!(told(&other), "{other:?}");
@@ -207,9 +207,9 @@ fn run_goes_by_what_init_was_given() {
     assert_eq!(kept, after);
 }
 
-/// As the user `nobody`, with a copy of the program that this user may run.
+/// Runs as the user `nobody`, with a copy of the program that this user may execute.
 #[test]
-fn who_is_not_root_is_told_to_be() {
+fn permission_errors_suggest_running_as_root() {
     if !nix::unistd::geteuid().is_root() {
         eprintln!("skipped: only root can become somebody else");
         return;
@@ -252,7 +252,7 @@ fn who_is_not_root_is_told_to_be() {
 }
 
 #[test]
-fn a_place_in_the_environment_is_no_reason_to_keep_help_back() {
+fn missing_subcommand_prints_help_with_api_variable_set() {
     for arguments in [&[][..], &["token"]] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_fabricctl"));
         let output = command
@@ -269,7 +269,7 @@ fn a_place_in_the_environment_is_no_reason_to_keep_help_back() {
 }
 
 #[test]
-fn nobody_listening_is_no_reason_to_panic() {
+fn closed_stdout_or_stderr_causes_no_panic() {
     let closed = || {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
@@ -282,7 +282,7 @@ fn nobody_listening_is_no_reason_to_panic() {
     run.args(["run", "--data", &data, "--api", &socket, "--listen", "127.0.0.1"]);
     run.args(["--config", &config(dir.path(), "[log]\nlevel = \"trace\"\n")]);
     let ended = run.stderr(closed()).status().expect("runs");
-    assert_eq!(ended.code(), Some(1), "as with a reader");
+    assert_eq!(ended.code(), Some(1), "same exit code as with an open stderr");
     assert!(!Path::new(&socket).exists(), "a start that failed leaves no socket");
 
     for program in [env!("CARGO_BIN_EXE_fabric-node"), env!("CARGO_BIN_EXE_fabricctl")] {
@@ -301,9 +301,9 @@ fn nobody_listening_is_no_reason_to_panic() {
     }
 }
 
-/// Another socket than the daemon's does not hide the daemon.
+/// The running daemon is detected even if `--api` names a different socket.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn purge_beside_a_running_daemon_is_refused() {
+async fn purge_is_refused_while_daemon_runs() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = membership::service::Config {
         data: dir.path().join("data"),
@@ -338,7 +338,7 @@ async fn purge_beside_a_running_daemon_is_refused() {
 }
 
 #[test]
-fn a_node_without_its_directory_is_purged_by_its_id() {
+fn purge_former_works_without_data_directory() {
     if !nix::unistd::geteuid().is_root() {
         eprintln!("skipped: only root can look at what the kernel has pinned");
         return;
@@ -351,9 +351,8 @@ fn a_node_without_its_directory_is_purged_by_its_id() {
     assert!(told.contains("nothing of node aaaaaaaaaaaa"), "{told}");
 }
 
-/// A node is deleted only if that is meant, and only if nobody runs it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_is_forgotten_only_on_purpose() {
+async fn reset_needs_confirmation_and_stopped_daemon() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = membership::service::Config {
         data: dir.path().join("data"),

@@ -1,4 +1,4 @@
-//! What the API asks of the daemon. The routes know only this, so that they can be tested without a cluster.
+//! The interface between the API routes and the daemon. It lets the routes be tested without a cluster.
 
 use std::fmt;
 
@@ -26,14 +26,14 @@ use super::types::{
     UserRequest, UserRevoked,
 };
 
-/// Who asks. Shown as it is recorded with what is written.
+/// The caller of a request. Its `Display` form is recorded as the author of writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Author {
-    /// The user of this host at the other end of the socket.
+    /// A local user, connected over the unix socket.
     Local(String),
-    /// Who holds a certificate that the cluster made for this name.
+    /// The holder of a user certificate without a role, who is an admin.
     Certified(Label),
-    /// The holder of a certificate with a role. All others are admins.
+    /// The holder of a user certificate with the editor or viewer role. The other variants are admins.
     Restricted(Label, Role),
 }
 
@@ -62,19 +62,19 @@ impl fmt::Display for Author {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Local(name) => f.write_str(name),
-            // A host may have a user of the same name.
+            // The prefix distinguishes it from a local user of the same name.
             Self::Certified(name) | Self::Restricted(name, _) => write!(f, "user:{name}"),
         }
     }
 }
 
-/// A long answer, piece by piece. Making a piece takes no time to speak of.
+/// A streamed response body. Producing a chunk must be fast.
 pub type Chunks = Box<dyn Iterator<Item = Vec<u8>> + Send>;
 
-/// The daemon behind the API. Every method is bounded in time by its implementation or by the server's limit.
+/// The daemon behind the API. Every method is bounded in time, by its implementation or by the request timeout.
 #[async_trait]
 pub trait Backend: Send + Sync + 'static {
-    /// This node, its cluster, its datapath.
+    /// The status of this node, its cluster and its datapath.
     async fn status(&self) -> Result<Status, ApiError>;
     /// This node's ID and name.
     async fn identity(&self) -> Result<NodeIdentity, ApiError> {
@@ -89,21 +89,21 @@ pub trait Backend: Send + Sync + 'static {
     async fn peers(&self) -> Result<Vec<Peer>, ApiError>;
     /// The drop counters that are not zero.
     async fn drops(&self) -> Result<Vec<Drop>, ApiError>;
-    /// All that can be counted or measured, as OpenMetrics text.
+    /// All metrics, as OpenMetrics text.
     async fn metrics(&self) -> Result<String, ApiError>;
-    /// The functions on this host, in the order in which they are asked.
+    /// The functions on this host, in the order in which they run.
     async fn functions(&self) -> Result<Vec<Function>, ApiError>;
     /// Loads a function on this host.
     async fn load_function(&self, author: &Author, load: FunctionLoad) -> Result<Function, ApiError>;
     /// Removes a function from this host.
     async fn remove_function(&self, author: &Author, domain: &Label, name: &Label)
     -> Result<FunctionRemoved, ApiError>;
-    /// Objects of a kind in a domain, or, with `None`, in all of them; by domain and name.
+    /// The objects of a kind in a domain (`None` for all domains), sorted by domain and name.
     async fn list(&self, kind: Kind, domain: Option<&Label>) -> Result<Vec<Object>, ApiError>;
-    /// One object; with `programmed`, the hosts that have it in force as well.
+    /// One object. With `programmed`, also reports which hosts have applied it.
     async fn describe(&self, kind: Kind, domain: &Label, name: &Label, programmed: bool) -> Result<Object, ApiError>;
-    /// Writes objects: all of a domain or nothing of it. `only_if` is asked of the one object there is then. Answers when so
-    /// many other nodes have them on disk, too.
+    /// Writes objects, atomically per domain. `only_if` requires a request with exactly one object. Returns when
+    /// `replicas` other nodes also have the objects on disk.
     async fn apply(
         &self,
         author: &Author,
@@ -111,7 +111,7 @@ pub trait Backend: Send + Sync + 'static {
         only_if: Option<Precondition>,
         replicas: usize,
     ) -> Result<Applied, ApiError>;
-    /// Deletes an object, if it is as asked.
+    /// Deletes an object if it meets the precondition.
     async fn delete(
         &self,
         author: &Author,
@@ -119,7 +119,7 @@ pub trait Backend: Send + Sync + 'static {
         ask: DeleteQuery,
         only_if: Option<Precondition>,
     ) -> Result<Deleted, ApiError>;
-    /// Versions of a domain's objects, newest first, at most so many.
+    /// Up to `limit` versions of a domain's objects, newest first.
     async fn history(
         &self,
         domain: &Label,
@@ -127,9 +127,9 @@ pub trait Backend: Send + Sync + 'static {
         name: Option<&Label>,
         limit: usize,
     ) -> Result<History, ApiError>;
-    /// What a domain was at a moment, where that differs from what it is.
+    /// The differences between a domain at an earlier time and its current state.
     async fn diff(&self, domain: &Label, at: Moment) -> Result<Diff, ApiError>;
-    /// Writes the objects of a domain as they were at a moment; with `dry_run`, tells what that comes to.
+    /// Restores a domain's objects to an earlier time. With `dry_run`, only reports the changes.
     async fn rollback(
         &self,
         author: &Author,
@@ -137,11 +137,11 @@ pub trait Backend: Send + Sync + 'static {
         to: Moment,
         dry_run: bool,
     ) -> Result<RolledBack, ApiError>;
-    /// All objects of all domains as they are at this moment, as a file for `fabric-node init --restore`.
+    /// A snapshot of the objects of all domains, as a file for `fabric-node init --restore`.
     async fn backup(&self) -> Result<Chunks, ApiError>;
-    /// Objects whose versions disagree, of a domain or of all.
+    /// The objects with conflicting versions, in one domain or in all.
     async fn conflicts(&self, domain: Option<&Label>) -> Result<Conflicts, ApiError>;
-    /// Settles a conflict by one of the versions.
+    /// Resolves a conflict in favour of the version `take`.
     async fn resolve(
         &self,
         author: &Author,
@@ -192,29 +192,29 @@ pub trait Backend: Send + Sync + 'static {
     async fn paths(&self) -> Result<PathMatrix, ApiError> {
         Err(ApiError::refused("this server cannot query other nodes"))
     }
-    /// Makes a join token.
+    /// Creates a join token.
     async fn token(&self, author: &Author, request: TokenRequest) -> Result<Token, ApiError>;
     /// The anchors.
     async fn anchors(&self) -> Result<Anchors, ApiError>;
-    /// Makes the node of this name or id an anchor.
+    /// Makes a node, given by name or ID, an anchor.
     async fn add_anchor(&self, author: &Author, node: &str) -> Result<Anchors, ApiError>;
-    /// Makes the anchor of this name or id an ordinary node.
+    /// Makes an anchor, given by name or ID, an ordinary node.
     async fn drop_anchor(&self, author: &Author, node: &str) -> Result<Anchors, ApiError>;
-    /// The roots by which nodes and users are known.
+    /// The root certificates that authenticate nodes and users.
     async fn ca(&self) -> Result<Ca, ApiError>;
-    /// Begins, finishes or gives up their replacement.
+    /// Begins, finishes or cancels a CA rotation.
     async fn rotate_ca(&self, author: &Author, asked: CaRotate) -> Result<Ca, ApiError>;
-    /// Removes the node of this name or id from the cluster.
+    /// Removes a node, given by name or ID, from the cluster.
     async fn remove_node(&self, author: &Author, node: &str, ask: RemoveQuery) -> Result<NodeRemoved, ApiError>;
-    /// Has this node removed from the cluster.
+    /// Requests the removal of this node from the cluster.
     async fn leave(&self, author: &Author) -> Result<NodeRemoved, ApiError>;
-    /// Domains that are left alone on this host because they crash what handles them.
+    /// The domains that this host has quarantined because processing them crashed.
     async fn quarantine(&self) -> Result<Vec<Quarantined>, ApiError>;
-    /// Has such a domain handled again.
+    /// Releases a domain from quarantine.
     async fn release(&self, author: &Author, domain: &Label) -> Result<Released, ApiError>;
-    /// Who speaks which wire versions.
+    /// The wire versions that each node supports.
     async fn upgrade(&self) -> Result<Upgrade, ApiError>;
-    /// Has the cluster agree on the next wire version.
+    /// Raises the cluster version.
     async fn finish_upgrade(&self, author: &Author) -> Result<Upgrade, ApiError>;
     /// The user certificates that are valid.
     fn users(&self) -> Vec<UserInfo> {
@@ -232,6 +232,6 @@ pub trait Backend: Send + Sync + 'static {
     fn progress(&self, _id: u32) -> Progress {
         Progress::default()
     }
-    /// Makes the certificate of an API user.
+    /// Issues a certificate to an API user.
     async fn user(&self, author: &Author, name: &Label, request: UserRequest) -> Result<UserCertificate, ApiError>;
 }

@@ -1,14 +1,14 @@
-//! The REST API: its values ([`types`], [`changes`], [`version`], [`moment`], [`error`]), what it asks of the daemon ([`backend`]), its routes and how they
-//! are served ([`serve`] on the unix socket, [`https`] to other hosts). Refuses to know how anything is done.
+//! The REST API: its JSON types ([`types`]), its interface to the daemon ([`backend`]), its routes, and its listeners
+//! ([`serve`] on the unix socket, [`https`] for other hosts). The operations are implemented elsewhere.
 //!
-//! Start with [`types`]: these shapes are the contract with scripts.
+//! Start with [`types`], which scripts depend on.
 
 pub mod backend;
 pub mod routes;
 pub(crate) mod server;
 pub mod types;
 
-// Released paths.
+// Kept for compatibility with earlier releases.
 pub use self::routes::openapi;
 pub use self::server::https;
 pub use self::server::refusals;
@@ -24,5 +24,5 @@ pub use self::types::quarantine;
 pub use self::types::upgrade;
 pub use self::types::version;
 
-/// Largest body of a request or of an answer that the other side accepts, in bytes.
+/// Maximum size of a request or response body, in bytes.
 pub const BODY_MAX: usize = 64 * 1024 * 1024;

@@ -1,5 +1,5 @@
-//! Backups: the objects of all domains in one file of JSON lines, which is written on one node and read by
-//! `fabric-node init --restore`. Pure: no socket, no replica, no clock. Holds no key and no fact of a host.
+//! The backup format: the objects of all domains as JSON lines, written by any node and read by `fabric-node init
+//! --restore`. A backup contains no keys and no host facts. This module uses no socket, replica or clock.
 //!
 //! ```text
 //! {"fabric_backup":1,"cluster":"…","cluster_name":"fabric","node_name":"h1","taken":"…","software":"…"}
@@ -9,8 +9,8 @@
 //! {"objects":1,"sha256":"…"}
 //! ```
 //!
-//! The last line has the digest of all bytes before it: what was cut off or changed is not taken for a backup. An object
-//! whose versions disagree has all of them, the shown one first. A version without `spec` and `body` is a deletion.
+//! The last line has the digest of all preceding bytes, so a truncated or modified file is rejected. An object in
+//! conflict has all its versions, the current one first. A version without `spec` and `body` is a deletion.
 
 mod read;
 mod write;
@@ -28,19 +28,19 @@ pub(crate) use tests::written as an_example;
 /// The format that this release writes, and the newest that it reads.
 pub const FORMAT: u32 = 1;
 
-/// What a backup is of.
+/// The first line, which describes the backup's origin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
     /// The format of the file.
     #[serde(rename = "fabric_backup")]
     pub format: u32,
-    /// Id of the cluster.
+    /// The cluster ID.
     pub cluster: String,
-    /// Its name.
+    /// The cluster name.
     pub cluster_name: String,
     /// The node that wrote it.
     pub node_name: String,
-    /// When (RFC 3339).
+    /// When the backup was taken (RFC 3339).
     pub taken: String,
     /// The release that wrote it.
     pub software: String,
@@ -55,18 +55,18 @@ struct Line {
     versions: Vec<Version>,
 }
 
-/// One of them.
+/// One version of an object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Version {
-    /// Of its stamp.
+    /// The physical part of its timestamp.
     millis: u64,
-    /// Of its stamp.
+    /// The logical part of its timestamp.
     logical: u32,
     author: String,
-    /// What it says.
+    /// The decoded spec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     spec: Option<Value>,
-    /// The same where the writer could not read it.
+    /// The raw body, in place of a spec that the writing node could not decode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     body: Option<Body>,
 }

@@ -1,4 +1,4 @@
-//! Reading a backup: all of it, checked, or why not.
+//! Reads and verifies a backup.
 
 use std::io::{self, BufRead, Read as _};
 
@@ -11,17 +11,17 @@ use sha2::{Digest as _, Sha256};
 
 use super::{FORMAT, Head, Line, PackageLine, Tail, Version};
 
-/// Longest line, in bytes: an object with as many versions as anybody makes.
+/// Maximum line length in bytes, enough for an object with any realistic number of versions.
 const LINE_MAX: u64 = 16 * 1024 * 1024;
 
-/// What a backup holds.
+/// The contents of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backup {
-    /// What it is of.
+    /// The backup's origin.
     pub head: Head,
-    /// Versions of objects; those of one object stand together.
+    /// The versions, grouped by object.
     pub versions: Vec<Saved>,
-    /// How many objects they are of.
+    /// The number of objects.
     pub objects: u64,
     /// The packages of its Functions.
     pub packages: Vec<Vec<u8>>,
@@ -32,35 +32,35 @@ pub struct Backup {
 pub struct Saved {
     /// The object's domain.
     pub domain: Label,
-    /// Which object.
+    /// The object's kind and name.
     pub key: Key,
     /// When it was written.
     pub stamp: Stamp,
-    /// By whom.
+    /// The author of the version.
     pub author: String,
-    /// What it says; none if it deletes the object.
+    /// The encoded spec; `None` for a deletion.
     pub body: Option<Body>,
 }
 
-/// Why a file is no backup that can be used.
+/// Why a file cannot be used as a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The system refused.
+    /// Reading the file failed.
     #[error("it cannot be read: {0}")]
     Io(#[from] io::Error),
-    /// Something else.
+    /// The file has no backup header.
     #[error("not a backup file: create one with `fabricctl backup FILE`")]
     NotABackup,
     /// Made by a later release.
     #[error("it has format {0}, and this release reads up to {FORMAT}: use the release that wrote it, or a later one")]
     Newer(u32),
-    /// Its last line is missing.
+    /// The last line is missing.
     #[error("it is truncated after line {0}: use another copy of it")]
     Truncated(usize),
-    /// Its bytes are not those that were written.
+    /// The contents do not match the digest.
     #[error("it is damaged: its digest does not match its content; use another copy of it")]
     Damaged,
-    /// A line that cannot be understood, though it is what was written.
+    /// The digest matches, but a line cannot be parsed.
     #[error("line {line}: {why}")]
     Line {
         /// Its number, from 1.
@@ -71,7 +71,7 @@ pub enum BackupError {
 }
 
 impl Backup {
-    /// How many domains it has objects of.
+    /// The number of domains in the backup.
     #[must_use]
     pub fn domains(&self) -> usize {
         let mut domains: Vec<&Label> = self.versions.iter().map(|version| &version.domain).collect();
@@ -81,7 +81,7 @@ impl Backup {
     }
 }
 
-/// Reads a backup whole. Nothing of it is believed before its digest was found right.
+/// Reads a whole backup. Objects are parsed only after the digest has been verified.
 pub fn read(mut from: impl BufRead) -> Result<Backup, BackupError> {
     let first = line(&mut from)?;
     let head = head(&first)?;
@@ -133,7 +133,7 @@ fn head(line: &[u8]) -> Result<Head, BackupError> {
     }
 }
 
-/// Whether the last line fits what stands before it, and is the last.
+/// Checks the trailer's digest and object count, and that no data follows it.
 fn check(tail: &Tail, digest: Sha256, objects: usize, from: &mut impl BufRead) -> Result<(), BackupError> {
     let found = data_encoding::HEXLOWER.encode(&digest.finalize());
     let goes_on = !line(from)?.is_empty();
@@ -146,7 +146,7 @@ fn check(tail: &Tail, digest: Sha256, objects: usize, from: &mut impl BufRead) -
 fn versions(lines: &[Vec<u8>]) -> Result<Vec<Saved>, BackupError> {
     let mut all = Vec::new();
     for (index, bytes) in lines.iter().enumerate() {
-        // Behind the head, and counted from 1.
+        // Line numbers start at 1, and line 1 is the header.
         let wrong = |why: String| BackupError::Line { line: index + 2, why };
         let line: Line = serde_json::from_slice(bytes).map_err(|error| wrong(error.to_string()))?;
         for version in &line.versions {
@@ -182,7 +182,7 @@ fn saved(line: &Line, version: &Version) -> Result<Saved, String> {
     })
 }
 
-/// As a record holds it.
+/// Encodes a manifest's spec as a record body.
 fn encoded(manifest: &str) -> Result<Body, String> {
     let read = manifest::parse("backup", manifest).map_err(|errors| {
         let errors: Vec<String> = errors

@@ -1,4 +1,4 @@
-//! What is written is read back, and nothing else is.
+//! Tests the round trip of backups and the rejection of invalid files.
 
 use membership::hlc::Stamp;
 use membership::id::{Label, NodeId, Scope};
@@ -40,11 +40,11 @@ fn intent(key: Key, millis: u64, body: Option<Body>) -> Intent {
 
 fn network(subnet: &str, millis: u64) -> Intent {
     let text = format!("{{kind: Network, domain: red, name: lan, spec: {{subnets: [{subnet}], vni: 4711}}}}");
-    let object = manifest::parse("test", &text).expect("good").remove(0).object;
+    let object = manifest::parse("test", &text).expect("valid manifest").remove(0).object;
     intent(object.key(), millis, Some(object.spec.encode()))
 }
 
-/// A domain of a later release, and a network whose versions disagree, one of them a deletion.
+/// A Domain encoded by a later release, and a Network with conflicting versions, one of them a deletion.
 fn objects() -> Vec<Vec<Intent>> {
     let later = Body {
         version: 900,
@@ -68,7 +68,7 @@ pub(crate) fn written() -> Vec<u8> {
 }
 
 #[test]
-fn what_is_written_is_read_back() {
+fn backup_round_trips() {
     let backup = read(&written()[..]).expect("read");
     assert_eq!((&backup.head, backup.objects, backup.domains()), (&head(), 2, 1));
     let wanted: Vec<Intent> = objects().concat();
@@ -85,11 +85,11 @@ fn what_is_written_is_read_back() {
         assert_eq!((author.as_str(), body), ("alice@h1", wanted.body));
     }
     let text = String::from_utf8(written()).expect("text");
-    assert!(text.contains("10.0.1.0/24"), "people can read it: {text}");
+    assert!(text.contains("10.0.1.0/24"), "specs are stored as plain JSON: {text}");
 }
 
 #[test]
-fn what_was_cut_off_or_changed_is_refused() {
+fn truncated_or_modified_backup_is_refused() {
     let good = written();
     for end in 0..good.len() {
         let cut = read(&good[..end]);
@@ -111,7 +111,7 @@ fn what_was_cut_off_or_changed_is_refused() {
 }
 
 #[test]
-fn other_files_and_later_formats_are_told_apart() {
+fn non_backups_and_newer_formats_have_distinct_errors() {
     for other in [
         "",
         "{}",
@@ -132,7 +132,7 @@ fn other_files_and_later_formats_are_told_apart() {
 }
 
 #[test]
-fn an_object_that_cannot_be_is_named_by_its_line() {
+fn invalid_object_is_reported_with_line_number() {
     let mut writer = Writer::default();
     let mut bytes = writer.head(&head()).expect("written");
     let line = "{\"domain\":\"red\",\"kind\":\"Network\",\"name\":\"lan\",\"versions\":[{\"millis\":1,\"logical\":0,\"author\":\"a\",\"spec\":{\"subnets\":[\"10.0.0.1/24\"]}}]}\n";

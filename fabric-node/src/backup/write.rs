@@ -1,4 +1,4 @@
-//! Writing a backup, line by line.
+//! Writes a backup line by line.
 
 use membership::id::Label;
 use membership::record::Intent;
@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Head, Line, PackageLine, Tail, Version};
 
-/// Makes the lines of one backup.
+/// Produces the lines of one backup and accumulates their digest.
 #[derive(Debug, Clone, Default)]
 pub struct Writer {
     digest: Sha256,
@@ -21,7 +21,7 @@ impl Writer {
         self.line(head)
     }
 
-    /// The line of an object: its versions, the shown one first. None if it is of no kind of object.
+    /// The line for an object, given its versions with the current one first. `None` if there are no versions.
     pub fn object<'a>(
         &mut self,
         domain: &Label,

@@ -17,7 +17,7 @@ async fn main() -> ExitCode {
     match ctl::run(cli, &mut out, &mut err).await {
         Ok(()) => Exit::Done.into(),
         Err(problem) => {
-            // Nobody is left to be told if standard error is closed.
+            // If standard error is closed, there is nowhere to report that.
             let _closed = err.write_all(problem.told(output).as_bytes());
             problem.exit().into()
         }

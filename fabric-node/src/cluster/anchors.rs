@@ -12,10 +12,10 @@ use crate::api::types::nodes::NodeRemoved;
 use crate::display::{called, state};
 use crate::reconcile::views::Sight;
 
-/// Most workloads of a removed host that are named.
+/// Maximum number of a removed host's workloads that the warning names.
 const WORKLOADS_NAMED: usize = 5;
 
-/// The list as this node has it.
+/// The anchors, as known to this node.
 pub(crate) fn list(sight: &Sight) -> Anchors {
     let list = sight.membership.anchors();
     let anchors = list.anchors.into_iter().map(|anchor| Anchor {
@@ -70,7 +70,7 @@ pub(crate) async fn remove_node(sight: &Sight, who: &str, ask: RemoveQuery) -> R
     })
 }
 
-/// The endpoints that each host has.
+/// The attached endpoints, by host.
 fn attached(sight: &Sight) -> BTreeMap<NodeId, Vec<String>> {
     let mut attached: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
     for domain in sight.domains() {
@@ -86,7 +86,7 @@ fn attached(sight: &Sight) -> BTreeMap<NodeId, Vec<String>> {
     attached
 }
 
-/// What becomes of the workloads of a host that is out.
+/// The warning that a removed host's workloads have lost connectivity, if it had any.
 fn cut_off(workloads: Option<&Vec<String>>) -> Option<String> {
     let workloads = workloads?;
     let named = workloads.iter().take(WORKLOADS_NAMED).map(String::as_str);
@@ -103,14 +103,14 @@ fn is_in(list: &Anchors, id: &str) -> bool {
     list.anchors.iter().any(|anchor| anchor.id == id)
 }
 
-/// What the cluster can afford after this anchor went, and what is to be done about it.
+/// The warning about the remaining quorum after an anchor is removed, with advice.
 fn fewer(sight: &Sight, gone: NodeId) -> String {
     let Anchors { anchors, majority, .. } = list(sight);
     let members = sight.membership.members();
     let (left, members) = (anchors.len(), members.iter().filter(|member| member.id != gone).count());
     let then = match &anchors[..] {
         [_] if members == 1 => String::new(),
-        // Two bear no loss, and there is nobody else.
+        // Two anchors tolerate no failure, and there is no third node to promote.
         [_, other] if members == 2 => format!("; one alone is safer: `fabricctl anchor remove {}`", other.name),
         _ => "; `fabricctl anchor add NODE` makes another one".to_owned(),
     };
@@ -120,7 +120,7 @@ fn fewer(sight: &Sight, gone: NodeId) -> String {
     )
 }
 
-/// Has this node removed.
+/// Removes this node from the cluster.
 pub(crate) async fn leave(sight: &Sight) -> Result<NodeRemoved, ApiError> {
     let (id, name) = (sight.membership.id().to_string(), sight.name());
     let (before, attached) = (list(sight), attached(sight));
@@ -136,7 +136,7 @@ pub(crate) async fn leave(sight: &Sight) -> Result<NodeRemoved, ApiError> {
     })
 }
 
-/// Why the cluster record was not changed, for who asked.
+/// Converts a failed configuration change to an API error.
 pub(crate) fn refusal(sight: &Sight, error: &DecreeError) -> ApiError {
     let message = error.to_string();
     match error {

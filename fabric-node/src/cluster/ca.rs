@@ -10,7 +10,7 @@ use crate::api::types::error::ApiError;
 use crate::display::called;
 use crate::reconcile::views::Sight;
 
-/// The CA as this node has it.
+/// The state of the CA, as known to this node.
 pub(crate) fn show(sight: &Sight) -> Result<Ca, ApiError> {
     let ca = sight.membership.ca();
     let roots: Result<_, PkiError> = ca.roots.iter().map(root).collect();
@@ -33,7 +33,7 @@ fn root(root: &Root) -> Result<CaRoot, PkiError> {
     })
 }
 
-/// Begins, finishes or gives up a rotation; the CA as it is then.
+/// Begins, finishes or cancels a rotation, and returns the resulting state.
 pub(crate) async fn rotate(sight: &Sight, asked: &CaRotate) -> Result<Ca, ApiError> {
     let membership = &sight.membership;
     let done = match asked.step {

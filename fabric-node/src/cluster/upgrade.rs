@@ -8,7 +8,7 @@ use crate::api::types::upgrade::{Upgrade, UpgradeNode};
 use crate::display::state;
 use crate::reconcile::views::Sight;
 
-/// Who speaks what, as this node has it.
+/// The wire versions that each node supports, as known to this node.
 pub(crate) fn show(sight: &Sight) -> Upgrade {
     let service::Upgrade { agreed, next, nodes } = sight.membership.upgrade();
     let told = |node: service::UpgradeNode| UpgradeNode {
@@ -18,7 +18,7 @@ pub(crate) fn show(sight: &Sight) -> Upgrade {
         oldest: node.wire.0,
         newest: node.wire.1,
         state: state(node.liveness),
-        // Without a next version nothing stands against it.
+        // Obstacles are meaningless if there is no next version.
         obstacle: node.obstacle.filter(|_| next.is_some()),
     };
     let mut nodes: Vec<UpgradeNode> = nodes.into_iter().map(told).collect();

@@ -1,7 +1,8 @@
 //! Issues, lists and revokes the certificates of API users.
 //!
-//! Each certificate has a `User` record. Revoking deletes those of a name and leaves a `Revoked` record, after which only recorded
-//! certificates of that name are accepted. That covers certificates from earlier releases too, and needs no clock.
+//! Each certificate has a `User` record. Revoking deletes those of a name and leaves a `Revoked` record, after which
+//! only recorded certificates of that name are accepted. That covers certificates from earlier releases too, and needs
+//! no clock.
 
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ const SINCE: u16 = 6;
 const DOMAINS_MAX: usize = 64;
 const SPREAD_MAX: Duration = Duration::from_secs(3);
 
-/// Makes it, if this node holds the key for that.
+/// Issues a user certificate. This node must hold the CA key.
 pub(crate) async fn issue(
     sight: &Sight,
     author: &Author,
@@ -205,7 +206,7 @@ fn elsewhere(sight: &Sight, anchors: &[NodeId]) -> ApiError {
     ))
 }
 
-/// A time since 1970-01-01 UTC as it is written (RFC 3339).
+/// Formats a time since the Unix epoch as RFC 3339.
 pub(crate) fn rfc3339(since_epoch: Duration) -> String {
     let seconds = i64::try_from(since_epoch.as_secs()).ok();
     let time = seconds.and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds).ok());

@@ -1,7 +1,8 @@
 //! Recovers the network aliases that Podman 4 withholds.
 //!
-//! For a container with `--ip`, Podman replaces the configured capabilities with `ips`, unless they include it. The aliases then
-//! appear only in libcni's result cache, which is written after ADD. So a second process waits for that file and repeats the ADD.
+//! For a container with `--ip`, Podman replaces the configured capabilities with `ips`, unless they include it. The
+//! aliases then appear only in libcni's result cache, which is written after ADD. So a second process waits for that
+//! file and repeats the ADD.
 
 use std::io::{self, Write as _};
 use std::process::{Command, Stdio};

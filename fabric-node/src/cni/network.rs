@@ -1,5 +1,5 @@
-//! Creates and deletes containers' endpoints, for any runtime. It keeps no state: an endpoint's name follows from its node,
-//! container and interface.
+//! Creates and deletes containers' endpoints, for any runtime. It keeps no state: an endpoint's name follows from its
+//! node, container and interface.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use crate::ctl::client::Client;
 const ALIASES_SINCE: u16 = 7;
 const ALIASES_MAX: usize = 32;
 
-/// A runtime's network, and the Network behind it.
+/// A container runtime's network, and the Fabric Network that it maps to.
 pub(super) struct ContainerNetwork {
     /// The runtime's name for it.
     pub(super) name: String,
@@ -38,7 +38,7 @@ pub(super) struct Attachment {
     pub(super) ifname: String,
 }
 
-/// What the runtime asks for.
+/// The MAC address, IP addresses and names that the runtime requests for a container.
 #[derive(Debug)]
 pub(super) struct Requested {
     pub(super) mac: Option<String>,
@@ -135,7 +135,7 @@ pub(super) fn decode<T: DeserializeOwned>(message: Value) -> Result<T, String> {
     serde_path_to_error::deserialize(message).map_err(|error| error.to_string())
 }
 
-/// The text of an error for a user who wrote no manifest and ran no fabricctl.
+/// Formats an error for a container user, without references to manifests or `fabricctl`.
 pub(super) fn message(problem: &Problem) -> String {
     match problem {
         Problem::Api(error) if !error.details.is_empty() => {

@@ -13,7 +13,7 @@ use crate::api::types::Attached;
 use crate::api::types::error::Code;
 use crate::ctl::Problem;
 
-/// Oldest first.
+/// The supported CNI versions, oldest first.
 pub(super) const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", LATEST];
 pub(super) const LATEST: &str = "1.1.0";
 
@@ -61,7 +61,7 @@ struct RuntimeConfig {
 }
 
 impl Config {
-    /// What the runtime asks for, as capabilities or in `CNI_ARGS`.
+    /// Collects the runtime's requests from the capabilities and `CNI_ARGS`.
     pub(super) fn requested(&self, arguments: &str) -> Result<Requested, Failure> {
         let mut limits = self.runtime.bandwidth.iter().flatten();
         if limits.any(|(key, value)| key.ends_with("Rate") && *value != 0) {

@@ -1,4 +1,4 @@
-//! Addresses whose port may be left out.
+//! Socket addresses with an optional port.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::MESH_PORT;
 
-/// `ADDRESS` or `ADDRESS:PORT`; an IPv6 address with a port stands in brackets. The port defaults to `PORT`.
+/// `ADDRESS` or `ADDRESS:PORT`; an IPv6 address with a port needs brackets. The port defaults to `PORT`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Address<const PORT: u16 = MESH_PORT>(pub SocketAddr);
 
-/// Why a text is no [`Address`].
+/// The error for a string that is not a valid [`Address`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not an address; write 192.0.2.1, 192.0.2.1:{port}, 2001:db8::1 or [2001:db8::1]:{port}")]
 pub struct AddressError {
@@ -21,7 +21,7 @@ pub struct AddressError {
     port: u16,
 }
 
-/// The same, where the port is another address's if it is left out.
+/// An advertised address. If it has no port, the port of the listen address applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Reached {
@@ -30,7 +30,7 @@ pub struct Reached {
 }
 
 impl Reached {
-    /// The address, at `port` if it names none.
+    /// The socket address, with `port` as the default port.
     #[must_use]
     pub fn at(self, port: u16) -> SocketAddr {
         SocketAddr::new(self.ip, self.port.unwrap_or(port))
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_port_may_be_left_out() {
+    fn port_is_optional() {
         let cases = [
             ("192.0.2.1", Some("192.0.2.1:7790")),
             ("192.0.2.1:1", Some("192.0.2.1:1")),
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_was_left_out_stays_open() {
+    fn advertised_address_keeps_port_unset() {
         for (text, shown, wanted) in [
             ("192.0.2.1", "192.0.2.1", "192.0.2.1:5"),
             ("192.0.2.1:1", "192.0.2.1:1", "192.0.2.1:1"),

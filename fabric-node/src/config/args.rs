@@ -8,7 +8,7 @@ use membership::id::{Label, NodeId};
 use super::output::Output;
 use super::{API_PORT, Address, Config, Kept, Reached};
 
-/// The peer that runs on every host of a Fabric cluster.
+/// The daemon that runs on every host of a Fabric cluster.
 #[derive(Debug, Parser)]
 #[command(
     name = "fabric-node",
@@ -26,12 +26,12 @@ Ports: UDP 7790 (mesh: QUIC), UDP 4789 (VXLAN) and UDP 6081 (Geneve) between all
 Exit codes:
   0 success, 1 refused, 2 invalid usage or configuration, 69 no daemon (leave), 75 try again later, 77 permission denied")]
 pub struct Cli {
-    /// What to do
+    /// The command to run
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What to do.
+/// The commands of `fabric-node`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Create a cluster with this host as its first node
@@ -192,7 +192,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// What `run` needs of it, for a time when it is not given again. The name is in the node's own record.
+    /// The flags to save for a later `run`. The name is omitted, because it is stored in the node's own record.
     #[must_use]
     pub fn kept(&self) -> Kept {
         let Self {
@@ -204,7 +204,7 @@ impl Settings {
             api,
             api_https,
         } = self;
-        // An init system starts `run` in another directory.
+        // Make the path absolute, because an init system starts `run` in another directory.
         let socket = api.clone().map(without_scheme);
         Kept {
             listen: *listen,
@@ -214,7 +214,7 @@ impl Settings {
         }
     }
 
-    /// The configuration with these flags over it.
+    /// Overrides the configuration with these flags.
     #[must_use]
     pub fn over(self, mut config: Config) -> Config {
         if let Some(data) = self.data {
@@ -235,7 +235,7 @@ impl Settings {
     }
 }
 
-/// The socket may be written as `fabricctl --api` writes it.
+/// Strips the `unix:` prefix, so that the socket can be given as for `fabricctl --api`.
 fn without_scheme(path: PathBuf) -> PathBuf {
     match path.to_str().and_then(|text| text.strip_prefix("unix:")) {
         Some(bare) => PathBuf::from(bare),
@@ -250,12 +250,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn cli_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn flags_win_over_the_file() {
+    fn flags_override_config_file() {
         let line = "fabric-node run --data /d --name h1 --listen 192.0.2.1 --advertise 192.0.2.9 --api unix:/a \
                     --api-https ::1";
         let cli = Cli::try_parse_from(line.split_whitespace()).expect("understood");
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_init_is_given_can_be_kept() {
+    fn init_flags_convert_to_saved_settings() {
         let line = "fabric-node init --name h1 --listen 192.0.2.1 --advertise 192.0.2.9 --advertise ::1 --api unix:a \
                     --api-https ::1";
         let cli = Cli::try_parse_from(line.split_whitespace()).expect("understood");
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_needed_to_join() {
+    fn join_requires_token() {
         let error = Cli::try_parse_from(["fabric-node", "join"]).expect_err("no token");
         assert_eq!(error.exit_code(), 2);
     }

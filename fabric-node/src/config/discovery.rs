@@ -1,5 +1,5 @@
-//! `[discovery]`: where else members are looked for. Owns which keys go together; refuses to read the files that it names,
-//! which is done each time that they are needed, so that they can be replaced while the node runs.
+//! The `[discovery]` section, for finding members through etcd. This module checks which keys may be combined. The
+//! files that they name are read on each use instead, so that they can be replaced while the node runs.
 
 use std::path::PathBuf;
 
@@ -10,20 +10,20 @@ use serde::Deserialize;
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Discovery {
-    /// The servers of one etcd; it is not used if there are none.
+    /// The servers of one etcd cluster. Discovery is off if the list is empty.
     #[serde(deserialize_with = "super::spelling::list")]
     pub etcd: Vec<Server>,
-    /// Below which key.
+    /// The prefix of the etcd keys.
     pub prefix: String,
-    /// Root certificates (PEM) by which the servers are known.
+    /// The root certificates (PEM) for verifying the servers.
     pub ca_file: Option<PathBuf>,
     /// This client's certificate (PEM).
     pub certificate_file: Option<PathBuf>,
-    /// The key of that (PEM).
+    /// The client certificate's private key (PEM).
     pub key_file: Option<PathBuf>,
-    /// As whom etcd is asked.
+    /// The etcd user name.
     pub user: Option<String>,
-    /// The user's password.
+    /// The file with the user's password.
     pub password_file: Option<PathBuf>,
 }
 
@@ -50,14 +50,14 @@ pub struct Server {
 }
 
 impl Server {
-    /// As it was written.
+    /// The URL as configured.
     #[must_use]
     pub fn url(&self) -> &str {
         &self.url
     }
 }
 
-/// Why a text is no [`Server`].
+/// The error for a string that is not a valid [`Server`] URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not the address of an etcd server; write https://192.0.2.10:2379")]
 pub struct ServerError;
@@ -72,7 +72,7 @@ impl TryFrom<String> for Server {
             Some("http") => false,
             _ => return Err(ServerError),
         };
-        // A password in it would be logged.
+        // Refuse credentials in the URL, because they would be logged.
         let bare = read.authority().is_some_and(|host| !host.as_str().contains('@'));
         let whole = matches!(read.path(), "" | "/") && read.query().is_none();
         if bare && whole {
@@ -83,50 +83,50 @@ impl TryFrom<String> for Server {
     }
 }
 
-/// How etcd is asked.
+/// The validated settings of the etcd client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Etcd {
-    /// At least one.
+    /// The servers; never empty.
     pub servers: Vec<Server>,
-    /// Below which key, without a `/` at its end.
+    /// The key prefix, without a trailing `/`.
     pub prefix: String,
-    /// How servers and client prove who they are; `None` with `http`.
+    /// The TLS files; `None` with `http`.
     pub tls: Option<Tls>,
-    /// User and the file of the password.
+    /// The user name and the password file.
     pub login: Option<(String, PathBuf)>,
 }
 
 /// The files of a TLS client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tls {
-    /// Roots.
+    /// The root certificates.
     pub ca: PathBuf,
     /// Certificate and key.
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
-/// Keys of `[discovery]` that do not go together.
+/// An invalid combination of `[discovery]` keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DiscoveryError {
-    /// Some servers would be asked in the open.
+    /// Some servers use `http` and others `https`.
     #[error("discovery.etcd has servers with http and with https: write all of them alike")]
     Mixed,
-    /// Nobody could be told from the servers.
+    /// The servers use `https`, but there are no roots to verify them.
     #[error("discovery.etcd has servers with https: set discovery.ca_file to their root certificates")]
     NoCa,
-    /// They would not be used, or a password be seen.
+    /// With `http`, certificates would be ignored and a password sent in clear text.
     #[error("discovery.etcd has servers with http: certificates and a user's password are for https only")]
     Open,
-    /// Half an identity.
+    /// Only one of the certificate and the key is set.
     #[error("discovery.certificate_file and discovery.key_file go together: set both or none")]
     HalfIdentity,
-    /// Half a login.
+    /// Only one of the user and the password file is set.
     #[error("discovery.user and discovery.password_file go together: set both or none")]
     HalfLogin,
 }
 
 impl Discovery {
-    /// How etcd is asked, if it is.
+    /// Validates the section. Returns `None` if no server is configured.
     pub fn etcd(&self) -> Result<Option<Etcd>, DiscoveryError> {
         let identity = both(&self.certificate_file, &self.key_file, DiscoveryError::HalfIdentity)?;
         let login = both(&self.user, &self.password_file, DiscoveryError::HalfLogin)?;
@@ -151,7 +151,7 @@ impl Discovery {
     }
 }
 
-/// Both or neither.
+/// Pairs two options, failing with `half` if only one is set.
 fn both<A: Clone, B: Clone>(
     a: &Option<A>,
     b: &Option<B>,
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_do_not_go_together_are_refused() {
+    fn invalid_key_combinations_are_refused() {
         const HTTPS: &str = "etcd = [\"https://192.0.2.1:2379\", \"https://[2001:db8::1]:2379/\"]\n";
         const HTTP: &str = "etcd = [\"http://etcd.example:2379\"]\n";
         let cases = [
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn only_addresses_of_servers_are_taken() {
+    fn malformed_server_urls_are_refused() {
         for wrong in [
             "192.0.2.1:2379",
             "ftp://a",

@@ -1,6 +1,6 @@
-//! What `init` and `join` were told by flags, for `run`, which an init system starts without them: a small TOML file
-//! beside the node's key. Owns its format and who wins: a key of the configuration file and a flag win over what was
-//! kept, key by key. Refuses to keep what the configuration file says; that file is read again at every start.
+//! Saves the flags of `init` and `join` in the data directory, because an init system starts `run` without them. The
+//! configuration file and the flags of `run` override them, key by key. Values from the configuration file are not
+//! saved, because it is read at every start.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -13,13 +13,13 @@ use super::{API_PORT, Address, Config, ConfigError, Reached};
 
 /// Name of the file in the data directory.
 const FILE: &str = "settings.toml";
-/// Its format.
+/// The version of the file format.
 const VERSION: u32 = 1;
 /// Largest file that is read, in bytes.
 const FILE_MAX: u64 = 64 * 1024;
 const HEAD: &str = "# Flags that `fabric-node init` or `join` was given, kept for `run`. The configuration file and flags of `run` win.\n";
 
-/// The settings that were given by flags; what was not given is absent.
+/// The saved flags. Those that were not given are unset.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Kept {
@@ -37,7 +37,7 @@ pub struct Kept {
     pub https: Option<Address<API_PORT>>,
 }
 
-/// What every version of the file begins with.
+/// The part of the file that all format versions share.
 #[derive(Deserialize)]
 struct Head {
     version: u32,
@@ -51,7 +51,7 @@ struct Content {
 }
 
 impl Kept {
-    /// What is kept in a data directory; nothing if the file is not there.
+    /// Reads the saved flags from a data directory. A missing file means that none are set.
     pub fn read(data: &Path) -> Result<Self, ConfigError> {
         let path = data.join(FILE);
         let mut text = String::new();
@@ -63,7 +63,7 @@ impl Kept {
         }
     }
 
-    /// Removes what is kept.
+    /// Deletes the saved flags.
     pub fn forget(data: &Path) -> io::Result<()> {
         match fs::remove_file(data.join(FILE)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -71,7 +71,7 @@ impl Kept {
         }
     }
 
-    /// Writes it: after a crash the whole file is there or none of it.
+    /// Writes the file atomically and durably.
     pub fn write(&self, data: &Path) -> Result<(), ConfigError> {
         let (path, draft) = (data.join(FILE), data.join(format!(".{FILE}.draft")));
         let content = Content {
@@ -99,7 +99,7 @@ impl Kept {
         write().map_err(|source| ConfigError::Read { path, source })
     }
 
-    /// The configuration that `text`, the file, was read as, with what is kept where the file says nothing.
+    /// Applies the saved flags to `config` for each key that the configuration file, `text`, does not set.
     #[must_use]
     pub(super) fn beneath(self, mut config: Config, text: &str) -> Config {
         let file: toml::Table = text.parse().unwrap_or_default();
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_init_was_told_is_what_run_uses() {
+    fn run_uses_flags_saved_by_init() {
         let config = load("[log]\nlevel = \"warn\"\n", &given());
         let mut wanted = Config::default();
         wanted.log.level = "warn".to_owned();
@@ -175,18 +175,18 @@ mod tests {
     }
 
     #[test]
-    fn each_key_of_the_configuration_file_wins() {
+    fn config_file_overrides_saved_flags_per_key() {
         let file = "[mesh]\nlisten = \"[::]:7790\"\nadvertise = []\n[api]\nsocket = \"/run/fabric/api.sock\"\n";
         let mut wanted = Config::default();
         wanted.api.https = given().https;
-        assert_eq!(load(file, &given()), wanted, "also where it says the default");
+        assert_eq!(load(file, &given()), wanted, "an explicit default value overrides too");
         let config = load("[mesh]\nlisten = \"192.0.2.7\"\n", &given());
         assert_eq!(config.mesh.listen.to_string(), "192.0.2.7:7790");
         assert_eq!(config.mesh.advertise, given().advertise);
     }
 
     #[test]
-    fn another_format_is_refused_with_what_to_do() {
+    fn invalid_file_is_refused_with_explanation() {
         let dir = tempfile::tempdir().expect("a directory");
         for (text, said) in [
             ("version = 2\n[other]\nx = 1\n", "format 2"),

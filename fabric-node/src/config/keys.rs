@@ -1,4 +1,4 @@
-//! The keys of the file, and which one was probably meant by one that is not among them.
+//! Detects unknown keys in the configuration file and suggests the closest known one.
 
 use std::fmt;
 
@@ -28,7 +28,7 @@ const KEYS: &[(&str, &[&str])] = &[
     ("flow_log", &["path", "max_size"]),
 ];
 
-/// A key that does not exist.
+/// An unknown key or section, with its line and a suggestion.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnknownKey {
     line: usize,
@@ -51,13 +51,13 @@ impl fmt::Display for UnknownKey {
     }
 }
 
-/// Every (section, key).
+/// All known keys, as (section, key).
 pub(super) fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
     KEYS.iter()
         .flat_map(|(section, keys)| keys.iter().map(move |key| (*section, *key)))
 }
 
-/// The first key of the file that does not exist.
+/// The first unknown key or section in the file.
 pub(super) fn first_unknown(text: &str, table: &DeTable<'_>) -> Option<UnknownKey> {
     let line = |at: usize| text.get(..at).unwrap_or(text).matches('\n').count() + 1;
     let mut found: Vec<(usize, UnknownKey)> = Vec::new();
@@ -81,7 +81,7 @@ pub(super) fn first_unknown(text: &str, table: &DeTable<'_>) -> Option<UnknownKe
                     )
                 }));
             }
-            // A section that is not a table: deserialising says so.
+            // Deserialization reports a section that is not a table.
             (Some(_), _) => {}
             (None, DeValue::Table(_)) => {
                 let (written, nearest) = (format!("[{}]", name.get_ref()), nearest_section(name.get_ref()));
@@ -118,7 +118,7 @@ fn nearest_section(written: &str) -> String {
     format!("[{}]", near.unwrap_or_default())
 }
 
-/// A key without a section is compared with the keys alone.
+/// The closest known key. If `written` has no section, section names are ignored.
 fn nearest_key(written: &str) -> String {
     let distance = |section: &str, key: &str| match written.split_once('.') {
         Some(_) => strsim::damerau_levenshtein(&format!("{section}.{key}"), written),

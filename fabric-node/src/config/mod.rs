@@ -1,5 +1,6 @@
-//! What an operator may set: one TOML file, overridden by flags; beneath both, the flags that `init` or `join` was given
-//! ([`Kept`]). Owns the keys, their defaults and the messages about wrong ones; refuses to look at the host (deriving addresses is [`resolve`]'s, with the host's answers as arguments).
+//! The daemon's configuration: its keys, defaults and error messages. Flags override the TOML file, which overrides the
+//! flags saved by `init` or `join` ([`Kept`]). Nothing here inspects the host; [`resolve`] derives addresses from host
+//! properties that the caller passes in.
 
 mod address;
 pub mod args;
@@ -32,11 +33,11 @@ pub const VXLAN_PORT: u16 = 4789;
 pub const GENEVE_PORT: u16 = 6081;
 /// TCP port of the API over TLS.
 pub const API_PORT: u16 = 7791;
-/// Where the file is looked for when `--config` is not given; it need not exist there.
+/// The configuration file if `--config` is not given. It need not exist.
 pub const DEFAULT_FILE: &str = "/etc/fabric/fabric-node.toml";
-/// Where the API listens unless told otherwise.
+/// The default unix socket of the API.
 pub const DEFAULT_SOCKET: &str = "/run/fabric/api.sock";
-/// The commented file itself: the manual of all keys.
+/// The default configuration file, whose comments document every key.
 pub const COMMENTED_DEFAULT: &str = include_str!("../../fabric-node.toml");
 
 /// The whole file. Absent keys have their defaults.
@@ -47,17 +48,17 @@ pub struct Config {
     pub node: Node,
     /// How nodes reach each other.
     pub mesh: Mesh,
-    /// Where else members are looked for.
+    /// Member discovery through etcd.
     pub discovery: Discovery,
-    /// What is spoken with other nodes.
+    /// The wire protocol versions.
     pub wire: Wire,
-    /// What carries the tunnels.
+    /// The tunnel addresses and ports.
     pub underlay: Underlay,
     /// The REST API.
     pub api: Api,
-    /// The kernel side.
+    /// The eBPF datapath.
     pub datapath: Datapath,
-    /// What is written to standard error.
+    /// Logging to standard error.
     pub log: Log,
     /// The flow log.
     pub flow_log: FlowLog,
@@ -86,15 +87,15 @@ impl Default for FlowLog {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Node {
-    /// The node's name; the host's if absent.
+    /// The node's name; defaults to the host name.
     #[serde(deserialize_with = "spelling::name")]
     pub name: Option<Label>,
-    /// Key, certificate, store.
+    /// The directory for the key, certificate and store.
     pub data: PathBuf,
-    /// Whether objects may be written on it.
+    /// Whether this node accepts changes to objects.
     #[serde(deserialize_with = "spelling::scalar")]
     pub intent: bool,
-    /// How long a stop may take.
+    /// How long shutdown waits for each task.
     #[serde(deserialize_with = "duration")]
     pub stop_timeout: Duration,
 }
@@ -103,9 +104,9 @@ pub struct Node {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Mesh {
-    /// Where the endpoint is bound.
+    /// The UDP address that the mesh listens on.
     pub listen: Address,
-    /// Where others reach it; at the port of `listen` where none is said.
+    /// The addresses that other nodes connect to. The port defaults to that of `listen`.
     #[serde(deserialize_with = "spelling::list")]
     pub advertise: Vec<Reached>,
 }
@@ -114,7 +115,7 @@ pub struct Mesh {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Wire {
-    /// All versions that this node speaks; the key is the newest.
+    /// The wire versions that this node supports. The key `max` sets the newest.
     #[serde(rename = "max", deserialize_with = "versions")]
     pub spoken: Versions,
 }
@@ -144,9 +145,9 @@ pub struct Underlay {
 pub struct Api {
     /// The unix socket.
     pub socket: PathBuf,
-    /// Its group.
+    /// The group that owns the socket.
     pub group: Option<String>,
-    /// Where other hosts may use the API, over TLS; nowhere if absent.
+    /// The address on which the API is served over TLS; off if unset.
     pub https: Option<Address<API_PORT>>,
 }
 
@@ -165,22 +166,22 @@ pub struct Datapath {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Log {
-    /// Form of a line.
+    /// The format of log lines.
     #[serde(deserialize_with = "spelling::any_case")]
     pub format: LogFormat,
-    /// Directives of what is written.
+    /// The log level, optionally with `TARGET=LEVEL` directives.
     #[serde(deserialize_with = "spelling::level")]
     pub level: String,
 }
 
-/// Form of a log line.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -252,51 +253,51 @@ impl Default for Log {
     }
 }
 
-/// Why there is no configuration.
+/// Why the configuration cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file is not there, or may not be read or written.
+    /// The file is missing, or cannot be read or written.
     #[error("{path}: {source}")]
     Read {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: std::io::Error,
     },
     /// A key that does not exist.
     #[error("{path}:{key}")]
     Unknown {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Which key, where.
+        /// The key and its line.
         key: UnknownKey,
     },
-    /// Not TOML, or a value of the wrong form. The text names line and key.
+    /// The file is not TOML or has an invalid value. The message names the line and key.
     #[error("{path}: {message}")]
     Invalid {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
         /// What is wrong.
         message: String,
     },
-    /// The kept settings are of another format.
+    /// The saved flags have an unsupported format version.
     #[error(
         "{path} has format {found}, this version reads {known}: run the version that wrote it, or remove the file and \
          set what it says in /etc/fabric/fabric-node.toml"
     )]
     Version {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Its format.
+        /// The file's format version.
         found: u32,
-        /// The one that is read.
+        /// The supported format version.
         known: u32,
     },
 }
 
 impl Config {
-    /// Reads `file`, or the default file, which may be missing; for keys it leaves out, what was kept in `data`, or in
-    /// the directory that it names.
+    /// Reads `file`, or else the default file, which may be missing. Unset keys are taken from the flags saved in
+    /// `data`, which defaults to the configured data directory.
     pub fn load(file: Option<&Path>, data: Option<&Path>) -> Result<Self, ConfigError> {
         let path = file.unwrap_or(Path::new(DEFAULT_FILE));
         let decode =
@@ -313,7 +314,7 @@ impl Config {
         Ok(kept.beneath(config, &text))
     }
 
-    /// Reads the text of `path`.
+    /// Parses `text`; `path` is used in error messages.
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
         let invalid = |error: toml::de::Error| ConfigError::Invalid {
             path: path.to_owned(),
@@ -358,13 +359,13 @@ mod tests {
     }
 
     #[test]
-    fn the_commented_file_is_the_default() {
+    fn commented_file_parses_as_default() {
         assert_eq!(parse(COMMENTED_DEFAULT), Ok(Config::default()));
         assert_eq!(parse(""), Ok(Config::default()));
     }
 
     #[test]
-    fn every_key_is_in_the_commented_file_with_its_default() {
+    fn commented_file_lists_every_key_with_its_default() {
         let text = uncommented();
         let table: toml::Table = text.parse().expect("the commented keys are TOML");
         let mut shown: Vec<String> = Vec::new();
@@ -390,13 +391,13 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_wire_version_can_be_held_back() {
+    fn wire_max_caps_supported_versions() {
         let config = parse("[wire]\nmax = 1\n").expect("valid");
         assert_eq!(config.wire.spoken.pair(), (1, 1));
     }
 
     #[test]
-    fn the_guide_tells_the_defaults() {
+    fn guide_documents_the_defaults() {
         let guide = include_str!("../../../deploy/guide/hosts.md");
         let config = Config::default();
         for told in [
@@ -413,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_key_is_named_with_the_nearest_known_one() {
+    fn unknown_key_error_suggests_closest_key() {
         assert_eq!(
             parse("[mesh]\nlisten = \"::\"\nadvertize = []\n"),
             Err("f.toml:3: unknown key mesh.advertize; did you mean mesh.advertise?".to_owned())
@@ -429,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_value_names_its_line() {
+    fn invalid_value_error_names_its_line() {
         let error = parse("[underlay]\nport = 70000\n").unwrap_err();
         assert!(error.contains("line 2") && error.contains("port"), "{error}");
         let error = parse("[wire]\nmax = 9\n").unwrap_err();

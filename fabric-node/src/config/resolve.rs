@@ -1,5 +1,5 @@
-//! From what was set to what holds on this host: which addresses to advertise, and which carry tunnels. Pure: the
-//! host's own answers come in as [`Host`].
+//! Derives the advertised addresses, tunnel addresses and node name from the configuration. It does no I/O: the host's
+//! properties are passed in as [`Host`].
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -7,53 +7,53 @@ use membership::id::Label;
 
 use super::Config;
 
-/// What the host says when nobody set it.
+/// The host properties that serve as defaults for unset keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Host {
-    /// Its name.
+    /// The host name.
     pub name: String,
-    /// The address that its IPv4 default route leaves from.
+    /// The source address of its IPv4 default route.
     pub ipv4: Option<Ipv4Addr>,
-    /// The address that its IPv6 default route leaves from.
+    /// The source address of its IPv6 default route.
     pub ipv6: Option<Ipv6Addr>,
 }
 
-/// Where this node is reached.
+/// The addresses at which other nodes reach this one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Addresses {
-    /// Mesh endpoint as others dial it, best first, never empty.
+    /// The mesh addresses that other nodes dial, best first. Never empty.
     pub advertise: Vec<SocketAddr>,
-    /// IPv4 tunnel address; one of the two is there.
+    /// IPv4 tunnel address. At least one of `ipv4` and `ipv6` is set.
     pub ipv4: Option<Ipv4Addr>,
     /// IPv6 tunnel address.
     pub ipv6: Option<Ipv6Addr>,
 }
 
-/// Why the host does not know what it is asked.
+/// Why the addresses or the name cannot be determined.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResolveError {
     /// `listen` is a wildcard and there is no default route.
     #[error("this host has no default route: set its address with --advertise ADDRESS (mesh.advertise)")]
     NoAdvertise,
-    /// An address that nobody can dial.
+    /// An advertised address is a wildcard or multicast address, or has port 0.
     #[error("{0} cannot be advertised: it is a wildcard or multicast address, or its port is 0")]
     NotDialable(SocketAddr),
-    /// An address that no tunnel can end at.
+    /// A tunnel address is a wildcard or multicast address.
     #[error("{0} cannot be a tunnel address (underlay.ipv4, underlay.ipv6): it is a wildcard or multicast address")]
     NotTunnel(IpAddr),
-    /// A port of the tunnels is no port.
+    /// A tunnel port is 0.
     #[error("underlay.port and underlay.geneve_port cannot be 0: VXLAN's is 4789, Geneve's 6081")]
     NoPort,
-    /// What comes in could not be told apart.
+    /// VXLAN and Geneve share a port, so their packets could not be distinguished.
     #[error("underlay.port and underlay.geneve_port cannot both be {0}: VXLAN's is 4789, Geneve's 6081")]
     SamePort(u16),
-    /// The host's name is no label.
+    /// The host name is not a valid node name.
     #[error("the host name {0:?} is not a valid node name (a-z, 0-9 and '-'): give one with --name (node.name)")]
     Name(String),
 }
 
 impl Config {
-    /// Where this node is reached and what carries its tunnels.
+    /// Determines and validates the advertised addresses and the tunnel addresses.
     pub fn addresses(&self, host: &Host) -> Result<Addresses, ResolveError> {
         let advertise = self.advertised(host)?;
         if let Some(bad) = advertise.iter().find(|address| !dialable(address)) {
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn tunnel_addresses_follow_what_is_advertised() {
+    fn tunnel_addresses_default_to_advertised_addresses() {
         let both = config("::", &["192.0.2.1", "[2001:db8::1]:9"])
             .addresses(&host())
             .expect("addresses");
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_advertised_without_a_port_is_at_the_one_that_is_listened_at() {
+    fn advertised_port_defaults_to_listen_port() {
         let set = config("[::]:5", &["192.0.2.1", "2001:db8::1", "192.0.2.2:9"]);
         let found = set.addresses(&host()).expect("addresses").advertise;
         let shown: Vec<String> = found.iter().map(ToString::to_string).collect();
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wildcard_asks_the_host() {
+    fn wildcard_listen_advertises_default_route_source() {
         let found = config("[::]:5", &[]).addresses(&host()).expect("addresses");
         assert_eq!(found.advertise, ["198.51.100.7:5".parse().expect("an address")]);
         assert_eq!(
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_set_for_the_underlay_wins() {
+    fn underlay_addresses_override_advertised_ones() {
         let mut set = config("192.0.2.2", &[]);
         set.underlay.ipv6 = "2001:db8::5".parse().ok();
         let found = set.addresses(&host()).expect("addresses");
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_can_dial_is_refused() {
+    fn undialable_advertised_address_is_refused() {
         for bad in ["0.0.0.0:5", "192.0.2.1:0", "224.0.0.1:5"] {
             let error = config("::", &[bad]).addresses(&host());
             assert_eq!(error, Err(ResolveError::NotDialable(bad.parse().expect("an address"))));
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_is_the_hosts_first_label() {
+    fn node_name_defaults_to_short_host_name() {
         assert_eq!(
             Config::default().node_name(&host()).map(|name| name.to_string()),
             Ok("h1".to_owned())
@@ -202,7 +202,7 @@ mod tests {
         );
     }
     #[test]
-    fn what_no_tunnel_can_end_at_is_refused() {
+    fn invalid_tunnel_addresses_and_ports_are_refused() {
         let with = |underlay: &str| {
             let text = format!("[mesh]\nlisten = \"192.0.2.1\"\n[underlay]\n{underlay}\n");
             let config = Config::parse("f".as_ref(), &text).expect("valid");

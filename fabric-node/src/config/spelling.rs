@@ -1,4 +1,4 @@
-//! Other unambiguous spellings of settings.
+//! Lenient deserializers that accept other unambiguous spellings of settings.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -90,7 +90,7 @@ mod tests {
     use crate::config::Config;
 
     #[test]
-    fn a_file_as_people_write_it_equals_its_clean_form() {
+    fn lenient_spellings_equal_canonical_form() {
         let written = "\u{feff}node.name = 'Host1.example.com'\nmesh = {listen = ':7790', advertise = '192.0.2.9'}\nlog = {level = 'warning', format = 'JSON'}\nunderlay = {geneve_port = '6099', strict_vxlan = 'yes'}\nwire.max = '6'";
         let clean = "node.name = 'host1'\nmesh.advertise = ['192.0.2.9']\nlog = {level = 'warn', format = 'json'}\nunderlay = {geneve_port = 6099, strict_vxlan = true}\nwire.max = 6";
         let folder = tempfile::tempdir().unwrap();

@@ -10,111 +10,111 @@ use crate::exit::Exit;
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Problem {
-    /// Nobody listens on the unix socket.
+    /// No daemon listens on the unix socket.
     #[error(
         "no daemon answers on {0}: start it with `systemctl start fabric-node`, or `fabric-node run`; on a host that is \
          not in a cluster yet, first `fabric-node init` or `fabric-node join TOKEN`"
     )]
     NoDaemon(PathBuf),
-    /// The socket may not be opened.
+    /// The user lacks permission to open the socket.
     #[error("you may not use {0}: run as root or as a member of the socket's group")]
     Permission(PathBuf),
-    /// Nobody listens on the address.
+    /// The TCP connection to the node failed.
     #[error(
         "no daemon answers on {api} ({why}): set `https` under [api] in fabric-node.toml there and start it with \
          `systemctl start fabric-node`"
     )]
     NoNode {
-        /// Which address.
+        /// The API's URL.
         api: String,
-        /// What the system said.
+        /// The connection error.
         why: String,
     },
-    /// TLS needs a certificate.
+    /// An `https` address was given without an identity file.
     #[error(
         "{0} needs --identity FILE (or FABRIC_IDENTITY): make one with `fabricctl user create NAME --out FILE` on an anchor, \
          by default one of the first three nodes"
     )]
     NoIdentity(String),
-    /// The identity is not good, or not any more.
+    /// The identity is invalid, expired or inaccessible.
     #[error("{path}: {why}; make another one with `fabricctl user create NAME --out FILE` on an anchor")]
     Identity {
-        /// Its file.
+        /// The identity file.
         path: PathBuf,
         /// What is wrong with it.
         why: String,
     },
-    /// Who answers is not of the cluster.
+    /// The server could not be verified as a node of the cluster.
     #[error("{api} could not be verified as a node of the identity's cluster: {why}")]
     Stranger {
-        /// Which address.
+        /// The API's URL.
         api: String,
         /// What is wrong with its certificate.
         why: String,
     },
-    /// The node does not take the identity.
+    /// The node rejected the client's certificate.
     #[error(
         "{api} refused the identity: {why}; make another one with `fabricctl user create NAME --out FILE` on an anchor of \
          its cluster"
     )]
     NotLetIn {
-        /// Which address.
+        /// The API's URL.
         api: String,
-        /// What the node said.
+        /// The reason, from the node's TLS alert.
         why: String,
     },
-    /// The daemon did not answer in time, or broke off.
+    /// The request timed out, or the connection broke.
     #[error("the daemon did not answer: {0}")]
     Silent(String),
-    /// The daemon said no.
+    /// The daemon returned an error.
     #[error("{0}")]
     Api(#[from] ApiError),
     /// `status --wait` timed out.
     #[error("the node is not healthy: {0}")]
     Unhealthy(String),
-    /// It was done, but is not in force everywhere.
+    /// The change was accepted, but some hosts have not applied it yet.
     #[error("not applied yet on {0}")]
     NotInForce(String),
-    /// It was done, but fewer other nodes than asked for have it on their disks.
+    /// The change was accepted, but fewer nodes than requested have it on disk.
     #[error(
         "done, but only {have} of {wanted} other nodes had it on their disks in time; nothing is lost: the others get it when \
          they can be reached"
     )]
     FewReplicas {
-        /// So many were asked for.
+        /// The number of replicas requested.
         wanted: usize,
-        /// So many have it.
+        /// The number of replicas confirmed.
         have: usize,
     },
-    /// A name of a thing in a domain, without the domain.
+    /// The command needs a domain, and none was given.
     #[error("specify the domain with -d DOMAIN")]
     NoDomain,
     /// `diff -f` found differences.
     #[error("the manifests differ from the stored objects")]
     Differs,
-    /// Arguments that do not fit together.
+    /// The arguments are invalid or inconsistent.
     #[error("{0}")]
     Usage(String),
-    /// A Domain is in itself.
+    /// A Domain object was named together with a different `--domain`.
     #[error("a Domain has no parent domain: leave --domain out")]
     OtherDomain,
     /// A file cannot be used.
     #[error("{path}: {message}")]
     File {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
         /// What is wrong with it.
         message: String,
     },
-    /// A file was read and is no manifest.
+    /// A file was read, but is not a valid manifest.
     #[error("{path}: {message}; nothing was changed")]
     Manifest {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
         /// What is wrong with it.
         message: String,
     },
-    /// What the daemon sends cannot be kept.
+    /// A streamed response could not be written to its destination.
     #[error("it could not be written: {0}")]
     Written(io::Error),
     /// Standard output is closed or broken.
@@ -123,7 +123,7 @@ pub enum Problem {
 }
 
 impl Problem {
-    /// How the process ends.
+    /// The exit status of the process.
     #[must_use]
     pub fn exit(&self) -> Exit {
         match self {
@@ -142,7 +142,7 @@ impl Problem {
         }
     }
 
-    /// What the API would say, or would have said: `code` is that of the answer, or follows how the process ends.
+    /// The problem as an API error. For local problems, the code is derived from the exit status.
     fn answer(&self) -> ApiError {
         let code = match (self, self.exit()) {
             (Self::Api(error), _) => return error.clone(),
@@ -155,7 +155,7 @@ impl Problem {
         ApiError::new(code, self.to_string())
     }
 
-    /// The same as [`Self::text`] in the form that answers are asked in.
+    /// Like [`Self::text`], but in the requested output format.
     #[must_use]
     pub fn told(&self, output: Output) -> String {
         let text = self.text();
@@ -170,7 +170,7 @@ impl Problem {
         shown.unwrap_or(text)
     }
 
-    /// What to write to standard error; empty if the reader of our output just went away.
+    /// The text for standard error; empty after a broken pipe on standard output.
     #[must_use]
     pub fn text(&self) -> String {
         match self {
@@ -188,7 +188,7 @@ impl Problem {
     }
 }
 
-/// `red.yaml:12: document 2: Network red/front: spec.subnets[0]: what is wrong`, as far as each part is known.
+/// Formats a detail as `red.yaml:12: document 2: Network red/front: spec.subnets[0]: message`, omitting unknown parts.
 fn line(detail: &Detail) -> String {
     let place = match (&detail.source, detail.line) {
         (Some(source), Some(line)) => Some(format!("{source}:{line}")),
@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_manifest_names_file_document_field_and_line() {
+    fn manifest_error_names_file_document_field_and_line() {
         let detail = Detail {
             source: Some("red.yaml".to_owned()),
             document: Some(2),
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_is_told_as_the_api_tells_it() {
+    fn json_and_yaml_errors_use_api_error_format() {
         let refused = Problem::Api(ApiError::refused("no"));
         let read: ApiError = serde_json::from_str(&refused.told(Output::Json)).expect("JSON");
         assert_eq!(read, ApiError::refused("no"));
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn every_problem_has_its_exit_code() {
+    fn problems_map_to_exit_codes() {
         let table = [
             (Problem::NoDaemon("/s".into()), 69),
             (Problem::Permission("/s".into()), 77),
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn no_daemon_is_one_line_that_says_how_to_start_it() {
+    fn no_daemon_error_is_one_line_with_start_instructions() {
         let text = Problem::NoDaemon("/run/fabric/api.sock".into()).text();
         assert_eq!(text.lines().count(), 1);
         for step in ["systemctl start fabric-node", "fabric-node init", "fabric-node join"] {

@@ -1,4 +1,4 @@
-//! `fabricctl`. It holds no state and decides nothing: the daemon does.
+//! `fabricctl`, a stateless client. All decisions are made by the daemon.
 
 pub mod args;
 pub(crate) mod client;
@@ -6,7 +6,7 @@ pub(crate) mod command;
 mod error;
 pub(crate) mod output;
 
-// Released paths.
+// Kept for compatibility with earlier releases.
 pub use self::args::usage;
 
 pub use self::command::run::{leave, node_behind, run};

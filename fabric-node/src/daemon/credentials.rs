@@ -1,4 +1,4 @@
-//! How the API over TLS proves this node to users, as the certificate is renewed and roots come and go.
+//! Keeps the HTTPS API's TLS credentials current when the node's certificate is renewed or the roots change.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::server::https::Credentials;
 
-/// The credentials of the moment, from here on until `stop`.
+/// Returns a channel with the current credentials, which a task updates until `stop`.
 pub(super) fn follow(
     membership: &Membership,
     stop: CancellationToken,

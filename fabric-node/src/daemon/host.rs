@@ -1,16 +1,16 @@
-//! What this host says of itself when the configuration does not.
+//! Detects the host's name and addresses, as defaults for the configuration.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
 use crate::config::Config;
 use crate::config::resolve::Host;
 
-/// Asks the host.
+/// Reads the host name and the source addresses of the default routes.
 pub(super) fn read() -> Host {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname")
         .map(|name| name.trim().to_owned())
         .unwrap_or_default();
-    // Addresses for documentation (RFC 5737, RFC 3849): only the default route leads there.
+    // Documentation addresses (RFC 5737, RFC 3849) match only the default route.
     let ipv4 = match source_towards(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1))) {
         Some(IpAddr::V4(ip)) => Some(ip),
         Some(IpAddr::V6(_)) | None => None,
@@ -22,8 +22,8 @@ pub(super) fn read() -> Host {
     Host { name, ipv4, ipv6 }
 }
 
-/// The local IPv4 address of the tunnels. It differs from the published one behind 1:1 NAT: the host lacks its advertised address,
-/// and either listens on another one, or has only a private one for a public address.
+/// The local IPv4 address of the tunnels. It differs from the published one behind 1:1 NAT: the host lacks its
+/// advertised address, and either listens on another one, or has only a private one for a public address.
 pub(super) fn local_ipv4(config: &Config, published: Ipv4Addr) -> Ipv4Addr {
     if config.underlay.ipv4.is_some() || UdpSocket::bind((published, 0)).is_ok() {
         return published;
@@ -37,7 +37,7 @@ pub(super) fn local_ipv4(config: &Config, published: Ipv4Addr) -> Ipv4Addr {
     }
 }
 
-/// The source address of packets that way. Connecting a UDP socket sends nothing.
+/// The source address that the kernel picks for `destination`. Connecting a UDP socket sends nothing.
 fn source_towards(destination: IpAddr) -> Option<IpAddr> {
     let any: IpAddr = match destination {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),

@@ -4,10 +4,10 @@ use tracing_subscriber::EnvFilter;
 
 use crate::config::{Log, LogFormat};
 
-/// Starts logging; fails on a level that is none.
+/// Starts logging. Fails if the level is invalid.
 pub(super) fn start(log: &Log) -> Result<(), String> {
-    // netlink_proto warns whenever the asker of a dump has seen enough, quinn_udp of addresses without a route, which are shown as
-    // peers that cannot be reached. What the operator says comes later and wins.
+    // netlink_proto warns whenever a dump is abandoned early. quinn_udp warns about unroutable addresses, which already
+    // show up as unreachable peers. The operator's directives come last and override these.
     known(&log.level)?;
     let directives = format!("netlink_proto=error,quinn_udp=error,{}", log.level);
     let filter = EnvFilter::builder()
@@ -16,7 +16,7 @@ pub(super) fn start(log: &Log) -> Result<(), String> {
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
-        // What cannot be written is lost: to complain about it on the same standard error would panic.
+        // Ignore write errors: reporting them on the same standard error would panic.
         .log_internal_errors(false);
     let started = match log.format {
         LogFormat::Text => lines.with_ansi(false).try_init(),
@@ -25,7 +25,7 @@ pub(super) fn start(log: &Log) -> Result<(), String> {
     started.map_err(|error| error.to_string())
 }
 
-/// A word alone must be a level: taken as a target, a misspelt level would silence everything else.
+/// Checks that each bare word is a level. A misspelt level would be taken as a target and silence everything else.
 fn known(level: &str) -> Result<(), String> {
     let is_level = |word: &str| !word.is_empty() && word.parse::<tracing_subscriber::filter::LevelFilter>().is_ok();
     let mut words = level.split(',').map(str::trim);
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_misspelt_level_is_refused() {
+    fn misspelt_level_is_refused() {
         for level in [
             "info",
             "INFO",

@@ -20,19 +20,19 @@ use crate::config::resolve::ResolveError;
 use crate::config::{COMMENTED_DEFAULT, Config, ConfigError, DiscoveryError, Kept};
 use crate::exit::Exit;
 
-/// Longest line that is read as a token, in bytes.
+/// Maximum number of bytes read from standard input for a token.
 const TOKEN_MAX: u64 = 64 * 1024;
 
 /// Why a command of `fabric-node` failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
-    /// How the process ends.
+    /// The exit status.
     pub exit: Exit,
     message: String,
 }
 
-/// Does what the command line says; answers go to `out`.
+/// Runs the command, writing its output to `out`.
 pub async fn main(cli: Cli, out: &mut impl Write) -> Result<(), Failure> {
     match cli.command {
         Command::Config => Ok(out.write_all(COMMENTED_DEFAULT.as_bytes())?),
@@ -55,17 +55,17 @@ pub async fn main(cli: Cli, out: &mut impl Write) -> Result<(), Failure> {
     }
 }
 
-/// What a command was told.
+/// The settings of a command.
 struct Told {
-    /// All of it: flags over the file over what was kept.
+    /// The effective configuration: flags override the file, which overrides the saved flags.
     config: Config,
-    /// The same without flags: what a later `run` goes by.
+    /// The configuration without this command's flags, as a later `run` would load it.
     later: Config,
-    /// The flags that a later `run` needs.
+    /// The flags to save for a later `run`.
     flags: Kept,
 }
 
-/// Configuration and logging.
+/// Loads the configuration and starts logging.
 fn begin(settings: Settings) -> Result<Told, Failure> {
     let later = Config::load(settings.config.as_deref(), settings.data.as_deref())?;
     let flags = settings.kept();
@@ -74,12 +74,12 @@ fn begin(settings: Settings) -> Result<Told, Failure> {
     Ok(Told { config, later, flags })
 }
 
-/// The token itself, or what standard input says: arguments can be read by every user of the host.
+/// Returns the token, reading it from standard input if it is `-`. Arguments are visible to all users of the host.
 fn secret(token: String) -> Result<String, Failure> {
     if token != "-" {
         return Ok(token);
     }
-    // A wrapped token has several lines. Reading stops when it is whole, because the writer may keep the pipe open.
+    // A wrapped token spans several lines. Stop once it is complete, because the writer may keep the pipe open.
     let (mut input, mut bytes) = (io::stdin().lock().take(TOKEN_MAX), Vec::new());
     loop {
         let read = input
@@ -95,7 +95,7 @@ fn secret(token: String) -> Result<String, Failure> {
 }
 
 impl Failure {
-    /// What to write to standard error; empty if the reader of our output just went away.
+    /// The text for standard error; empty after a broken pipe on standard output.
     #[must_use]
     pub fn text(&self) -> String {
         match self.exit {
@@ -111,7 +111,7 @@ impl Failure {
         }
     }
 
-    /// The system said no, as told by `message`.
+    /// A failure with `message`, whose exit status depends on the I/O error.
     fn io(cause: &io::Error, message: String) -> Self {
         match cause.kind() {
             io::ErrorKind::PermissionDenied => Self::denied(message),
@@ -119,7 +119,7 @@ impl Failure {
         }
     }
 
-    /// The user may not; who is root already finds out elsewhere why.
+    /// A permission failure. It suggests running as root, unless the user already is root.
     fn denied(message: String) -> Self {
         let hint = if is_root() { "" } else { ": run it as root" };
         Self::new(Exit::Permission, message + hint)
@@ -137,7 +137,7 @@ fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
-/// An error with its causes.
+/// Formats an error with its chain of causes.
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -1,4 +1,4 @@
-//! The running node as the API sees it: one [`Backend`] that hands each request to the file that does it.
+//! The running node's [`Backend`], which dispatches each API request to the module that implements it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -366,7 +366,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_makes_tokens_is_told_by_name() {
+    fn token_error_names_the_anchors() {
         let (known, unknown) = (NodeId::of_key(&[1; 32]), NodeId::of_key(&[2; 32]));
         let names = [(known, "h1".parse().expect("a label"))].into();
         let error = no_token(&TokenError::NotAnchor(vec![known, unknown]), &names);

@@ -1,21 +1,22 @@
-//! What systemd is told (sd_notify(3)): ready, stopping, alive. Without systemd all of it does nothing.
+//! Sends ready, stopping and watchdog notifications to systemd (sd_notify(3)). Does nothing without systemd.
 
 use std::future::Future;
 use std::time::Duration;
 
 use sd_notify::NotifyState;
 
-/// The node forwards and answers.
+/// Reports that the node is forwarding and serving the API.
 pub(super) fn ready() {
     tell(&[NotifyState::Ready]);
 }
 
-/// The node is about to end.
+/// Reports that the node is shutting down.
 pub(super) fn stopping() {
     tell(&[NotifyState::Stopping]);
 }
 
-/// If systemd wants signs of life, gives one as often as `alive` says so within half of the time that it allows.
+/// If systemd's watchdog is enabled, pings it periodically, provided that `alive` returns true within half the watchdog
+/// timeout.
 pub(super) async fn watchdog<F: Future<Output = bool>>(alive: impl Fn() -> F) {
     let Some(allowed) = sd_notify::watchdog_enabled() else {
         return;

@@ -1,7 +1,7 @@
 //! Follows changes of the addresses that the daemon detected at startup.
 //!
-//! The mesh, the datapath, the path probes and discovery all depend on them, so the daemon executes itself again. It keeps its
-//! process ID, and forwarding continues.
+//! The mesh, the datapath, the path probes and discovery all depend on them, so the daemon executes itself again. It
+//! keeps its process ID, and forwarding continues.
 
 use std::net::IpAddr;
 use std::os::unix::process::CommandExt as _;
@@ -37,8 +37,8 @@ pub(super) async fn changed(config: &Config, used: &[IpAddr]) {
     }
 }
 
-/// A new address counts only if its family is new or has lost its address. A moved default route or a new temporary IPv6 address
-/// therefore changes nothing.
+/// Whether a detected address requires a restart: only if no address of its family is both in use and still assigned. A
+/// moved default route or a new temporary IPv6 address therefore changes nothing.
 fn replaces(detected: &[IpAddr], used: &[IpAddr], is_assigned: impl Fn(IpAddr) -> bool) -> bool {
     let is_served = |new: &IpAddr| {
         used.iter()
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_replaced_address_or_a_new_family_counts() {
+    fn only_replaced_address_or_new_family_triggers_restart() {
         let [old, new, six] = ["192.0.2.1", "192.0.2.2", "2001:db8::1"].map(|it| it.parse().expect("valid"));
         assert!(replaces(&[new], &[old], |it| it == new));
         assert!(replaces(&[old, six], &[old], |_| true));

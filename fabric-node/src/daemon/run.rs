@@ -1,5 +1,5 @@
-//! `run`: starts the stages one after the other, serves, and stops in the opposite order. Packets are forwarded before,
-//! during and after.
+//! `fabric-node run`: starts the daemon's tasks in order, serves, and stops them in reverse order. Packet forwarding
+//! continues across starts and stops.
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -46,7 +46,7 @@ use crate::services;
 use crate::status::sources::StatusSources;
 use crate::write_lock::Turns;
 
-/// How long the start waits for what is on disk to be in force.
+/// How long startup waits for the stored state to be applied to the datapath.
 const FIRST_PASS_MAX: Duration = Duration::from_secs(60);
 
 /// Runs until SIGTERM or SIGINT.
@@ -54,7 +54,7 @@ pub(super) async fn run(config: Config) -> Result<(), Failure> {
     let etcd = config.discovery.etcd()?;
     let signal = |kind| signal(kind).map_err(|error| Failure::new(Exit::Refused, error.to_string()));
     let mut signals = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    // The socket first: a second daemon must not touch anything.
+    // Bind the socket first, so that a second daemon fails before it changes anything.
     let unix = unix::bind(&config.api.socket, config.api.group.as_deref()).await?;
     let started = tokio::select! {
         running = start(&config, etcd, unix) => running.map(Some),
@@ -68,7 +68,7 @@ pub(super) async fn run(config: Config) -> Result<(), Failure> {
         }
         Err(failure) => Err(failure),
     };
-    // Nobody answers there any more; a client is told so at once either way.
+    // Best effort: clients fail immediately whether the socket is missing or stale.
     if let Err(error) = std::fs::remove_file(&config.api.socket) {
         tracing::debug!(%error, "the socket could not be removed");
     }
@@ -87,7 +87,7 @@ enum Stop {
     Renumbered,
 }
 
-/// What runs.
+/// The tasks and handles of a running daemon.
 struct Running {
     used: Vec<IpAddr>,
     membership: Membership,
@@ -103,7 +103,7 @@ struct Running {
 }
 
 async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Result<Running, Failure> {
-    // What else may be missing matters once there is a node.
+    // Report an uninitialized node before any other problem.
     service::node_of(&config.node.data)?;
     if let Some(path) = &config.flow_log.path {
         flow_log::open(path).map_err(|error| {
@@ -286,7 +286,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
     })
 }
 
-/// Tells the mesh what etcd says, if it is asked.
+/// Starts etcd discovery, if configured, and passes the addresses that it finds to the mesh.
 fn discover(
     etcd: Option<Etcd>,
     membership: &Membership,
@@ -302,7 +302,7 @@ fn discover(
     discovery::start(etcd, own, Arc::new(move |hints| membership.hint(hints)), stop)
 }
 
-/// The same routes on the socket and, where it is set, over TLS. Ends with the last change that has begun.
+/// Serves the API on the unix socket and, if configured, over TLS. Returns after all running writes have finished.
 async fn serve_all(
     unix: UnixListener,
     https: Option<(TcpListener, watch::Receiver<Credentials>)>,
@@ -322,7 +322,7 @@ async fn serve_all(
     changes.wait().await;
 }
 
-/// What is on disk is in force before the node calls itself ready.
+/// Waits until the stored state is applied, so that the node does not report readiness earlier.
 async fn first_pass(reconcile: &Handle) {
     let mut force = reconcile.force();
     if tokio::time::timeout(FIRST_PASS_MAX, force.wait_for(|force| force.started))
@@ -334,7 +334,7 @@ async fn first_pass(reconcile: &Handle) {
 }
 
 impl Running {
-    /// Fails if a part ended before it was told to.
+    /// Runs until a signal or an address change, then shuts down. Fails if a task ends unexpectedly.
     async fn until(mut self, config: &Config, signals: &mut (Signal, Signal)) -> Result<Stop, Failure> {
         let reconcile = self.reconcile.clone();
         let watchdog = tokio::spawn(notify::watchdog(move || {
@@ -381,7 +381,7 @@ impl Running {
     }
 }
 
-/// A task that runs as long as the node does. It is awaited to its end once.
+/// A task that should run as long as the node does. Guards against polling its handle after completion.
 struct Part {
     name: &'static str,
     task: Option<JoinHandle<()>>,
@@ -393,7 +393,7 @@ impl Part {
         Self { name, task }
     }
 
-    /// Why it ended, when it does; never again after that.
+    /// Waits for the task to end and returns the reason. Later calls never resolve.
     async fn ended(&mut self) -> String {
         let Some(task) = &mut self.task else {
             return std::future::pending().await;
@@ -406,7 +406,7 @@ impl Part {
         }
     }
 
-    /// Whether it ends in time, or has ended.
+    /// Whether the task has already ended or ends within `time`.
     async fn ends_within(&mut self, time: Duration) -> bool {
         self.task.is_none() || tokio::time::timeout(time, self.ended()).await.is_ok()
     }
@@ -419,7 +419,7 @@ async fn stop_signal((terminate, interrupt): &mut (Signal, Signal)) {
     }
 }
 
-/// Answers other nodes as soon as the node is up.
+/// The handler for RPCs from other nodes. It returns an error until startup has set `waiter`.
 fn handler(waiter: Arc<OnceLock<Waiter>>, agent: Arc<OnceLock<Arc<Agent>>>) -> CallHandler {
     Arc::new(move |_from, request| {
         let (waiter, agent) = (waiter.get().cloned(), agent.get().cloned());
@@ -466,14 +466,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_part_that_ended_by_itself_can_be_stopped() {
+    async fn finished_task_can_be_awaited_again() {
         let mut part = Part::new("a part", tokio::spawn(async {}));
         assert_eq!(part.ended().await, "a part stopped unexpectedly");
         assert!(part.ends_within(Duration::ZERO).await, "it has ended");
     }
 
     #[tokio::test]
-    async fn a_part_that_panicked_says_so_and_can_be_stopped() {
+    async fn panicked_task_is_reported_and_can_be_awaited_again() {
         let mut part = Part::new("a part", tokio::spawn(async { panic!("on purpose") }));
         let why = part.ended().await;
         assert!(why.contains("a part ended") && why.contains("panicked"), "{why}");
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_part_that_does_not_end_is_not_waited_for_for_ever() {
+    async fn waiting_for_stuck_task_times_out() {
         let mut part = Part::new("a part", tokio::spawn(std::future::pending()));
         assert!(!part.ends_within(Duration::from_secs(5)).await);
     }

@@ -1,4 +1,4 @@
-//! `init`, `join`, `leave`, `purge` and `reset`: what happens once; all but `leave` without a running daemon.
+//! The one-off commands `init`, `join`, `leave`, `purge` and `reset`. Only `leave` needs a running daemon.
 
 use std::fs::File;
 use std::io::{self, BufReader, Write};
@@ -17,10 +17,10 @@ use crate::packages::Packages;
 use crate::reconcile::quarantine;
 use crate::{ctl, discovery};
 
-/// What a cluster is called unless it is told.
+/// The default cluster name.
 const CLUSTER_NAME: &str = "fabric";
 
-/// Makes a cluster, with the objects of a backup if there is one.
+/// Creates a cluster, optionally with the objects of a backup.
 pub(super) async fn init(
     told: &Told,
     cluster_name: Option<Label>,
@@ -73,7 +73,7 @@ pub(super) async fn init(
     remember(told, &outcome, next, out)
 }
 
-/// The whole backup, or what is wrong with it.
+/// Reads and verifies a backup file.
 fn read(file: &Path) -> Result<Backup, Failure> {
     let wrong = |error: &dyn std::fmt::Display| format!("{}: {error}", file.display());
     let opened = File::open(file).map_err(|error| match error.kind() {
@@ -133,7 +133,7 @@ pub(super) async fn join(told: &Told, token: &str, out: &mut impl Write) -> Resu
     remember(told, &outcome, "start the node (`systemctl start fabric-node`)", out)
 }
 
-/// Joins where etcd says that the token's anchor is: nobody was, or somebody else is, where the token says.
+/// Retries a join at the anchor's address from etcd, after the token's address was unreachable or had another node.
 async fn join_by(
     etcd: &Etcd,
     config: &service::Config,
@@ -150,7 +150,7 @@ async fn join_by(
     }
 }
 
-/// Keeps the flags for `run`. A node that was there keeps what it has; that other flags were given must not go unsaid.
+/// Saves the flags for `run`. An existing node keeps its settings, and the user is warned if the flags differ.
 fn remember(told: &Told, outcome: &Outcome, next: &str, out: &mut impl Write) -> Result<(), Failure> {
     match outcome {
         Outcome::Made { .. } => {
@@ -173,7 +173,7 @@ fn remember(told: &Told, outcome: &Outcome, next: &str, out: &mut impl Write) ->
     Ok(())
 }
 
-/// Removes what this node made in the kernel, or a former one whose directory is gone.
+/// Removes the kernel state of this node, or of a former node whose data directory is gone.
 pub(super) async fn purge(config: &Config, former: Option<NodeId>, out: &mut impl Write) -> Result<(), Failure> {
     let own = node_of(&config.node.data);
     if let Some(former) = former
@@ -186,7 +186,7 @@ pub(super) async fn purge(config: &Config, former: Option<NodeId>, out: &mut imp
     purge_kernel(config, node, out).await
 }
 
-/// Asks the running daemon to have its node removed from the cluster.
+/// Asks the running daemon to remove its node from the cluster.
 pub(super) async fn leave(config: &Config, out: &mut impl Write) -> Result<(), Failure> {
     let told = |problem: ctl::Problem| Failure::new(problem.exit(), problem.to_string());
     let (data, socket) = (&config.node.data, &config.api.socket);
@@ -213,7 +213,7 @@ pub(super) async fn leave(config: &Config, out: &mut impl Write) -> Result<(), F
     Ok(())
 }
 
-/// Removes what this node made in the kernel, then the node.
+/// Removes this node's kernel state, then its key, store and saved flags.
 pub(super) async fn reset(config: &Config, yes: bool, out: &mut impl Write) -> Result<(), Failure> {
     let data = &config.node.data;
     let node = node_of(data)?;
@@ -233,7 +233,7 @@ pub(super) async fn reset(config: &Config, yes: bool, out: &mut impl Write) -> R
     Ok(())
 }
 
-/// The daemon has the store open before it touches the kernel, and none starts while this is held.
+/// Locks the store. A daemon opens it before touching the kernel, so none runs or can start while the lock is held.
 fn hold(data: &Path) -> Result<Hold, Failure> {
     service::hold(data).map_err(|error| match error {
         StartError::InUse(data) => {
@@ -257,7 +257,7 @@ async fn purge_kernel(config: &Config, node: NodeId, out: &mut impl Write) -> Re
     Ok(())
 }
 
-/// Which node the data directory is of.
+/// The ID of the node in the data directory.
 fn node_of(data: &Path) -> Result<NodeId, Failure> {
     service::node_of(data).map_err(|error| match error {
         StartError::NoNode(_) => {
@@ -271,7 +271,7 @@ fn node_of(data: &Path) -> Result<NodeId, Failure> {
     })
 }
 
-/// The part of the configuration that membership knows.
+/// Derives the configuration of the membership service.
 pub(super) fn membership_config(
     config: &Config,
     host: &crate::config::resolve::Host,

@@ -1,4 +1,4 @@
-//! Which server of etcd is asked, when another one is, and when an operator is told. Sans-I/O: the shell asks and reports.
+//! Failover between etcd servers, with backoff and rate-limited logging. Does no I/O.
 
 use std::time::{Duration, Instant};
 
@@ -6,35 +6,35 @@ use rand::Rng;
 
 const WAIT_MIN: Duration = Duration::from_secs(2);
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// A session that stood that long was a good one: what fails next is a first failure.
+/// A session that lasts this long resets the backoff.
 const SETTLED: Duration = Duration::from_secs(60);
-/// Least time between two lines of the log.
+/// Minimum interval between two warnings in the log.
 const LOG_EVERY: Duration = Duration::from_secs(60 * 60);
 
-/// The state of one node.
+/// The state of this node's attempts to connect to etcd.
 #[derive(Debug)]
 pub(super) struct Attempts {
-    /// Why each server did not serve this node when it was asked last.
+    /// The last error of each server.
     servers: Vec<String>,
     next: usize,
-    /// In a row.
+    /// Consecutive failures.
     failures: usize,
-    /// Since when there is a session.
+    /// The start of the current session, if there is one.
     stands: Option<Instant>,
     logged: Option<Instant>,
 }
 
-/// What follows from a failure.
+/// What to do after a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Failed {
-    /// Before the next server is asked.
+    /// The delay before trying the next server.
     pub(super) wait: Duration,
-    /// Whether it is worth a line of the log.
+    /// Whether to log a warning.
     pub(super) log: bool,
 }
 
 impl Attempts {
-    /// Begins anywhere, so that not all nodes ask the same server.
+    /// Starts at a random server, to spread the nodes over all of them.
     pub(super) fn new(servers: usize, rng: &mut impl Rng) -> Self {
         Self {
             servers: vec![String::new(); servers],
@@ -45,17 +45,17 @@ impl Attempts {
         }
     }
 
-    /// The server to ask.
+    /// The index of the server to use.
     pub(super) fn server(&self) -> usize {
         self.next
     }
 
-    /// It serves this node.
+    /// Records that a session is established.
     pub(super) fn stands(&mut self, now: Instant) {
         self.stands = Some(now);
     }
 
-    /// It does not, or not any more.
+    /// Records that a connection attempt or a session failed, and moves on to the next server.
     pub(super) fn failed(&mut self, why: String, now: Instant, rng: &mut impl Rng) -> Failed {
         let settled = |since| now.saturating_duration_since(since) >= SETTLED;
         if self.stands.take().is_some_and(settled) {
@@ -80,7 +80,7 @@ impl Attempts {
         }
     }
 
-    /// Why no server serves this node, once all were asked.
+    /// The errors of all servers, if each has been tried and none works.
     pub(super) fn problem(&self) -> Option<String> {
         (self.stands.is_none() && self.failures >= self.servers.len()).then(|| self.servers.join("; "))
     }
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn one_server_of_three_that_is_gone_is_no_problem() {
+    fn problem_is_reported_only_after_all_servers_fail() {
         let (mut attempts, now, mut rng) = begin(3);
         let mut asked = vec![attempts.server()];
         for n in 1..=3 {
@@ -120,10 +120,10 @@ mod tests {
     }
 
     #[test]
-    fn waits_grow_and_the_log_does_not() {
+    fn backoff_grows_and_logging_is_rate_limited() {
         let (mut attempts, mut now, mut rng) = begin(1);
         let mut lines = 0;
-        // Nor does a server help itself that takes each session and ends it at once.
+        // Sessions that end at once do not reset the backoff.
         for n in 0..30 {
             let failed = attempts.failed("gone".to_owned(), now, &mut rng);
             lines += usize::from(failed.log);
@@ -133,7 +133,7 @@ mod tests {
         }
         assert_eq!(lines, 1);
         let failed = attempts.failed("gone".to_owned(), now + SETTLED, &mut rng);
-        assert!(failed.wait <= WAIT_MIN, "after a good session it is asked soon");
+        assert!(failed.wait <= WAIT_MIN, "a stable session resets the backoff");
         assert!(attempts.failed("gone".to_owned(), now + LOG_EVERY, &mut rng).log);
     }
 }

@@ -1,5 +1,5 @@
-//! What etcd says of all nodes, as far as it can be used. Whoever can write there can write anything: number and size of
-//! what is kept are bounded, and what is odd is named and no more than that.
+//! The address book: the valid node entries in etcd. Any etcd client may write arbitrary data, so the number and size
+//! of stored entries are bounded, and invalid entries are only reported.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,27 +8,27 @@ use membership::id::NodeId;
 
 use super::entry::{self, Folder};
 
-/// Most nodes; a cluster has 800 at most.
+/// Limit on stored entries. A cluster has at most 800 nodes.
 pub(super) const NODES_MAX: usize = 1_000;
-/// Most odd entries that are named, and how much of their keys.
+/// Limits on the number of invalid entries that are reported, and on the bytes shown of each key.
 const ODD_MAX: usize = 4;
 const NAME_MAX: usize = 40;
 
-/// The entries of one folder.
+/// The entries under one cluster's key prefix.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Book {
     nodes: BTreeMap<NodeId, Vec<SocketAddr>>,
     odd: BTreeMap<String, &'static str>,
-    /// There are entries that are not in here.
+    /// Whether etcd has entries that exceeded a limit and are not recorded here.
     more: bool,
-    /// Something changed since, and they may be gone or right now.
+    /// Whether something changed while `more` was set, so the unrecorded entries may have been fixed or deleted.
     outdated: bool,
 }
 
 impl Book {
-    /// Takes an entry, or that there is none of that key any more.
+    /// Applies a put, or a delete if `value` is `None`.
     pub(super) fn take(&mut self, folder: &Folder, key: &[u8], value: Option<&[u8]>) {
-        // Etcd was asked for keys of the folder only.
+        // Only keys with this prefix were requested.
         let Some(name) = folder.name(key) else { return };
         let node = std::str::from_utf8(name).ok().and_then(|name| name.parse().ok());
         if let Some(node) = node {
@@ -36,7 +36,8 @@ impl Book {
         }
         self.outdated |= self.more;
         if self.more && value.is_none() {
-            // What is named stays so until all is read again: else the last name would go while others are there.
+            // Keep reporting the key until the next full read, or the list could become empty while unrecorded invalid
+            // entries remain.
             return;
         }
         let shown = shown(name);
@@ -51,30 +52,30 @@ impl Book {
                 return;
             }
         };
-        // Long ones may look the same.
+        // Long keys may be identical after truncation.
         self.more |= self.odd.len() >= ODD_MAX || name.len() > NAME_MAX;
         if self.odd.len() < ODD_MAX {
             self.odd.insert(shown, why);
         }
     }
 
-    /// Notes that all entries were read, or only the first ones.
+    /// Records the end of a full read. `cut_off` means that etcd has more entries than it returned.
     pub(super) fn was_read(&mut self, cut_off: bool) {
         self.more |= cut_off;
         self.outdated = false;
     }
 
-    /// Whether all has to be read again: something changed, and there are entries that are not in here.
+    /// Whether a full read is needed, because something changed and not all entries are recorded here.
     pub(super) fn is_outdated(&self) -> bool {
         self.outdated
     }
 
-    /// Where nodes may be.
+    /// The addresses at which each node may be reachable.
     pub(super) fn hints(&self) -> BTreeMap<NodeId, Vec<SocketAddr>> {
         self.nodes.clone()
     }
 
-    /// What is there that is not taken, if anything is.
+    /// Describes the invalid entries, if there are any.
     pub(super) fn odd(&self) -> Option<String> {
         let mut named: Vec<_> = self.odd.iter().map(|(name, why)| format!("{name} ({why})")).collect();
         if self.more {
@@ -84,7 +85,7 @@ impl Book {
     }
 }
 
-/// The beginning of a key, as it can be printed.
+/// Truncates and escapes a key for display.
 fn shown(name: &[u8]) -> String {
     name[..name.len().min(NAME_MAX)].escape_ascii().to_string()
 }
@@ -115,7 +116,7 @@ mod tests {
     const GOOD: &str = r#"{"addresses":["192.0.2.1:7790"]}"#;
 
     #[test]
-    fn it_has_what_was_said_last() {
+    fn latest_value_wins() {
         let (mut book, one) = (Book::default(), node(1).to_string());
         let at = |book: &Book| book.hints().get(&node(1)).map(|all| all[0].to_string());
         put(&mut book, &one, GOOD);
@@ -123,19 +124,19 @@ mod tests {
         put(&mut book, &one, r#"{"addresses":["198.51.100.1:7790"]}"#);
         assert_eq!(at(&book).as_deref(), Some("198.51.100.1:7790"));
         put(&mut book, &one, "rubbish");
-        assert_eq!(at(&book), None, "what it said before is not true any more");
-        assert!(book.odd().expect("odd").contains(&one));
+        assert_eq!(at(&book), None, "an invalid value removes the previous addresses");
+        assert!(book.odd().expect("an invalid entry is reported").contains(&one));
         delete(&mut book, &one);
         assert_eq!(book, Book::default());
     }
 
     #[test]
-    fn rubbish_is_named_and_bounded() {
+    fn invalid_entries_are_reported_and_bounded() {
         let mut book = Book::default();
         for n in 0..100 {
             put(&mut book, &format!("{n}\n{}", "x".repeat(10_000)), GOOD);
         }
-        let odd = book.odd().expect("odd");
+        let odd = book.odd().expect("invalid entries are reported");
         assert!(
             odd.contains("0\\nxxx") && odd.len() < 500 && !odd.contains('\n'),
             "{odd}"
@@ -146,26 +147,30 @@ mod tests {
         }
         assert_eq!(book.hints().len(), NODES_MAX);
         put(&mut book, &node(0).to_string(), GOOD);
-        assert_eq!(book.hints().len(), NODES_MAX, "who is in stays in");
+        assert_eq!(
+            book.hints().len(),
+            NODES_MAX,
+            "a known node can be updated at the limit"
+        );
     }
 
     #[test]
-    fn what_is_not_named_is_read_when_something_was_deleted() {
+    fn change_with_unrecorded_entries_requires_a_full_read() {
         let mut book = Book::default();
         for n in 0..ODD_MAX {
             put(&mut book, &n.to_string(), GOOD);
         }
         delete(&mut book, "0");
-        assert!(!book.is_outdated(), "all others are named");
+        assert!(!book.is_outdated(), "all invalid entries are recorded");
         put(&mut book, "0", GOOD);
         put(&mut book, "one more", GOOD);
         assert!(!book.is_outdated() && book.odd().expect("odd").ends_with("and more"));
         put(&mut book, "one more", GOOD);
-        assert!(book.is_outdated(), "it may be right now");
+        assert!(book.is_outdated(), "the unrecorded entry may have been fixed");
         for n in 0..ODD_MAX {
             delete(&mut book, &n.to_string());
         }
-        assert!(book.is_outdated() && book.odd().is_some(), "one is left");
+        assert!(book.is_outdated() && book.odd().is_some(), "one invalid entry remains");
         let mut book = Book::default();
         put(&mut book, &node(1).to_string(), GOOD);
         book.was_read(true);

@@ -1,4 +1,4 @@
-//! What a node keeps in etcd: `PREFIX/CLUSTER-ID/peers/NODE-ID`, with its addresses as JSON.
+//! A node's entry in etcd: the key `PREFIX/CLUSTER-ID/peers/NODE-ID`, with the node's addresses as JSON.
 //!
 //! ```text
 //! /fabric/db2dd8506ca10a44d4a6bdca5d2eba64/peers/g5qyputdffj5   {"addresses":["192.0.2.1:7790"]}
@@ -9,16 +9,16 @@ use std::net::SocketAddr;
 use membership::id::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 
-/// Most addresses of one node; more are not tried.
+/// Further addresses of a node are ignored.
 const ADDRESSES_MAX: usize = 4;
-/// Longest value that is read, in bytes.
+/// Size limit of a value, in bytes.
 const VALUE_MAX: usize = 1024;
 
-/// The entries of one cluster.
+/// The key prefix of one cluster's entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Folder(String);
 
-/// Keys that later versions add are no error.
+/// The JSON value. Unknown fields are ignored, so that later versions can add some.
 #[derive(Serialize, Deserialize)]
 struct Entry {
     addresses: Vec<SocketAddr>,
@@ -29,7 +29,6 @@ impl Folder {
         Self(format!("{prefix}/{cluster}/peers/"))
     }
 
-    /// What all keys begin with.
     pub(super) fn path(&self) -> &str {
         &self.0
     }
@@ -39,20 +38,20 @@ impl Folder {
         format!("{}{node}", self.0)
     }
 
-    /// What a key says behind the folder.
+    /// Strips the prefix from a key.
     pub(super) fn name<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
         key.strip_prefix(self.0.as_bytes())
     }
 }
 
-/// A node's value.
+/// Encodes a node's addresses.
 pub(super) fn write(addresses: &[SocketAddr]) -> String {
     let addresses = addresses.iter().take(ADDRESSES_MAX).copied().collect();
-    // Addresses are always JSON.
+    // Serializing addresses cannot fail.
     serde_json::to_string(&Entry { addresses }).unwrap_or_default()
 }
 
-/// The addresses of a value, or what is wrong with it.
+/// Decodes a value into its dialable addresses.
 pub(super) fn read(value: &[u8]) -> Result<Vec<SocketAddr>, &'static str> {
     if value.len() > VALUE_MAX {
         return Err("it is too long");
@@ -66,7 +65,7 @@ pub(super) fn read(value: &[u8]) -> Result<Vec<SocketAddr>, &'static str> {
     Ok(addresses)
 }
 
-/// Another host is never reached by this one's loopback interface, where other services listen.
+/// Whether a peer could have this address. Loopback is excluded: it would only reach other services on this host.
 fn dialable(address: &SocketAddr) -> bool {
     let ip = address.ip().to_canonical();
     let broadcast = matches!(ip, std::net::IpAddr::V4(ip) if ip.is_broadcast());
@@ -78,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn value_round_trips_and_unknown_fields_are_ignored() {
         let own: Vec<SocketAddr> = (1..=6).map(|n| SocketAddr::from(([192, 0, 2, n], 7790))).collect();
         let value = write(&own);
         assert!(value.starts_with("{\"addresses\":[\"192.0.2.1:7790\","), "{value}");
@@ -91,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_can_dial_is_not_taken() {
+    fn malformed_or_undialable_values_are_rejected() {
         let long = format!(r#"{{"addresses":["192.0.2.1:1"],"x":"{}"}}"#, "x".repeat(VALUE_MAX));
         for wrong in [
             "",

@@ -1,14 +1,15 @@
-//! Finding members that are not where their records say, by an etcd that is there anyway: this node keeps its addresses
-//! there while it runs, and hands what others keep there to the mesh as hints. Refuses to trust etcd: it cannot do more
-//! than have this node dial in vain, because who answers has to prove to be the member. Refuses to be needed: whatever etcd
-//! does, the node runs as without it.
+//! Optional peer discovery through an existing etcd, for members whose addresses have changed. A running node registers
+//! its addresses there, and passes those of the others to the mesh as hints.
 //!
-//! | module | what |
+//! etcd is not trusted: peers authenticate each other, so a false entry only causes a failed connection attempt. Nor is
+//! it required: if it fails, the node runs as it would without it.
+//!
+//! | module | content |
 //! |---|---|
 //! | `entry` | **start here**: keys and values in etcd |
-//! | `book` | what etcd says, bounded, as hints |
-//! | `attempts` | which server is asked, when again, and what an operator is told |
-//! | `session` | the shell: what is asked of one server |
+//! | `book` | the bounded address book built from the entries |
+//! | `attempts` | server failover, backoff and error reporting |
+//! | `session` | the I/O with one server |
 
 mod attempts;
 mod book;
@@ -35,24 +36,22 @@ use self::entry::Folder;
 use crate::api::types::Alarm;
 use crate::config::Etcd;
 
-/// How long all servers together may take to say where an anchor is.
+/// Timeout, over all servers, for looking up an anchor's addresses.
 const SEEDS_DEADLINE: Duration = Duration::from_secs(20);
 
-/// Who this node is, and where.
+/// The identity and addresses that this node registers.
 #[derive(Debug, Clone)]
 pub(crate) struct Own {
-    /// Its cluster.
     pub(crate) cluster: ClusterId,
-    /// Its id.
     pub(crate) node: NodeId,
-    /// Where others reach it, best first.
+    /// In order of preference.
     pub(crate) addresses: Vec<SocketAddr>,
 }
 
-/// Takes where members may be, in place of what it was told before.
+/// A callback that replaces the mesh's address hints.
 type Hint = dyn Fn(BTreeMap<NodeId, Vec<SocketAddr>>) + Send + Sync;
 
-/// Reads a value of any bytes, for fuzzers.
+/// Fuzz target: decodes arbitrary bytes as an entry's value.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn read_entry(bytes: &[u8]) {
     if let Ok(addresses) = entry::read(bytes) {
@@ -61,8 +60,8 @@ pub(crate) fn read_entry(bytes: &[u8]) {
     }
 }
 
-/// Keeps this node's addresses in etcd and hands on those of others, until `stop`. Answers with what an operator should
-/// know, as it changes.
+/// Spawns the task that registers this node in etcd and passes on the other nodes' addresses, until `stop`. Returns a
+/// channel with its current alarms.
 pub(crate) fn start(
     etcd: Option<Etcd>,
     own: Own,
@@ -85,7 +84,7 @@ pub(crate) fn start(
     receiver
 }
 
-/// What the sessions with one server after the other have in common.
+/// State that is shared by successive sessions.
 struct Follower {
     etcd: Etcd,
     folder: Folder,
@@ -99,7 +98,7 @@ struct Follower {
 async fn follow(follower: Arc<Follower>) {
     loop {
         let server = follower.attempts().server();
-        // A task of its own: a defect of the client ends the session and not the search.
+        // In a task of its own, a panic in the etcd client ends only this session.
         let session = AbortOnDropHandle::new(tokio::spawn(session::run(follower.clone(), server)));
         let why = session
             .await
@@ -123,13 +122,13 @@ impl Follower {
         self.attempts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A session stands: this node is registered, and this is what all others say.
+    /// Records that a session is established: this node is registered and all entries have been read.
     fn stands(&self, book: &Book) {
         self.attempts().stands(Instant::now().into_std());
         self.heard(book);
     }
 
-    /// Takes what etcd says now.
+    /// Passes the current entries to the mesh and updates the alarms.
     fn heard(&self, book: &Book) {
         (self.hint)(book.hints());
         *self.book.lock().unwrap_or_else(PoisonError::into_inner) = book.clone();
@@ -165,8 +164,8 @@ impl Follower {
     }
 }
 
-/// The token, with the places where etcd says that its anchor is for seeds. Whoever is there gets the token's secret only
-/// after proving to be that anchor, by the root that the token names.
+/// Replaces a join token's seeds with its anchor's addresses from etcd. This is safe: the token's secret is sent only
+/// to a peer that authenticates as that anchor under the root certificate named in the token.
 pub(crate) async fn reseed(etcd: &Etcd, mut token: Token) -> Result<Token, String> {
     let key = Folder::of(&etcd.prefix, token.cluster).key(token.anchor);
     let mut reasons = Vec::new();

@@ -1,5 +1,5 @@
-//! One session with one server of etcd: registers this node under a lease, reads what others say, then keeps the lease and
-//! watches. Each answer is waited for [`CALL`] long; the first thing that is not as it should be ends the session.
+//! A session with one etcd server: registers this node under a lease, reads all entries, then renews the lease and
+//! watches for changes. Every request times out after [`CALL`], and any error ends the session.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -19,46 +19,42 @@ use super::entry::{self, Folder};
 use super::{Follower, Own};
 use crate::config::{Etcd, Server};
 
-/// How long one answer may take.
 const CALL: Duration = Duration::from_secs(5);
 /// How long an entry outlives its node, in seconds.
 const LEASE_S: i64 = 60;
-/// How often the lease is renewed, and all is read again if that is needed.
+/// How often the lease is renewed and, if necessary, all entries are read again.
 const BEAT: Duration = Duration::from_secs(20);
-/// Between two messages of a watch, so that a flood of them costs little; etcd joins what has to wait.
+/// Pause between two watch messages, which limits the cost of a flood. etcd batches the events that queue up.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Largest message of a watch, in bytes: all entries of a cluster at once.
+/// Size limit of a watch message, in bytes. It fits all entries of a cluster.
 const MESSAGE_MAX: usize = 1024 * 1024;
-/// How much is shown of what a server says of an error.
+/// Length limit of an error message from a server, in characters.
 const WORDS_MAX: usize = 200;
 
 /// Why a session ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Trouble {
-    /// A file that the configuration names.
+    /// A configured file could not be read.
     #[error("{0}: {1}")]
     File(PathBuf, io::Error),
-    /// The server, or the way to it.
+    /// A server or transport error.
     #[error("{}", words(.0))]
     Etcd(#[from] etcd_client::Error),
-    /// It did not answer.
     #[error("no answer within {} s", CALL.as_secs())]
     Late,
-    /// It ended a stream.
+    /// The server closed a stream.
     #[error("it ended the session")]
     Ended,
-    /// The watch was not made, or is over.
+    /// The server refused or cancelled the watch.
     #[error("it ended the watch")]
     Unwatched,
-    /// The lease is over.
     #[error("it let this node's lease expire")]
     Expired,
-    /// Somebody wrote where only this node writes.
     #[error("another client changed or deleted this node's entry")]
     Overwritten,
 }
 
-/// Runs until something is wrong, and says what.
+/// Runs a session until it fails, and returns the reason.
 pub(super) async fn run(follower: Arc<Follower>, server: usize) -> String {
     let Err(trouble) = serve(&follower, &follower.etcd.servers[server]).await;
     let words = trouble.to_string();
@@ -69,7 +65,8 @@ pub(super) async fn run(follower: Arc<Follower>, server: usize) -> String {
     words
 }
 
-/// In TLS 1.3 a client is done before the server has looked at its certificate: the alert may come too late to be read.
+/// Whether the error is a closed connection. A TLS 1.3 client completes its handshake before the server checks its
+/// certificate, so it may see only that instead of the alert.
 fn hung_up(words: &str) -> bool {
     ["connection closed", "roken pipe", "onnection reset"]
         .iter()
@@ -95,7 +92,7 @@ async fn serve(follower: &Follower, server: &Server) -> Result<Infallible, Troub
         tokio::select! {
             _ = beats.tick() => {
                 renew(&mut client, lease).await?;
-                // The watch may tell again what is in it already, to the same end.
+                // The watch may replay events that this read includes, which is harmless.
                 if book.is_outdated() {
                     (book, _) = read(&mut client, folder).await?;
                     follower.heard(&book);
@@ -112,7 +109,7 @@ async fn serve(follower: &Follower, server: &Server) -> Result<Infallible, Troub
     }
 }
 
-/// Where a node is, as a server has it.
+/// Reads one key from a server.
 pub(super) async fn find(etcd: &Etcd, server: &Server, key: String) -> Result<Option<Vec<u8>>, Trouble> {
     let mut client = connect(etcd, server).await?;
     let found = soon(client.get(key, None)).await?;
@@ -130,7 +127,7 @@ pub(super) async fn connect(etcd: &Etcd, server: &Server) -> Result<Client, Trou
     }
     if let Some((user, password)) = &etcd.login {
         let password = String::from_utf8_lossy(&file(password).await?).trim_end().to_owned();
-        // What the login gives ends after some minutes.
+        // Authentication tokens expire after a few minutes.
         options = options.with_user(user, password).with_auto_token_refresh(true);
     }
     soon(Client::connect([server.url()], Some(options))).await
@@ -149,7 +146,7 @@ async fn soon<T>(answer: impl Future<Output = Result<T, etcd_client::Error>>) ->
     }
 }
 
-/// All entries, and as of which revision.
+/// Reads all entries, and returns them with the store's revision.
 async fn read(client: &mut Client, folder: &Folder) -> Result<(Book, i64), Trouble> {
     let most = i64::try_from(NODES_MAX).unwrap_or(i64::MAX);
     let options = GetOptions::new().with_prefix().with_limit(most);
@@ -171,7 +168,7 @@ async fn renew(client: &mut Client, lease: i64) -> Result<(), Trouble> {
     }
 }
 
-/// Takes what changed, if anything did.
+/// Applies the events of a watch message, and returns whether there were any.
 fn take(book: &mut Book, folder: &Folder, own: &Own, said: &WatchResponse) -> Result<bool, Trouble> {
     if said.canceled() {
         return Err(Trouble::Unwatched);
@@ -188,7 +185,7 @@ fn take(book: &mut Book, folder: &Folder, own: &Own, said: &WatchResponse) -> Re
     Ok(!said.events().is_empty())
 }
 
-/// An error with its causes, as far as they can be printed: some of it is what a server says.
+/// Formats an error with its causes. The text is sanitized and truncated, because part of it comes from the server.
 fn words(error: &etcd_client::Error) -> String {
     let mut text = match error {
         etcd_client::Error::GRpcStatus(status) => status.message().to_owned(),

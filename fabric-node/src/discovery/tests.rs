@@ -1,4 +1,4 @@
-//! Against a real etcd that checks certificates and passwords. Each test has one of its own, on a loopback address of its own.
+//! Tests against a real etcd with client certificates and passwords. Each test starts one on its own loopback address.
 
 use std::fs::File;
 use std::path::Path;
@@ -11,7 +11,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair}
 use super::*;
 use crate::config::Discovery;
 
-/// Longest that anything here may take.
+/// Timeout of every wait.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 struct Etcd {
@@ -27,7 +27,7 @@ impl Drop for Etcd {
 }
 
 impl Etcd {
-    /// Whether the test can run; says so, or fails where it must.
+    /// Whether etcd is installed. If not, prints that the test is skipped, or panics in CI.
     fn is_there(test: &str) -> bool {
         if Command::new("etcd").arg("--version").output().is_ok() {
             return true;
@@ -39,7 +39,7 @@ impl Etcd {
         false
     }
 
-    /// One with the user `fabric`, who may use `/fabric/` only.
+    /// Starts an etcd with the user `fabric`, who has access to `/fabric/` only.
     async fn start(number: u8) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let process = std::process::id();
@@ -77,7 +77,7 @@ impl Etcd {
         let mut command = Command::new("etcd");
         command.args(flags.split_whitespace()).stdin(Stdio::null());
         command.stdout(log.try_clone().expect("a log")).stderr(log);
-        self.process = Some(command.spawn().expect("it runs"));
+        self.process = Some(command.spawn().expect("etcd starts"));
     }
 
     fn stop(&mut self) {
@@ -117,7 +117,7 @@ impl Etcd {
     }
 }
 
-/// A root, and a certificate of it for servers and clients.
+/// Writes a CA certificate, and a leaf certificate that serves both as server and as client.
 fn certificates(folder: &Path, ip: &str) {
     let mut root = CertificateParams::new([]).expect("a certificate");
     root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -134,7 +134,7 @@ fn certificates(folder: &Path, ip: &str) {
     }
 }
 
-/// A node as far as etcd is concerned.
+/// The discovery task of one node.
 struct Node {
     own: Own,
     hints: watch::Receiver<BTreeMap<NodeId, Vec<SocketAddr>>>,
@@ -171,7 +171,7 @@ impl Node {
         }
     }
 
-    /// Waits until it knows where these are, and nobody else.
+    /// Waits until the hints list exactly these nodes.
     async fn knows(&mut self, nodes: &[&Own]) {
         let wanted: BTreeMap<_, _> = nodes.iter().map(|own| (own.node, own.addresses.clone())).collect();
         let known = timeout(DEADLINE, self.hints.wait_for(|hints| *hints == wanted))
@@ -180,7 +180,7 @@ impl Node {
         assert!(known, "{:?} {:?}", *self.hints.borrow(), *self.alarms.borrow());
     }
 
-    /// Waits until it says this alone, or nothing.
+    /// Waits until this is the only alarm or, if `name` is empty, until there is none.
     async fn says(&mut self, name: &str, words: &str) {
         let is = |alarms: &Vec<Alarm>| match &alarms[..] {
             [] => name.is_empty(),
@@ -193,8 +193,8 @@ impl Node {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_hear_where_others_are_and_go_on_without_etcd() {
-    if !Etcd::is_there("nodes_hear_where_others_are_and_go_on_without_etcd") {
+async fn nodes_discover_each_other_and_survive_etcd_outage() {
+    if !Etcd::is_there("nodes_discover_each_other_and_survive_etcd_outage") {
         return;
     }
     let mut etcd = Etcd::start(1).await;
@@ -230,7 +230,7 @@ async fn nodes_hear_where_others_are_and_go_on_without_etcd() {
             sleep(Duration::from_millis(100)).await;
         }
     });
-    again.await.expect("who is deleted registers again");
+    again.await.expect("a node registers again after its entry is deleted");
     one.knows(&[&own(1), &own(2)]).await;
 
     etcd.stop();
@@ -243,8 +243,8 @@ async fn nodes_hear_where_others_are_and_go_on_without_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_not_let_in_is_told_why() {
-    if !Etcd::is_there("who_is_not_let_in_is_told_why") {
+async fn access_errors_raise_an_alarm_with_the_reason() {
+    if !Etcd::is_there("access_errors_raise_an_alarm_with_the_reason") {
         return;
     }
     let etcd = Etcd::start(2).await;

@@ -16,16 +16,16 @@ use super::local::LocalEndpoints;
 use crate::api::types::error::ApiError;
 use crate::display::called;
 
-/// How long a majority of the anchors is waited for, and how often it is looked for.
+/// How long to wait for a quorum of anchors, and how often to poll for it.
 const ANCHORS_MAX: Duration = Duration::from_secs(4);
 
 const ANCHORS_AGAIN: Duration = Duration::from_millis(100);
 
-/// Addresses that are asked for in one subnet before it is given up.
+/// The number of candidate addresses to try in one subnet before failing.
 const CLAIMS_MAX: usize = 64;
 
-/// Waits for a majority of the anchors if the endpoint needs an address from them. Asking anchors that are away would take
-/// long, and nobody else could write meanwhile.
+/// Waits for a quorum of anchors if the endpoint needs a new address. Calling unreachable anchors would be slow, and
+/// would block all other writes meanwhile.
 pub(super) async fn witnesses(local: &LocalEndpoints, view: &View, name: &Label) -> Result<(), ApiError> {
     let given_up = Instant::now() + ANCHORS_MAX;
     let needs_anchors = |subnet: &Ipv4Net| {
@@ -47,17 +47,17 @@ pub(super) async fn witnesses(local: &LocalEndpoints, view: &View, name: &Label)
     Ok(())
 }
 
-/// What an endpoint had before it lacked an address.
+/// The addresses that an endpoint had before it lost its claims.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Before<'a> {
-    /// Its addresses: to be claimed again, if they are free.
+    /// These are claimed again if they are free.
     pub(crate) had: &'a [IpAddr],
-    /// Whether to take no other one while the host that claimed one of these for it is a member and says so still: its claim may
-    /// count again soon.
+    /// Whether to fail, instead of choosing another address, while another member still publishes a claim on one of
+    /// these for the endpoint. That claim may become valid again soon.
     pub(crate) insists: bool,
 }
 
-/// Claims the addresses that an endpoint of this host lacks, if it does still.
+/// Claims any missing addresses of an endpoint that is attached on this host.
 pub(crate) async fn complete(
     local: &LocalEndpoints,
     domain: &Label,
@@ -107,8 +107,8 @@ pub(super) async fn claims(
     Ok(writes)
 }
 
-/// For a container, the addresses that this host still holds for deleted endpoints. One absent member blocks every release,
-/// so container churn would otherwise exhaust the subnet.
+/// For a container, the addresses that this host still holds for deleted endpoints. One absent member blocks every
+/// release, so container churn would otherwise exhaust the subnet.
 fn reusable(local: &LocalEndpoints, view: &View, name: &Label) -> Vec<IpAddr> {
     let Some(seen) = view
         .endpoints
@@ -174,7 +174,7 @@ async fn claim_in(
     )))
 }
 
-/// Whether a host says that it claimed an address for an endpoint.
+/// Whether `host` publishes a claim on this address for this endpoint.
 fn says(local: &LocalEndpoints, host: NodeId, scope: &Scope, endpoint: &Label, address: IpAddr) -> bool {
     claims_of(local, host, scope)
         .iter()

@@ -1,6 +1,6 @@
 //! Claims addresses again for local workloads when the host that held the claim is removed.
 //!
-//! Attaching claims the others.
+//! In all other cases, addresses are claimed when the endpoint is attached.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,34 +18,34 @@ use super::address_claim::{self, Before};
 use super::local::LocalEndpoints;
 use crate::reconcile::applied::Force;
 
-/// How long one has to lack an address: until then the anchors free what a removed host had, so that it gets the same.
+/// Delay before the first attempt. It lets the anchors free the removed host's claims, so that the endpoint gets the
+/// same address again.
 const REST: Duration = Duration::from_secs(5);
-/// How long it is let be after a try.
 const AGAIN: Duration = Duration::from_secs(60);
-/// Most endpoints that are helped in one look: each holds up the other writes of this host for a moment.
+/// Limit on endpoints per scan, because each briefly blocks this host's other writes.
 const AT_ONCE: usize = 128;
 
 type Name = (DomainName, EndpointName);
 
-/// When whom to help, as far as they lack something still, and what they had.
+/// The retry schedule of endpoints that lack an address, and the addresses that they had.
 #[derive(Debug, Default)]
 pub(crate) struct Lacking {
-    /// And whether it was tried before.
+    /// The time of each endpoint's next attempt, and whether it is a retry.
     at: BTreeMap<Name, (Instant, bool)>,
     had: BTreeMap<DomainName, Had>,
 }
 
-/// What the endpoints of this host in a domain had claimed for them.
+/// The last known claimed addresses of a domain's local endpoints.
 #[derive(Debug, Default)]
 struct Had {
-    /// The endpoints that were here when the domain was looked at last. That is not done at each change: it reads all of it, and
-    /// an address that was another one since is only tried in vain.
+    /// The local endpoints at the last refresh. A refresh reads the whole domain, so it happens only when this list
+    /// changes. A stale address costs only a failed claim.
     here: Vec<EndpointName>,
     addresses: BTreeMap<EndpointName, Vec<IpAddr>>,
 }
 
 impl Lacking {
-    /// Helps those whose time has come. To be called every few seconds.
+    /// Claims addresses for the endpoints that are due. Call this every few seconds.
     pub(crate) async fn look(&mut self, local: &LocalEndpoints) {
         let quarantined: BTreeSet<DomainName> = local.quarantine.held().into_iter().map(|(domain, _)| domain).collect();
         let (changed, mut lacking) = {
@@ -81,7 +81,7 @@ impl Lacking {
         }
     }
 
-    /// The domains of which other endpoints are here than before, and those.
+    /// The domains whose list of local endpoints has changed, each with the new list.
     fn changed(&self, force: &Force) -> Vec<(DomainName, Vec<EndpointName>)> {
         let known = |domain| self.had.get(domain).map_or(&[][..], |had| &had.here);
         let domains = force.domains.iter();
@@ -91,7 +91,7 @@ impl Lacking {
             .collect()
     }
 
-    /// Those whose time has come, and whether they were tried before.
+    /// Updates the schedule, and returns the endpoints that are due and whether each attempt is a retry.
     fn due(&mut self, lacking: Vec<Name>, now: Instant) -> Vec<(Name, bool)> {
         let before = std::mem::take(&mut self.at);
         let at = |name: &Name| before.get(name).copied().unwrap_or((now + REST, false));
@@ -106,7 +106,7 @@ impl Lacking {
 }
 
 impl Had {
-    /// Takes what they have now; who has nothing keeps what it had.
+    /// Records the endpoints' claimed addresses. An endpoint without any keeps its previous entry.
     fn remember(&mut self, here: Vec<EndpointName>, view: &View) {
         let mut before = std::mem::take(&mut self.addresses);
         let has = |name: &EndpointName| view.endpoints.get(name).map(|seen| seen.claimed.clone());
@@ -119,7 +119,7 @@ impl Had {
     }
 }
 
-/// Endpoints of this host that are in force without an address that they should have.
+/// The local endpoints with the condition `AddressPending`.
 fn lacking(force: &Force) -> Vec<Name> {
     let lacks = |conditions: &Conditions, name: &EndpointName| {
         let found = conditions.get(&(Kind::Endpoint, name.to_string()));
@@ -141,7 +141,7 @@ mod tests {
     const NOBODY: [bool; 0] = [];
 
     #[tokio::test(start_paused = true)]
-    async fn who_lacks_an_address_is_helped_after_a_while_and_not_too_often() {
+    async fn recovery_is_delayed_and_rate_limited() {
         let (mut lacking, start) = (Lacking::default(), Instant::now());
         let web = || vec![("red".parse().expect("a name"), "web".parse().expect("a name"))];
         let mut helped = |seconds: u64, who: Vec<Name>| {
@@ -150,10 +150,14 @@ mod tests {
         };
         assert_eq!(helped(0, web()), NOBODY);
         assert_eq!(helped(5, web()), [false]);
-        assert_eq!(helped(10, web()), NOBODY, "it was a moment ago");
+        assert_eq!(helped(10, web()), NOBODY, "too soon for a retry");
         assert_eq!(helped(65, web()), [true]);
         assert_eq!(helped(70, Vec::new()), NOBODY);
-        assert_eq!(helped(130, web()), NOBODY, "it had one in between");
+        assert_eq!(
+            helped(130, web()),
+            NOBODY,
+            "the schedule was reset when the endpoint had an address"
+        );
         assert_eq!(helped(135, web()), [false]);
     }
 }

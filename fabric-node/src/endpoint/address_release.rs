@@ -1,10 +1,11 @@
 //! Releases claimed addresses that no endpoint uses.
 //!
-//! First this host takes its word back, then every member has to have obeyed that, then the anchors free the address. A
-//! member that is away holds it back until it returns or is removed: it may believe still that the address is the
-//! former endpoint's. What this release cannot read has the addresses that it had.
+//! The host withdraws its claim, waits until all members have applied the withdrawal, then asks the anchors to free the
+//! address. An absent member blocks this until it returns or is removed, because it may still map the address to the
+//! former endpoint. Objects that this version cannot decode keep their addresses.
 //!
-//! Addresses that are used are claimed again while their claims are not firm: the anchors that witnessed them may be removed.
+//! Claims on used addresses that have too few witnesses are sent to the anchors again, since a witnessing anchor may be
+//! removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -26,32 +27,31 @@ use super::address_recovery::Lacking;
 use super::local::LocalEndpoints;
 use super::tunnel_claims;
 
-/// Between two looks.
 const LOOK: Duration = Duration::from_secs(5);
-/// How long an address has to be nobody's before it is given up: what is applied anew meanwhile has it again.
+/// How long an address must be unused before it is released. An endpoint that is recreated meanwhile gets it back.
 const REST: Duration = Duration::from_secs(10);
 /// The same for a port block. Only this host knows which of its ports a server may still hold in TIME-WAIT.
 const PORT_BLOCK_REST: Duration = Duration::from_millis(datapath::TIME_WAIT_LENGTH as u64);
-/// How long the members are asked whether they obeyed.
+/// Timeout for the members to confirm that they have applied a withdrawal.
 const CONFIRM_MAX: Duration = Duration::from_secs(10);
-/// Most addresses that are given up in one look, and that are freed in one of a domain.
+/// Limit on claims withdrawn per scan, and on claims freed per scan and domain.
 const AT_ONCE: usize = 128;
-/// Most claims that are witnessed anew in one look: each is said to all hosts again.
+/// Limit on claims that get new witnesses per scan, because each is republished to all hosts.
 const WITNESSED_AT_ONCE: usize = 32;
 
-/// In which domain, and which key.
+/// A domain and a claim key.
 type Held = (DomainName, String);
 
-/// Since when which keys have been nobody's.
+/// The time since which each claim has been unused.
 #[derive(Debug, Default)]
 struct Idle(BTreeMap<Held, Instant>);
 
-/// The domains that could not be looked at, and the records that they had: until those change they are left alone.
+/// Domains whose scan panicked, with the digest of their records. They are skipped until the records change.
 #[derive(Debug, Default)]
 struct Crashed(BTreeMap<DomainName, Digest>);
 
 impl Crashed {
-    /// Looks at a domain with these records. A panic ends in here: nothing is known of that domain then.
+    /// Runs `look` and catches a panic. Returns `None` if it panics, or has panicked on the same records before.
     fn look<T>(&mut self, domain: &DomainName, root: Digest, look: impl FnOnce() -> T) -> Option<T> {
         if self.0.get(domain) == Some(&root) {
             return None;
@@ -68,16 +68,16 @@ impl Crashed {
     }
 }
 
-/// What is known from one look to the next.
+/// State that is kept between scans.
 #[derive(Debug, Default)]
 struct Looks {
     idle: Idle,
-    /// The last one that was witnessed again.
+    /// The last claim that was sent for new witnesses: a round-robin cursor.
     witnessed: Option<Held>,
     crashed: Crashed,
 }
 
-/// Looks until stopped.
+/// Scans periodically until stopped.
 pub(crate) async fn run(local: Arc<LocalEndpoints>, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(LOOK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -108,9 +108,9 @@ pub(crate) async fn run(local: Arc<LocalEndpoints>, stop: CancellationToken) {
 }
 
 impl Looks {
-    /// Gives up what has been nobody's for long enough. Answers with what is used and not firmly claimed.
+    /// Withdraws the claims that have been unused for long enough. Returns the used claims that have too few witnesses.
     async fn give_up(&mut self, local: &LocalEndpoints) -> Result<Weak, WriteError> {
-        // No attach is between its claims and its word for them.
+        // The lock ensures that no attach has obtained a claim and not yet published it.
         let _turn = local.writes.lock().await;
         let (mut unused, mut weak, mut spare) = (BTreeMap::new(), Weak::new(), BTreeSet::new());
         let members = local.membership.members();
@@ -134,7 +134,7 @@ impl Looks {
         }
         let mut due = self.idle.due(unused.keys(), Instant::now());
         due.retain(|held| !spare.contains(held) || self.idle.0[held].elapsed() >= PORT_BLOCK_REST);
-        // An absent member blocks the release, and until this host gives an address up it can reuse it.
+        // An absent member blocks the release, and this host can reuse an address as long as it keeps the claim.
         if members.iter().any(|member| member.liveness != Liveness::Live) {
             return Ok(weak);
         }
@@ -151,10 +151,10 @@ impl Looks {
         Ok(weak)
     }
 
-    /// Has some of these witnessed again, and says what comes of it. None of them is given up meanwhile: that takes longer than an anchor may
-    /// take to answer.
+    /// Asks the anchors to witness a batch of these claims again, and publishes the results. None of them can be
+    /// withdrawn meanwhile, because that takes longer than the timeout of a call to an anchor.
     async fn witness(&mut self, local: &LocalEndpoints, mut weak: Weak) -> Result<(), WriteError> {
-        // Behind those of the last look: an anchor that does not answer must not keep the others from being asked for the rest.
+        // Resume after the last scan's batch, so that an unresponsive anchor cannot starve the remaining claims.
         let done = |(domain, said): &(DomainName, AddressClaim)| {
             let held = (domain.clone(), said.claim.key.to_string());
             self.witnessed.as_ref().is_some_and(|last| held <= *last)
@@ -178,7 +178,7 @@ impl Looks {
         let again = futures::future::join_all(again).await;
         let _turn = local.writes.lock().await;
         for (domain, before, after) in again.into_iter().flatten() {
-            // Else it was said anew by somebody who knows more.
+            // Do not overwrite a claim that has been republished in the meantime.
             let said = said.entry(domain.clone()).or_insert_with(|| Said::read(local, &domain));
             let stands = said.claims.get(&*before.claim.key) == Some(&before);
             match after.encode() {
@@ -197,8 +197,8 @@ impl Looks {
         Ok(())
     }
 
-    /// Has the anchors free what was given up, where every member obeyed that. What this host still says it has it did
-    /// not give up, whatever its disk says.
+    /// Asks the anchors to free the withdrawn claims once every member has applied the withdrawal. A claim that this
+    /// host still publishes is never freed, even if the local store marks it as given up.
     async fn free(&mut self, local: &LocalEndpoints) -> Result<(), WriteError> {
         for (domain, mut keys) in by_domain(local, local.membership.keys_given_up().await?) {
             let look = || Said::read(local, &domain);
@@ -220,10 +220,10 @@ impl Looks {
     }
 }
 
-/// Used addresses that the removal of an anchor can take away, with what this host says of them.
+/// Claims on used addresses that the removal of an anchor could invalidate.
 type Weak = Vec<(DomainName, AddressClaim)>;
 
-/// The keys of each domain that is not in quarantine: what crashes other parts of this daemon may crash this one.
+/// Groups claim keys by domain. Skips quarantined domains, whose records might crash this task too.
 fn by_domain(local: &LocalEndpoints, keys: Vec<(Scope, String)>) -> BTreeMap<DomainName, Vec<String>> {
     let quarantined: BTreeSet<DomainName> = local.quarantine.held().into_iter().map(|(domain, _)| domain).collect();
     let mut by_domain: BTreeMap<DomainName, Vec<String>> = BTreeMap::new();
@@ -241,11 +241,11 @@ fn root(local: &LocalEndpoints, domain: &DomainName) -> Digest {
     local.sight.root(&Scope::Domain(domain.clone()))
 }
 
-/// What this host says of its keys of a domain.
+/// The claims that this host publishes in a domain, by key.
 #[derive(Debug, Default)]
 struct Said {
     claims: BTreeMap<String, AddressClaim>,
-    /// It said something that this release cannot read: that may be of any key.
+    /// One of the facts cannot be decoded by this version, so it could be about any key.
     is_partly_unreadable: bool,
 }
 
@@ -269,18 +269,18 @@ impl Said {
         all
     }
 
-    /// Whether this host may say that it has the key.
+    /// Whether this host publishes a claim on the key, or might in an undecodable fact.
     fn may_name(&self, key: &str) -> bool {
         self.is_partly_unreadable || self.claims.contains_key(key)
     }
 }
 
-/// What decides whether the addresses of a domain are used. What this release cannot read may use any.
+/// The inputs that decide which addresses of a domain are in use. An undecodable record counts as using them.
 #[derive(Debug)]
 struct Ground {
     said: Said,
     view: Option<View>,
-    /// There is a Domain object, whether a view can be made of it or not.
+    /// Whether the Domain object exists, even if it cannot be decoded.
     is_there: bool,
 }
 
@@ -298,7 +298,7 @@ impl Ground {
         }
     }
 
-    /// Those of these keys that nobody uses, and what this host says of each.
+    /// The unused keys among `keys`, each with the key of the fact that publishes its claim.
     fn unused(&self, keys: Vec<String>) -> Vec<(String, Option<Key>)> {
         let blocks: BTreeSet<_> = self
             .view
@@ -315,15 +315,15 @@ impl Ground {
             .collect()
     }
 
-    /// What this host says of addresses that are used, where the claim lacks witnesses.
+    /// The published claims on used addresses that lack witnesses.
     fn weak(&self, lacks: impl Fn(&AddressClaim) -> bool) -> Vec<AddressClaim> {
         let said = self.said.claims.iter();
         let weak = said.filter(|(key, said)| lacks(said) && self.uses(key));
         weak.map(|(_, said)| said.clone()).collect()
     }
 
-    /// Whether an endpoint has the address by what this host says of its key, or may have it, or lacks one and can have this one
-    /// again: what witnessed the claim may count no more.
+    /// Whether the claim's endpoint has the address, might have it (a record is undecodable), or lacks an address in
+    /// that subnet and could get this one back. The last case arises when the claim's witnesses have become invalid.
     fn uses(&self, key: &str) -> bool {
         let Some(said) = self.said.claims.get(key) else {
             return self.said.is_partly_unreadable;
@@ -351,7 +351,7 @@ impl Ground {
 }
 
 impl Idle {
-    /// Those of the unused keys that have been so for long enough.
+    /// Records the currently unused keys, and returns those that have been unused for long enough.
     fn due<'a>(&mut self, unused: impl Iterator<Item = &'a Held>, now: Instant) -> Vec<Held> {
         let before = std::mem::take(&mut self.0);
         self.0 = unused
@@ -362,7 +362,7 @@ impl Idle {
     }
 }
 
-/// Whether every member goes by all that this host has said of a domain, or has heard what it said of itself.
+/// Whether every member has applied all of this host's facts in a domain or, for the system scope, has received them.
 pub(crate) async fn is_obeyed(local: &LocalEndpoints, scope: &Scope) -> bool {
     let here = local.membership.id();
     let mark = local.membership.read(|replica| {
@@ -375,7 +375,7 @@ pub(crate) async fn is_obeyed(local: &LocalEndpoints, scope: &Scope) -> bool {
         })
     });
     let Some(mark) = mark else {
-        // It never said anything.
+        // This host has never published a fact in the scope.
         return true;
     };
     let members: BTreeSet<_> = local.membership.members().iter().map(|member| member.id).collect();
@@ -399,7 +399,7 @@ mod tests {
     use super::*;
     use crate::sim::fixture::red;
 
-    /// The key of an address of network lan.
+    /// The claim key of an address in the network `lan`.
     fn key(address: &str) -> String {
         claim_key(&"lan".parse().expect("a name"), address.parse().expect("an address"))
     }
@@ -430,15 +430,15 @@ mod tests {
             address: "10.0.0.7".parse().expect("an address"),
             claim,
         };
-        fact(&said.key(), Some(said.encode().expect("small")))
+        fact(&said.key(), Some(said.encode().expect("within the size limit")))
     }
 
-    /// The domain of these objects, in which web has the address by its claim.
+    /// Builds a domain from these kinds of objects, in which `web` has a claimed address.
     fn ground(objects: &[&str], unreadable: &[&str]) -> Ground {
         ground_if(objects, unreadable, true)
     }
 
-    /// `counts`: whether the anchors' words for the claim do.
+    /// `counts` sets whether the claim passes verification.
     fn ground_if(objects: &[&str], unreadable: &[&str], counts: bool) -> Ground {
         let object = |kind: &&str| {
             let text = match *kind {
@@ -446,7 +446,10 @@ mod tests {
                 "Network" => "{kind: Network, domain: red, name: lan, spec: {subnets: [10.0.0.0/24], vni: 7}}",
                 _ => "{kind: Endpoint, domain: red, name: web, spec: {network: lan}}",
             };
-            let object = manifest::parse("test", text).expect("good").remove(0).object;
+            let object = manifest::parse("test", text)
+                .expect("a valid manifest")
+                .remove(0)
+                .object;
             let mut body = object.spec.encode();
             if unreadable.contains(kind) {
                 body.version = u16::MAX;
@@ -480,27 +483,27 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_has_its_addresses_still() {
+    fn undecodable_records_keep_their_addresses() {
         let all = ["Domain", "Network", "Endpoint"];
         assert!(ground(&all, &[]).uses(&key("10.0.0.7")));
-        assert!(!ground(&all, &[]).uses(&key("10.0.0.8")), "nobody says anything of it");
+        assert!(!ground(&all, &[]).uses(&key("10.0.0.8")), "this address is not claimed");
         for kind in all {
             assert!(ground(&all, &[kind]).uses(&key("10.0.0.7")), "{kind}");
             let others: Vec<_> = all.into_iter().filter(|other| *other != kind).collect();
-            assert!(!ground(&others, &[]).uses(&key("10.0.0.7")), "{kind} is gone");
+            assert!(!ground(&others, &[]).uses(&key("10.0.0.7")), "{kind} is deleted");
         }
         let mut later = claim();
-        later.body.as_mut().expect("it says something").version = u16::MAX;
+        later.body.as_mut().expect("the fact has a body").version = u16::MAX;
         let unreadable = Ground {
             said: Said::of([&later].into_iter()),
             ..ground(&all, &[])
         };
-        assert!(unreadable.uses(&key("10.0.0.7")), "a later release said it");
+        assert!(unreadable.uses(&key("10.0.0.7")), "a newer version wrote the claim");
         assert!(unreadable.said.may_name(&key("10.0.0.7")));
     }
 
     #[test]
-    fn an_address_whose_claim_counts_no_more_is_used_while_its_endpoint_has_no_other() {
+    fn invalidated_claim_is_in_use_while_endpoint_has_no_address() {
         let all = ["Domain", "Network", "Endpoint"];
         for counts in [true, false] {
             let ground = ground_if(&all, &[], counts);
@@ -516,10 +519,10 @@ mod tests {
     }
 
     #[test]
-    fn who_had_an_address_is_given_that_first() {
+    fn previous_address_is_the_first_candidate() {
         let view = ground(&["Domain", "Network", "Endpoint"], &[]).view.expect("a domain");
         let (web, subnet) = ("web".parse().expect("a name"), "10.0.0.0/24".parse().expect("a subnet"));
-        // Of another subnet, the gateway's, and one to have.
+        // An address in another subnet, the router address, and a usable address.
         let had = ["10.9.0.9", "10.0.0.1", "10.0.0.200"].map(|address| address.parse().expect("an address"));
         let first = view.candidates(&web, subnet, &had).next();
         assert_eq!(first, Some("10.0.0.200".parse().expect("an address")));
@@ -527,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn what_this_host_says_it_has_is_not_freed() {
+    fn published_claim_is_not_freed() {
         let (there, mut withdrawn) = (claim(), claim());
         withdrawn.body = None;
         assert!(Said::of([&there].into_iter()).may_name(&key("10.0.0.7")));
@@ -536,10 +539,10 @@ mod tests {
     }
 
     #[test]
-    fn a_domain_that_panics_is_left_alone_until_it_changes() {
+    fn panicking_domain_is_skipped_until_it_changes() {
         let (mut crashed, red): (_, DomainName) = (Crashed::default(), "red".parse().expect("a name"));
         let (before, after) = (Digest::of(&[b"poison"]), Digest::of(&[b"mended"]));
-        assert_eq!(crashed.look::<()>(&red, before, || panic!("on purpose")), None);
+        assert_eq!(crashed.look::<()>(&red, before, || panic!("deliberate panic")), None);
         assert_eq!(crashed.look(&red, before, || "looked"), None);
         assert_eq!(
             crashed.look(&"blue".parse().expect("a name"), before, || "looked"),
@@ -550,14 +553,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_is_given_up_when_it_has_been_nobodys_for_a_while() {
+    async fn address_is_released_after_the_idle_delay() {
         let (mut idle, start) = (Idle::default(), Instant::now());
         let held = |key: &str| ("red".parse().expect("a name"), key.to_owned());
         let (a, b) = (held("a"), held("b"));
         assert_eq!(idle.due([&a].into_iter(), start), []);
         assert_eq!(idle.due([&a, &b].into_iter(), start + LOOK), []);
         assert_eq!(idle.due([&a, &b].into_iter(), start + REST), std::slice::from_ref(&a));
-        assert_eq!(idle.due([&b].into_iter(), start + REST), [], "the other is used again");
+        assert_eq!(idle.due([&b].into_iter(), start + REST), [], "a is in use again");
         assert_eq!(idle.due([&a, &b].into_iter(), start + REST + LOOK), [b]);
         assert_eq!(idle.due([&a].into_iter(), start + 2 * REST + LOOK), [a]);
     }

@@ -22,17 +22,17 @@ use crate::display::{missing, no_domain};
 use crate::reconcile::applied::{Force, Target};
 use crate::reconcile::withdraw::Own;
 
-/// How long the own datapath may take to take up the workload.
+/// Timeout for the local datapath to apply an attachment.
 pub(super) const HERE_MAX: Duration = Duration::from_secs(10);
-/// How long it may stay not ready after it was tried.
+/// How long a port may remain not ready after the first attempt to program it.
 const SETTLE_MAX: Duration = Duration::from_secs(2);
-/// How long the other hosts are waited for.
+/// Timeout for the other hosts to confirm an attachment.
 const OTHERS_MAX: Duration = Duration::from_secs(1);
 
 /// Why an endpoint is attached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// A client asked for it.
+    /// A client requested it.
     Request,
     /// A guest has appeared on its standby port.
     Cutover,
@@ -120,18 +120,18 @@ pub(super) fn result(local: &LocalEndpoints, view: &View, name: &Label, port: St
     })
 }
 
-/// What this host said.
+/// The facts that an attach published, and the data needed to roll them back.
 struct Said {
     marks: Vec<Mark>,
-    /// The attachment, if it was said by this attach.
+    /// The new attachment, or `None` if it was unchanged.
     attachment: Option<Attachment>,
-    /// What stood in its place, if it was this host's.
+    /// The previous attachment, if it was on this host.
     before: Option<Attachment>,
-    /// From where it was moved, for people.
+    /// A message for the user about where the endpoint was before.
     moved: Option<String>,
 }
 
-/// An attach that failed leaves the endpoint as it was: detached, or with the workload that it had.
+/// Rolls back a failed attach: the endpoint is detached again, or returns to its previous workload.
 async fn take_back(local: &LocalEndpoints, domain: &Label, name: &Label, said: &Said) -> Result<(), ApiError> {
     let Some(failed) = &said.attachment else {
         return Ok(());
@@ -144,12 +144,12 @@ async fn take_back(local: &LocalEndpoints, domain: &Label, name: &Label, said: &
         Attachment::decode(fact.body.as_ref()?).ok()
     });
     if stands.as_ref() != Some(failed) {
-        // Another attach, a detach or a delete came in between and has the last word.
+        // A later attach, detach or delete takes precedence.
         return Ok(());
     }
     let body = match &said.before {
         Some(before) => Some(moves::back(before, failed).encode()?),
-        // Where it was before, it counts again if it is still there.
+        // Deleting the fact lets the previous host's attachment win again, if it still exists.
         None if said.moved.is_some() => None,
         None => local.membership.read(|replica| {
             let own = Own {
@@ -171,15 +171,15 @@ async fn take_back(local: &LocalEndpoints, domain: &Label, name: &Label, said: &
     Ok(())
 }
 
-/// Asks the datapath before an endpoint is moved here: with the word of this host said, the other host lets its workload
-/// go, and a move that fails would leave it nowhere.
+/// Checks the binding with the datapath before an endpoint is moved here. Once the attachment is published, the other
+/// host disconnects its workload, so a failed move would leave the endpoint attached nowhere.
 async fn fits(local: &LocalEndpoints, view: &View, name: &Label, binding: &Binding) -> Result<(), ApiError> {
     let domain = &view.domain;
     let attachment = view.endpoints.get(name).and_then(|seen| seen.attachment.as_ref());
     if attachment.is_none_or(|(host, _)| *host == local.membership.id()) {
         return Ok(());
     }
-    // What was taken back here a moment ago may still be in the way.
+    // A port that was just withdrawn may still occupy the interface.
     let target = local.waiter.target(domain);
     let mut force = local.waiter.reconcile.force();
     let obeyed = force.wait_for(|force| force.reached(domain, target));
@@ -194,7 +194,7 @@ async fn fits(local: &LocalEndpoints, view: &View, name: &Label, binding: &Bindi
     }
 }
 
-/// Checks that the endpoint may be here, gets its addresses and says so.
+/// Checks the placement, claims the endpoint's addresses and publishes the attachment.
 async fn say(
     local: &LocalEndpoints,
     domain: &Label,
@@ -213,7 +213,7 @@ async fn say(
         if seen.standby.get(&here) != Some(&binding) {
             return Err(ApiError::refused("its standby port was removed"));
         }
-        // Damping would leave a running guest without a network.
+        // Move damping would leave a running guest without a network.
         current.iter_mut().for_each(|(_, attachment)| attachment.moves.clear());
     }
     if seen.standby.contains_key(&here) {
@@ -277,7 +277,7 @@ async fn say(
     })
 }
 
-/// Waits until the workload's port is programmed; its host side.
+/// Waits until the workload's port is programmed, and returns the name of its host-side interface.
 pub(super) async fn local_port(
     local: &LocalEndpoints,
     domain: &Label,
@@ -286,7 +286,7 @@ pub(super) async fn local_port(
 ) -> Result<String, ApiError> {
     let target = local.waiter.target(domain);
     let mut force = local.waiter.reconcile.force();
-    // The first pass that knows of the attachment may take its time, but what it finds seldom changes by itself.
+    // The first pass that includes the attachment may be slow, but later passes seldom have a different result.
     let first = force.wait_for(|force| force.reached(domain, target));
     let reached = matches!(tokio::time::timeout_at(deadline, first).await, Ok(Ok(_)));
     let deadline = if reached {
@@ -305,13 +305,13 @@ pub(super) async fn local_port(
     let why = obstacle(&force, domain, name, target);
     let message = format!("{domain}/{name} could not be programmed here: {why}");
     Err(match force.port(domain, name, target) {
-        // The workload's side is not fit, and nothing but its owner changes that.
+        // The interface or namespace is unusable, and a retry does not help until its owner fixes it.
         Some(PortState::Waiting(_)) => ApiError::refused(message),
         Some(PortState::Programmed { .. }) | None => ApiError::try_again(message),
     })
 }
 
-/// The host side of a programmed port.
+/// The host-side interface of a programmed port.
 fn side(force: &Force, domain: &Label, name: &Label, target: Target) -> Option<String> {
     match force.port(domain, name, target)? {
         PortState::Programmed { name, .. } => Some(name.clone()),
@@ -343,7 +343,7 @@ fn conditions(force: &Force, domain: &Label, name: &Label) -> String {
     }
 }
 
-/// Waits for the other hosts of the domain; what is missing at the deadline is a warning.
+/// Waits for the domain's other hosts, and returns a warning if some have not confirmed by the deadline.
 async fn confirmed(local: &LocalEndpoints, domain: &Label, marks: &[Mark], deadline: Instant) -> Vec<String> {
     let waiter = &local.waiter;
     let mut hosts = waiter.hosts(domain);
@@ -359,7 +359,7 @@ async fn confirmed(local: &LocalEndpoints, domain: &Label, marks: &[Mark], deadl
     )]
 }
 
-/// Its addresses with the prefix lengths of their subnets.
+/// An endpoint's addresses, with the prefix lengths of their subnets.
 fn addresses(view: &View, seen: &SeenEndpoint) -> Vec<String> {
     let network = view.networks.get(&seen.spec.network);
     let shown = |address: IpAddr| match network.and_then(|network| network.spec.subnet_of(address)) {

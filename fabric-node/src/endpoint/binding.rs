@@ -1,6 +1,7 @@
 //! Validates the arguments of `attach`.
 //!
-//! The host is looked at only to refuse early what cannot work; the datapath copes with things that vanish later.
+//! The checks against the host only reject hopeless requests early. The datapath handles interfaces and namespaces that
+//! disappear later.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -14,12 +15,12 @@ use crate::api::types::error::ApiError;
 
 /// Where `ip netns` keeps namespaces.
 const NAMESPACES: &str = "/run/netns";
-/// Inside a namespace, unless given.
+/// The default interface name inside a namespace.
 const DEFAULT_NAME: &str = "eth0";
-/// Longest name of an interface: IFNAMSIZ less its terminating zero.
+/// IFNAMSIZ without the terminating NUL.
 const NAME_MAX: usize = 15;
 
-/// The binding, if what it names is there.
+/// Parses a request into a binding, and checks that its interface or namespace exists.
 pub(crate) fn of(how: Attach) -> Result<Binding, ApiError> {
     let binding = parse(how)?;
     match &binding {
@@ -29,7 +30,7 @@ pub(crate) fn of(how: Attach) -> Result<Binding, ApiError> {
     Ok(binding)
 }
 
-/// For people: `interface tap0`, `netns /run/netns/web (eth0)`.
+/// Formats a binding for messages: `interface tap0`, `netns /run/netns/web (eth0)`.
 pub(crate) fn describe(binding: &Binding) -> String {
     match binding {
         Binding::Interface { name } => format!("interface {name}"),
@@ -77,8 +78,8 @@ fn namespace_path(netns: &str) -> Result<PathBuf, ApiError> {
     Ok(Path::new(NAMESPACES).join(netns))
 }
 
-/// What the datapath would refuse in any case is refused before a word is said: a move that fails would leave the
-/// endpoint without its workload on the other host.
+/// Rejects an interface that the datapath would refuse anyway, before the attachment is published. A failed move would
+/// disconnect the workload on the previous host.
 fn interface_is_fit(name: &str) -> Result<(), ApiError> {
     if nix::net::if_::if_nametoindex(name).is_err() {
         return Err(ApiError::not_found(format!(
@@ -100,7 +101,7 @@ fn interface_is_fit(name: &str) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// An address with which the host itself speaks.
+/// The IP address of an interface, unless it is an IPv6 link-local address.
 fn host_address(address: &SockaddrStorage) -> Option<IpAddr> {
     let ipv4 = address.as_sockaddr_in().map(|it| IpAddr::V4(it.ip()));
     let ipv6 = address.as_sockaddr_in6().map(|it| it.ip());
@@ -120,11 +121,11 @@ fn is_namespace(path: &Path) -> Result<(), ApiError> {
     }
 }
 
-/// Whether the namespace is one of networks, as far as its path tells.
+/// Whether the namespace is a network namespace, as far as its path shows.
 fn is_for_networks(path: &Path) -> bool {
     let name = std::fs::read_link(path).unwrap_or_default();
     let kind = name.to_string_lossy();
-    // A link of /proc names its kind; a bind mount, as those of `ip netns`, is told by the datapath.
+    // A link in /proc names the namespace type. Bind mounts, as made by `ip netns`, are checked by the datapath.
     !kind.contains(":[") || kind.starts_with("net:[")
 }
 
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_is_a_name_or_a_path() {
+    fn namespace_is_a_name_or_absolute_path() {
         let of = |text: &str| parse(netns(text, None)).expect(text);
         assert_eq!(describe(&of("web")), "netns /run/netns/web (eth0)");
         assert_eq!(describe(&of("/proc/1/ns/net")), "netns /proc/1/ns/net (eth0)");
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn exactly_one_place_is_given() {
+    fn exactly_one_of_netns_and_interface_is_required() {
         let both = Attach {
             interface: Some("tap0".to_owned()),
             ..netns("web", None)
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_named() {
+    fn missing_or_unsuitable_targets_are_rejected() {
         let gone = of(netns("no-such-namespace", None)).expect_err("missing");
         assert_eq!(gone.code, Code::NotFound);
         assert!(gone.message.contains("/run/netns/no-such-namespace"), "{gone}");
@@ -203,6 +204,6 @@ mod tests {
             interface: Some("lo".to_owned()),
             ..Attach::default()
         };
-        assert_eq!(of(loopback).expect_err("the host's own").code, Code::Refused);
+        assert_eq!(of(loopback).expect_err("loopback is refused").code, Code::Refused);
     }
 }

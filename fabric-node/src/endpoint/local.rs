@@ -1,4 +1,4 @@
-//! What attaching endpoints and managing their addresses needs.
+//! The shared context for attaching endpoints and managing their addresses.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::reconcile::quarantine::Quarantine;
 use crate::reconcile::views::Sight;
 use crate::write_lock::Turns;
 
-/// What attaching endpoints and managing their addresses needs.
+/// Handles to the parts of the daemon that endpoint operations use.
 #[derive(Debug)]
 pub(crate) struct LocalEndpoints {
     pub(crate) membership: Membership,
@@ -23,7 +23,7 @@ pub(crate) struct LocalEndpoints {
 }
 
 impl LocalEndpoints {
-    /// Fails while some node may not know standby ports, learned addresses or conntrack transfer.
+    /// Fails unless the cluster version supports standby ports, learned addresses and conntrack transfer.
     pub(crate) fn require_workload_facts(&self) -> Result<(), ApiError> {
         self.require_version(SINCE)
     }

@@ -1,9 +1,9 @@
 //! The move counter of an endpoint, and damping of frequent moves.
 //!
-//! Two hosts say one counter only if somebody attached the endpoint on both before either heard of the other. Then the lower
-//! node id has it, and the other host detaches it and logs that. Every node finds that by what the two said, whatever it heard
-//! first, and one message settles it. Were the workload's liveness to decide, as by raising the counter once more where its
-//! interface is there, both would raise it, for both were attached a moment ago.
+//! Two hosts publish the same counter only if the endpoint was attached on both before either learned of the other. The
+//! lower node ID then wins, and the other host detaches the endpoint and logs it. Every node derives the same winner
+//! from the two facts, in any order of arrival. Workload liveness cannot break the tie: if a host raised the counter
+//! again whenever its interface exists, both would do so, because both were just attached.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use overlay::fact::{Attachment, Binding};
 const MOVES_IN_WINDOW: usize = 4;
 /// See [`MOVES_IN_WINDOW`].
 const WINDOW: Duration = Duration::from_secs(180);
-/// Stamps that an attachment carries.
+/// The number of move timestamps that an attachment carries.
 const STAMPS: usize = 5;
 
 /// Why an endpoint cannot be attached.
@@ -26,16 +26,17 @@ pub(crate) struct TooManyMoves {
     wait: u64,
 }
 
-/// What an attach has to say, given who says now that the endpoint is where.
+/// What an attach has to publish.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// Nothing: it is attached here in this way.
+    /// Nothing: the endpoint is already attached here with this binding.
     Same,
-    /// This.
+    /// A new attachment.
     Say(Attachment),
 }
 
-/// The attachment that follows the one in force, or, if there is none, the last one that was ended (0 if that is over).
+/// Computes the attachment that supersedes `current`. If there is none, the counter continues from `ended`, the counter
+/// of the latest detachment (0 if none remains).
 pub(crate) fn next(
     current: Option<&(NodeId, Attachment)>,
     ended: u64,
@@ -78,7 +79,7 @@ pub(crate) fn next(
     }))
 }
 
-/// What to say to have `before` again after `failed` was said in its place: the counter only rises.
+/// The attachment that restores `before` after `failed` replaced it. The counter never decreases.
 pub(crate) fn back(before: &Attachment, failed: &Attachment) -> Attachment {
     Attachment {
         counter: failed.counter.saturating_add(1),
@@ -113,15 +114,15 @@ mod tests {
     }
 
     #[test]
-    fn the_first_attach_is_no_move() {
+    fn first_attach_is_not_a_move() {
         let first = said(next(None, 0, node(1), tap("t0"), at(1)));
         assert_eq!((first.counter, first.moves.len()), (1, 0));
         let again = said(next(None, 2, node(1), tap("t0"), at(1)));
-        assert_eq!(again.counter, 3, "above what a detach ended");
+        assert_eq!(again.counter, 3, "the counter exceeds that of the detachment");
     }
 
     #[test]
-    fn the_same_again_says_nothing_and_another_interface_is_no_move() {
+    fn reattach_is_idempotent_and_rebinding_is_not_a_move() {
         let current = (node(1), said(next(None, 0, node(1), tap("t0"), at(1))));
         assert_eq!(next(Some(&current), 0, node(1), tap("t0"), at(2)), Ok(Next::Same));
         let other = said(next(Some(&current), 0, node(1), tap("t1"), at(2)));
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_change_of_the_interface_goes_back_with_a_higher_counter() {
+    fn rollback_uses_a_higher_counter() {
         let before = said(next(None, 0, node(1), tap("t0"), at(1)));
         let failed = said(next(Some(&(node(1), before.clone())), 0, node(1), tap("lo"), at(2)));
         let again = back(&before, &failed);
@@ -137,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fifth_move_within_the_window_is_refused_until_it_is_over() {
+    fn fifth_move_within_the_window_is_refused() {
         let mut current = (node(0), said(next(None, 0, node(0), tap("t0"), at(0))));
         for turn in 1..=4u8 {
             let here = node(turn % 2);

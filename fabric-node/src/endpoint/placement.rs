@@ -12,7 +12,7 @@ use crate::api::types::error::ApiError;
 use crate::display::missing;
 use overlay::view::workload::{STANDBY_KIND, Standby};
 
-/// The endpoint, if this host may have it, and with this binding.
+/// Returns the endpoint if it is allowed on this host and no other endpoint uses the binding.
 pub(super) fn check<'a>(
     local: &LocalEndpoints,
     view: &'a View,
@@ -47,8 +47,8 @@ fn allowed(local: &LocalEndpoints, domain: &Label, name: &Label, seen: &SeenEndp
     )))
 }
 
-/// The other endpoint that has the binding. In other domains every fact of this host counts, because it would take the
-/// workload as soon as the interface is free.
+/// Finds another endpoint that uses the binding. In other domains every fact of this host counts, even one that is not
+/// in effect, because it would take over the interface as soon as that is free.
 fn other_user(local: &LocalEndpoints, view: &View, name: &Label, binding: &Binding) -> Option<String> {
     let here = local.membership.id();
     let uses = |seen: &SeenEndpoint| {

@@ -1,7 +1,7 @@
 //! Claims this host's tunnel addresses and releases former ones.
 //!
-//! Tunnels wait for none of that: a host says where its tunnels end without asking anybody, and the claim follows when
-//! a majority of the anchors is there.
+//! Tunnels do not wait for the claims: a host publishes its VTEP at once, and claims the addresses when a quorum of
+//! anchors is reachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ use super::address_release::is_obeyed;
 use super::local::LocalEndpoints;
 use crate::reconcile::views::Sight;
 
-/// One look: claims what this host has, and gives back what it has no more.
+/// Claims this host's current tunnel addresses and releases its former ones.
 pub(crate) async fn look(local: &LocalEndpoints) -> Result<(), WriteError> {
     let membership = &local.membership;
     let Some(own) = Own::read(membership) else {
@@ -27,17 +27,17 @@ pub(crate) async fn look(local: &LocalEndpoints) -> Result<(), WriteError> {
     free(local).await
 }
 
-/// What this host says of its tunnel addresses.
+/// This host's published tunnel addresses and claims.
 #[derive(Debug)]
 struct Own {
-    /// Those that it has.
+    /// The addresses of the published VTEP.
     has: BTreeSet<IpAddr>,
-    /// Those that it says it claimed, by the key of the claim.
+    /// The published claims, by claim key.
     said: BTreeMap<String, TunnelClaim>,
 }
 
 impl Own {
-    /// None if it has not said yet where its tunnels end: then nothing is known to be left.
+    /// Returns `None` until the host has published its VTEP, because it is not known before which claims are obsolete.
     fn read(membership: &Membership) -> Option<Self> {
         let here = membership.id();
         membership.read(|replica| {
@@ -53,7 +53,7 @@ impl Own {
         })
     }
 
-    /// Gives up what this host claimed, or tried to, and does not have.
+    /// Withdraws the claims, completed or only attempted, on addresses that this host does not have.
     async fn give_up(&self, membership: &Membership) -> Result<(), WriteError> {
         let has: BTreeSet<String> = self.has.iter().copied().map(tunnel_key).collect();
         let held = membership.keys_held().await?.into_iter();
@@ -73,8 +73,8 @@ impl Own {
         Ok(())
     }
 
-    /// Claims what this host has, once a majority of the anchors is there: who asks anchors that are away waits for them. While
-    /// another host has one of its addresses it claims none: whoever was configured wrongly must not win by that.
+    /// Claims this host's addresses. Does nothing without a quorum of anchors, where the calls would only time out, or
+    /// while another host holds one of the addresses, so that a misconfigured host cannot win it by claiming.
     async fn claim(&self, membership: &Membership, sight: &Sight) -> Result<(), WriteError> {
         let has_tunnel_end = sight.tunnel_ends().hosts.contains_key(&membership.id());
         if !has_tunnel_end || !membership.is_majority_there() {
@@ -109,13 +109,13 @@ impl Own {
     }
 }
 
-/// The key, if it is a tunnel address's.
+/// Returns the claim key if it is that of a tunnel address.
 fn tunnel((scope, key): (Scope, String)) -> Option<String> {
     let address = key.rsplit('/').next()?.parse::<IpAddr>().ok()?;
     (scope == Scope::System && key == tunnel_key(address)).then_some(key)
 }
 
-/// Has the anchors free what was given up, once every member has heard that this host does not say it has it.
+/// Asks the anchors to free the withdrawn claims, once every member has received the withdrawal.
 async fn free(local: &LocalEndpoints) -> Result<(), WriteError> {
     let given_up = local.membership.keys_given_up().await?.into_iter();
     let keys: Vec<String> = given_up.filter_map(tunnel).collect();
@@ -149,7 +149,9 @@ mod tests {
             intent: true,
         };
         let label = |text: &str| text.parse().expect("a name");
-        init(&config, label("h1"), label("lab")).await.expect("made");
+        init(&config, label("h1"), label("lab"))
+            .await
+            .expect("the cluster is initialized");
         let nobody = |_, _| -> futures::future::BoxFuture<'static, _> { Box::pin(async { Err("no".to_owned()) }) };
         Membership::start(config, Arc::new(nobody)).await.expect("started")
     }
@@ -163,14 +165,20 @@ mod tests {
         };
         let write = FactWrite {
             key: Vtep::key(),
-            body: Some(vtep.encode().expect("small")),
+            body: Some(vtep.encode().expect("within the size limit")),
         };
-        membership.write_facts(Scope::System, vec![write]).await.expect("said");
+        membership
+            .write_facts(Scope::System, vec![write])
+            .await
+            .expect("the VTEP is published");
     }
 
-    /// What the node says it claimed, with a proof that counts.
+    /// The addresses for which the node publishes a valid claim.
     fn proven(membership: &Membership) -> Vec<String> {
-        let (own, cluster) = (Own::read(membership).expect("it said its end"), membership.cluster());
+        let (own, cluster) = (
+            Own::read(membership).expect("the VTEP is published"),
+            membership.cluster(),
+        );
         membership.read(|replica| {
             let said = own.said.values();
             let proof = |claim: &Claim| claim.verify(&cluster.anchors, replica.keyring(), cluster.id);
@@ -180,19 +188,16 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_cluster_of_one_anchor_claims_its_address_and_gives_the_former_one_back() {
+    async fn single_anchor_claims_new_address_and_releases_the_old() {
         let dir = tempfile::tempdir().expect("a directory");
         let membership = alone(&dir).await;
         let sight = Sight::new(membership.clone());
-        assert!(
-            Own::read(&membership).is_none(),
-            "it has not said where its tunnels end"
-        );
+        assert!(Own::read(&membership).is_none(), "no VTEP is published yet");
         for address in ["192.0.2.1", "192.0.2.2"] {
             ends_at(&membership, address).await;
-            let own = Own::read(&membership).expect("said");
+            let own = Own::read(&membership).expect("the VTEP is published");
             own.give_up(&membership).await.expect("written");
-            assert_eq!(proven(&membership), [""; 0], "the former one is not its own");
+            assert_eq!(proven(&membership), [""; 0], "the old claim is withdrawn");
             own.claim(&membership, &sight).await.expect("written");
             assert_eq!(proven(&membership), [address]);
             assert!(sight.tunnel_ends().hosts.contains_key(&membership.id()));

@@ -13,9 +13,9 @@ use crate::reconcile::programmed::Waiter;
 use crate::reconcile::wire::{Request, Response};
 
 const CALL_MAX: Duration = Duration::from_secs(3);
-/// Between two looks at the objects, however often they change.
+/// Minimum interval between two scans of the Function objects.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Between two checks of the files.
+/// How often the stored packages are checked again and unused ones deleted.
 const REVIEW: Duration = Duration::from_secs(3600);
 /// Nodes to ask in one attempt.
 const ASKED_MAX: usize = 8;

@@ -27,7 +27,7 @@ pub(crate) async fn push(store: &ObjectStore, author: &Author, push: Push) -> Re
         .map_err(|error| ApiError::bad_request(format!("package is not base64: {error}")))?;
     let (spec, object) = FunctionSpec::of_package(&bytes).map_err(refused)?;
     let objects = vec![json!({"kind": "Function", "domain": push.domain, "name": push.name, "spec": spec})];
-    // Only the code of a trusted signer reaches the ELF parser and the kernel.
+    // A dry run checks the signature first, so only a trusted signer's code reaches the ELF parser and the kernel.
     apply(
         store,
         author,

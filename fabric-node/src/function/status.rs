@@ -18,7 +18,7 @@ use crate::reconcile::wire::{Request, Response};
 
 const ASK_MAX: Duration = Duration::from_secs(1);
 
-/// The objects are of one kind and grouped by domain.
+/// Fills in the step status of Chain objects. `objects` must be of one kind and grouped by domain.
 pub(crate) async fn complete(waiter: &Waiter, kind: Kind, objects: &mut [Object]) {
     if kind == Kind::Chain {
         join_all(Vec::from_iter(

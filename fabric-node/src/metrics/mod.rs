@@ -1,9 +1,9 @@
 //! The node's metrics in OpenMetrics format.
 //!
-//! Counters are those of `status`, `peers` and `drops` at the moment of the question; [`Work`] alone is kept, by the
-//! reconcile task.
+//! Most values are read at scrape time from the same sources as `status`, `peers` and `drops`. Only [`Work`] is
+//! accumulated here.
 //!
-//! Names begin with `fabric_`; times are seconds, shares are 0 to 1. Labels that name nobody are empty.
+//! Names begin with `fabric_`. Times are in seconds and ratios range from 0 to 1. A label that does not apply is empty.
 
 mod chains;
 
@@ -29,7 +29,7 @@ use tokio::time::Instant;
 use crate::api::types::edge::Report;
 use crate::api::types::{Audit, Direction, Drop, Path, Peer, PeerState, Status};
 
-/// What bringing domains into force took, since the start. Clones count together.
+/// Metrics of the reconciler and the flow log since startup. Clones share their counters.
 #[derive(Debug, Clone)]
 pub(crate) struct Work {
     compile: Histogram,
@@ -63,7 +63,7 @@ impl Work {
         made
     }
 
-    /// The datapath obeyed.
+    /// Records an update of the datapath.
     pub(crate) fn applied(&self, took: Duration, operations: usize) {
         self.apply.observe(took.as_secs_f64());
         self.operations.inc_by(u64::try_from(operations).unwrap_or(u64::MAX));
@@ -90,13 +90,13 @@ impl Work {
     }
 }
 
-/// All that the node says of itself at one moment.
+/// A snapshot of the node's state for one scrape.
 #[derive(Debug)]
 pub(crate) struct Said {
     pub(crate) status: Status,
     pub(crate) drops: Vec<Drop>,
     pub(crate) peers: Vec<Peer>,
-    /// Objects and facts.
+    /// The number of objects and of facts in each scope.
     pub(crate) records: BTreeMap<Scope, (usize, usize)>,
     pub(crate) gateways: Vec<Report>,
     pub(crate) steps: Vec<datapath::StepReport>,
@@ -104,7 +104,7 @@ pub(crate) struct Said {
 }
 
 impl Said {
-    /// The whole text.
+    /// Encodes all metrics as OpenMetrics text.
     pub(crate) fn text(self, work: &Work) -> Result<String, fmt::Error> {
         let mut registry = Registry::with_prefix("fabric");
         work.register(&mut registry);
@@ -322,7 +322,7 @@ impl Collector for Said {
     }
 }
 
-/// A text that is being written.
+/// Writes metric families to the response.
 struct Page<'a>(DescriptorEncoder<'a>);
 
 impl Page<'_> {
@@ -376,7 +376,7 @@ impl Page<'_> {
     }
 }
 
-/// A label's value: no text ends the line that it is in.
+/// A label value with backslashes, quotes and newlines escaped.
 #[derive(Debug)]
 struct Escaped<'a>(&'a str);
 
@@ -399,7 +399,7 @@ mod tests {
     use super::*;
 
     fn read<T: serde::de::DeserializeOwned>(golden: &str) -> T {
-        serde_json::from_str(golden).expect("an answer of the contract")
+        serde_json::from_str(golden).expect("a valid golden file")
     }
 
     fn said() -> Said {
@@ -419,10 +419,10 @@ mod tests {
     }
 
     #[test]
-    fn everything_is_told_under_its_name() {
+    fn all_metrics_are_encoded() {
         let work = Work::default();
         work.applied(Duration::from_millis(2), 7);
-        let text = said().text(&work).expect("a text");
+        let text = said().text(&work).expect("the metrics are encoded");
         for line in [
             r#"fabric_dropped_packets_total{domain="red",endpoint="web-1",reason="source_mac"} 3"#,
             r#"fabric_dropped_bytes_total{domain="",endpoint="",reason="unknown_vtep"} 60"#,
@@ -451,16 +451,16 @@ mod tests {
         }
         assert!(
             !text.contains("fabric_path_up{id=\"bbbbbbbbbbbb\""),
-            "not probed:\n{text}"
+            "an unprobed peer has no path metric:\n{text}"
         );
         assert!(text.ends_with("# EOF\n"), "{text}");
     }
 
     #[test]
-    fn a_name_cannot_add_a_line() {
+    fn label_values_are_escaped() {
         let mut said = said();
         said.drops[0].endpoint = Some("a\"} 1\nb\\".to_owned());
-        let text = said.text(&Work::default()).expect("a text");
+        let text = said.text(&Work::default()).expect("the metrics are encoded");
         assert!(text.contains(r#"endpoint="a\"} 1\nb\\""#), "{text}");
     }
 }

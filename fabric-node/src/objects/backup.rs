@@ -13,12 +13,12 @@ use crate::display::rfc3339;
 use crate::packages::{self, Packages};
 use crate::reconcile::views::Sight;
 
-/// Bytes that are gathered before they are sent.
+/// The size in bytes at which a chunk is sent.
 const CHUNK: usize = 64 * 1024;
 
-/// The backup, piece by piece. What it holds is what this node held when it was called.
+/// Takes a snapshot of this node's objects, and returns the backup as a stream of chunks.
 pub(crate) fn backup(sight: &Sight, packages: &Packages) -> Result<Chunks, ApiError> {
-    // What a removed node holds is old, and would take the place of the last good backup.
+    // A removed node's data is stale, and must not overwrite the last good backup.
     sight.membership.check_member()?;
     let objects: Vec<(Label, Siblings)> = sight.membership.read(|replica| {
         let domains = replica.scopes().filter_map(|scope| match scope {
@@ -59,7 +59,7 @@ pub(crate) fn backup(sight: &Sight, packages: &Packages) -> Result<Chunks, ApiEr
     }))
 }
 
-/// The lines, some at a time. It ends early, and so without a last line, where an object cannot be written.
+/// Yields the backup's lines in chunks. If an object cannot be encoded, it ends early without the trailer line.
 struct Lines {
     first: Option<Vec<u8>>,
     objects: std::vec::IntoIter<(Label, Siblings)>,

@@ -21,10 +21,10 @@ use crate::api::types::error::{ApiError, Code, Detail};
 use crate::api::types::version::{Precondition, Version};
 use crate::display::{called, rfc3339, title};
 
-/// Fields that are listed of one version.
+/// Limit on the differing fields that are listed for one version.
 const DIFFERS_MAX: usize = 32;
 
-/// All conflicts and void writes, or those of a domain.
+/// Lists the conflicts and the invalidated writes of removed nodes, in one domain or in all.
 pub(crate) async fn list(store: &ObjectStore, domain: Option<&Label>) -> Result<Conflicts, ApiError> {
     let void = store.membership.void_records().await;
     let void = void.map_err(|error| ApiError::internal(format!("the store could not be read: {error}")))?;
@@ -34,7 +34,7 @@ pub(crate) async fn list(store: &ObjectStore, domain: Option<&Label>) -> Result<
     })
 }
 
-/// A write of a removed node, if it is of that domain.
+/// Converts an invalidated write for the API, if it matches the domain filter.
 fn void(void: &Void, domain: Option<&Label>) -> Option<VoidVersion> {
     let intent = void.record.value();
     let Scope::Domain(of) = &intent.scope else { return None };
@@ -44,7 +44,7 @@ fn void(void: &Void, domain: Option<&Label>) -> Option<VoidVersion> {
     let node = intent.dot.writer.to_string();
     Some(VoidVersion {
         domain: of.to_string(),
-        // Also what this release does not know: it is shown because it was lost.
+        // Kinds that this release does not know are listed too, so that no lost write is hidden.
         kind: intent.key.kind.to_string(),
         name: intent.key.name.to_string(),
         version: version::of_record(&void.record),
@@ -89,7 +89,7 @@ fn conflict(domain: &Label, key: &Key, held: &Siblings, names: &BTreeMap<NodeId,
     })
 }
 
-/// What the view of a domain makes of several versions.
+/// Describes what takes effect while an object of this kind has conflicting versions.
 fn in_force(kind: Kind) -> &'static str {
     match kind {
         Kind::SecurityPolicy => "denies what any version denies, and allows only what all allow",
@@ -138,7 +138,7 @@ fn walk(path: &str, a: Option<&Value>, b: Option<&Value>, found: &mut Vec<String
     }
 }
 
-/// Settles a conflict by writing one of the versions again, in knowledge of all of them.
+/// Resolves a conflict by writing one version again, so that it supersedes all of them.
 pub(crate) async fn resolve(
     store: &ObjectStore,
     author: &Author,
@@ -212,7 +212,7 @@ fn no_such_version(what: &str, held: &Siblings, take: &Version) -> ApiError {
     ))
 }
 
-/// Whether the rules between objects let the object be as that version says.
+/// Checks that the chosen version passes admission against the other objects.
 fn admissible(
     store: &ObjectStore,
     (kind, domain, name): (Kind, &Label, &Label),
@@ -269,7 +269,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_that_differ_are_named() {
+    fn differing_fields_are_listed() {
         let a = json!({"mtu": 1400, "subnets": ["10.0.0.0/24"], "gone": 1, "in": {"same": 1, "other": 1}});
         let b = json!({"mtu": 1400, "subnets": ["10.0.1.0/24"], "come": 1, "in": {"same": 1, "other": 2}});
         let mut found = differing(&a, &b);

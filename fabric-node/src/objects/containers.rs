@@ -1,4 +1,5 @@
-//! Deletes the endpoints of this host's containers that ended without their runtime's clean-up, as after a crash or a power cut.
+//! Deletes the endpoints of this host's containers that ended without their runtime's clean-up, as after a crash or a
+//! power cut.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +22,8 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(30);
 /// Limits the work that frequent changes cause.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Held from finding an endpoint dead until it is deleted, so that a successor of the same name is safe.
+/// Held from finding an endpoint dead until it is deleted, so that a new endpoint of the same name is never deleted
+/// instead.
 static DELETING: Mutex<()> = Mutex::const_new(());
 
 /// A domain and an endpoint.

@@ -23,8 +23,8 @@ pub(crate) struct Named<'a> {
     pub(crate) name: &'a Label,
 }
 
-/// Deletes an object, if it is as asked; answers when so many other nodes as asked for have that on disk. Also returns
-/// the keys that a dry run would have deleted.
+/// Deletes an object if the precondition holds, and waits for the requested number of replicas. A dry run also returns
+/// the keys that it would have deleted.
 pub(crate) async fn delete(
     store: &ObjectStore,
     author: &Author,
@@ -74,7 +74,7 @@ pub(crate) async fn delete(
         return Ok((answer, gone.iter().map(|(kind, name)| kind.key(name)).collect()));
     }
     let mut marks = Vec::new();
-    // What depends on others goes first, so that each batch leaves a consistent domain.
+    // Dependants are deleted first, so that each batch leaves a consistent domain.
     for batch in gone.chunks(BATCH_RECORDS_MAX) {
         let writes = batch
             .iter()
@@ -83,7 +83,7 @@ pub(crate) async fn delete(
                 body: None,
             })
             .collect();
-        // The object itself is in the last batch; it is looked at before each.
+        // The object itself is in the last batch, but its precondition is checked before every batch.
         let written = store
             .membership
             .write_intent_if(scope.clone(), &author, writes, saw.clone())
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_is_told_to_create_what_is_to_be_deleted() {
+    fn not_found_error_names_only_the_object() {
         let label = |text: &str| text.parse::<Label>().expect("a label");
         for (kind, name, said) in [
             (Kind::Domain, "red", "there is no Domain red"),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_lists_what_depends() {
+    fn refusal_lists_the_dependants() {
         let label = |text: &str| text.parse::<Label>().expect("a label");
         let dependants = vec![(Kind::Endpoint, label("web-1")), (Kind::Network, label("lan"))];
         let needed = DeleteError::Needed {

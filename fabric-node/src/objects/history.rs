@@ -20,7 +20,7 @@ use crate::display::{called, no_domain, rfc3339, title};
 use crate::reconcile::views::Sight;
 use crate::wallclock;
 
-/// Bytes of objects in one answer: as JSON they are a few times as many.
+/// Limit on the encoded size of the objects in one response. Their JSON is a few times larger.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
 
 /// The known versions of a domain's objects.
@@ -62,7 +62,7 @@ pub(crate) async fn history(
     })
 }
 
-/// The versions that count, and whether each is the shown one.
+/// The versions that have not been superseded, each marked as the shown one or as a sibling.
 fn current(sight: &Sight, domain: &Label) -> BTreeMap<Digest, VersionState> {
     sight.membership.read(|replica| {
         let states = |siblings: &Siblings| {
@@ -104,14 +104,14 @@ impl From<Act> for Written {
     }
 }
 
-/// What a version says; none if it deletes the object or cannot be read.
+/// A version's spec as JSON, or `None` if it is a deletion or cannot be decoded.
 pub(crate) fn spec(intent: &Intent) -> Option<Value> {
     let (kind, _) = Kind::of_key(&intent.key)?;
     let spec = Spec::decode(kind, intent.body.as_ref()?).ok()?;
     serde_json::to_value(&spec).ok()
 }
 
-/// An object of which something differs between a moment and the present.
+/// An object that differs between a past time and the present.
 #[derive(Debug, Clone)]
 pub(crate) struct Change {
     pub(crate) key: Key,
@@ -119,19 +119,19 @@ pub(crate) struct Change {
     pub(crate) now: Option<Siblings>,
 }
 
-/// What differs between a moment and the present.
+/// The comparison of a domain at a past time with the present.
 #[derive(Debug, Clone)]
 pub(crate) struct Changes {
     pub(crate) at: Stamp,
-    /// By key.
+    /// Sorted by key.
     pub(crate) changes: Vec<Change>,
-    /// Objects that are as they were.
+    /// Objects that are unchanged.
     pub(crate) same: Vec<Signed<Intent>>,
-    /// Objects of which it is not known what they were.
+    /// Objects whose version at that time is not in the history.
     pub(crate) unknown: BTreeSet<Key>,
 }
 
-/// Compares a moment with the present.
+/// Compares a domain at a past time with the present.
 pub(crate) async fn changes(sight: &Sight, domain: &Label, moment: &Moment) -> Result<Changes, ApiError> {
     let timeline = timeline(sight, domain).await?;
     let at = stamp(&timeline, domain, moment)?;
@@ -175,7 +175,7 @@ fn compare(timeline: &Timeline, held: &BTreeMap<Key, Siblings>, at: Stamp) -> Ch
     all
 }
 
-/// Bodies of the same spec may differ in the age that they record.
+/// Compares the decoded specs, because bodies with the same spec may differ in the age that they record.
 fn differ(key: &Key, then: Option<&Body>, now: Option<&Body>) -> bool {
     let spec = |body: Option<&Body>| Spec::decode(Kind::of_key(key)?.0, body?).ok();
     then != now && spec(then).is_none_or(|then| Some(then) != spec(now))
@@ -185,7 +185,7 @@ fn body(version: Option<&Intent>) -> Option<&Body> {
     version.and_then(|version| version.body.as_ref())
 }
 
-/// The stamp up to which versions belong to a moment.
+/// Resolves a time, a duration ago or a version to the latest stamp that it includes.
 fn stamp(timeline: &Timeline, domain: &Label, moment: &Moment) -> Result<Stamp, ApiError> {
     let now = wallclock::since_epoch();
     match moment {
@@ -208,7 +208,7 @@ fn stamp(timeline: &Timeline, domain: &Label, moment: &Moment) -> Result<Stamp, 
     }
 }
 
-/// What a domain was at a moment, where that differs from what it is.
+/// Lists the objects that differ between a past time and the present, with both versions.
 pub(crate) async fn diff(sight: &Sight, domain: &Label, moment: &Moment) -> Result<Diff, ApiError> {
     let changes = changes(sight, domain, moment).await?;
     let (mut objects, mut bytes, mut more) = (Vec::new(), 0, false);
@@ -249,7 +249,7 @@ fn side(version: &Signed<Intent>) -> Side {
     }
 }
 
-/// What an object is called.
+/// An object's name for messages, even if its kind is unknown.
 pub(crate) fn named(domain: &Label, key: &Key) -> String {
     match Kind::of_key(key) {
         Some((kind, name)) => title(kind, domain, &name),
@@ -257,7 +257,6 @@ pub(crate) fn named(domain: &Label, key: &Key) -> String {
     }
 }
 
-/// Where a domain's objects are.
 pub(crate) fn scope(domain: &Label) -> Scope {
     Scope::Domain(domain.clone())
 }
@@ -285,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_is_compared_with_the_present() {
+    fn compare_finds_changed_unchanged_and_unknown_objects() {
         let mut writer = Writer::new();
         let texts = [Some("10.0.0.0/24"), Some("10.0.1.0/24"), None, Some("10.0.0.0/24")];
         let versions: Vec<_> = (1..).zip(texts).map(|(at, text)| writer.writes(at, text)).collect();
@@ -314,7 +313,7 @@ mod tests {
             assert!(changes.same.is_empty() && changes.unknown.is_empty());
         }
         let same = compared(1);
-        assert!(same.changes.is_empty(), "it says the same again: {same:?}");
+        assert!(same.changes.is_empty(), "the same spec is not a change: {same:?}");
         assert_eq!(same.same, [versions[0].clone()]);
         let forgotten = compare(
             &Timeline::of(versions[1..].to_vec()),
@@ -325,16 +324,16 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_is_a_time_or_that_of_a_version() {
+    fn moment_resolves_from_a_time_or_a_version() {
         let mut writer = Writer::new();
         let version = writer.writes(7, Some("10.0.0.0/24"));
         let timeline = Timeline::of([version.clone()]);
         let at = |text: &str| stamp(&timeline, &red(), &text.parse().expect("a moment"));
         assert_eq!(at(&version::of_record(&version).to_string()), Ok(version.value().stamp));
         assert_eq!(at("1970-01-01T00:00:09Z").map(|stamp| stamp.millis), Ok(9_000));
-        let unknown = at("v0123456789abcdef").expect_err("not there");
+        let unknown = at("v0123456789abcdef").expect_err("an unknown version");
         assert!(unknown.message.contains("fabricctl history -d red"), "{unknown}");
-        let future = at("2999-01-01T00:00:00Z").expect_err("to come");
+        let future = at("2999-01-01T00:00:00Z").expect_err("a time in the future");
         assert!(future.message.contains("in the future"), "{future}");
     }
 }

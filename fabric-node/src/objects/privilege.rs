@@ -1,4 +1,5 @@
-//! Checks an editor's changes. It precedes admission, whose messages may name other domains.
+//! Checks that a user with the editor role may make a change. This runs before admission, whose errors may reveal other
+//! domains.
 
 use membership::id::Label;
 use membership::record::{Intent, Key};
@@ -33,7 +34,7 @@ pub(super) fn check<'a>(
     Ok(())
 }
 
-/// For writing a stored version again. Admission refuses one that cannot be decoded.
+/// Checks the rewrite of a stored version. One that cannot be decoded is left for admission to refuse.
 pub(super) fn check_record(
     store: &ObjectStore,
     author: &Author,

@@ -42,7 +42,7 @@ pub(crate) fn list(store: &ObjectStore, kind: Kind, domain: Option<&Label>) -> R
     Ok(objects)
 }
 
-/// One object; with `programmed`, asks the hosts.
+/// Describes one object. With `programmed`, also asks the domain's hosts whether they have applied it.
 pub(crate) async fn describe(
     store: &ObjectStore,
     kind: Kind,
@@ -63,14 +63,14 @@ pub(crate) async fn describe(
     Ok(object)
 }
 
-/// One object as it is at this moment, if it is there.
+/// The current state of one object, if it exists.
 pub(crate) fn find(store: &ObjectStore, kind: Kind, domain: &Label, name: &Label) -> Option<Object> {
     let reader = Reader::new(store);
     let view = reader.domain(domain)?;
     reader.objects(domain, &view, kind, Some(name)).pop()
 }
 
-/// Those of the endpoints that are attached at this moment, and where.
+/// The current attachments of those `endpoints` that are attached.
 pub(crate) fn attachments(store: &ObjectStore, domain: &Label, endpoints: &[&Label]) -> Vec<(Label, Attachment)> {
     let reader = Reader::new(store);
     let view = reader.domain(domain);
@@ -81,7 +81,7 @@ pub(crate) fn attachments(store: &ObjectStore, domain: &Label, endpoints: &[&Lab
     endpoints.iter().filter_map(of).collect()
 }
 
-/// Names an object's versions, and an endpoint's attachment, as they are here.
+/// Marks for an object's current versions and, for an endpoint, its attachment facts.
 fn marks(store: &ObjectStore, kind: Kind, domain: &Label, name: &Label) -> Vec<Mark> {
     let scope = Scope::Domain(domain.clone());
     let mut marks = vec![store.sight.versions(&scope, [kind.key(name)])];
@@ -101,7 +101,7 @@ fn marks(store: &ObjectStore, kind: Kind, domain: &Label, name: &Label) -> Vec<M
     marks
 }
 
-/// What is needed to tell about objects, read once.
+/// The state needed to build object statuses, read once per request.
 struct Reader<'a> {
     store: &'a ObjectStore,
     members: BTreeMap<NodeId, Member>,
@@ -149,7 +149,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// `segment` is a network's. None for a deleted object.
+    /// Builds the API form of an object, or `None` if it is deleted. `segment` is set only for a Network.
     fn object(
         &self,
         view: &View,

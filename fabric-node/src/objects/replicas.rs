@@ -11,10 +11,10 @@ use crate::api::types::error::ApiError;
 use crate::display::called;
 use crate::reconcile::views::Sight;
 
-/// How long the others are waited for. With `wait` before it, that is still less than a request may take.
+/// Timeout for replication. Together with that of `wait`, it stays below the request timeout.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// Refuses, before anything is written, to wait for more nodes than could ever say that they have it.
+/// Rejects, before anything is written, a replica count above the number of nodes that can confirm writes.
 pub(crate) fn check(sight: &Sight, wanted: usize) -> Result<(), ApiError> {
     if wanted == 0 {
         return Ok(());
@@ -40,7 +40,7 @@ fn possible(keepers: &Keepers, names: &BTreeMap<NodeId, Label>, wanted: usize) -
     )))
 }
 
-/// Waits, for a time, until so many other nodes have on disk what the marks name. `None` if nobody asked.
+/// Waits, up to a timeout, until `wanted` other nodes have the marked writes on disk. Returns `None` if `wanted` is 0.
 pub(crate) async fn wait(sight: &Sight, marks: &[Mark], wanted: usize) -> Option<Replicated> {
     if wanted == 0 {
         return None;
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_replicas_than_there_can_be_are_refused_with_the_reason() {
+    fn excessive_replica_count_is_refused_with_the_reason() {
         let [new, old] = [1, 2].map(|key| NodeId::of_key(&[key; 32]));
         let names = [(old, "h2".parse().expect("a label"))].into();
         let said = |too_old: Vec<NodeId>, wanted| {
@@ -64,7 +64,7 @@ mod tests {
         assert_eq!(said(vec![old], 1), Ok(()));
         let few = said(vec![], 2).expect_err("one other node");
         assert!(few.contains("to 2 other nodes: the cluster has only 1;"), "{few}");
-        let early = said(vec![old], 2).expect_err("one of two");
+        let early = said(vec![old], 2).expect_err("one of the two nodes is too old");
         assert!(early.contains("version 1 is available with h2"), "{early}");
     }
 }

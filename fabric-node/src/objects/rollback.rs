@@ -20,7 +20,7 @@ use crate::api::types::error::{ApiError, Code, Detail};
 use crate::api::types::moment::Moment;
 use crate::display::{called, rfc3339, title};
 
-/// Takes a domain back to a moment.
+/// Restores a domain's objects to their state at `to`.
 pub(crate) async fn rollback(
     store: &ObjectStore,
     author: &Author,
@@ -62,7 +62,8 @@ pub(crate) async fn rollback(
     Ok(done)
 }
 
-/// Container runtimes own their endpoints, so a rollback neither restores nor deletes them, unless their network goes.
+/// Container runtimes own their endpoints, so a rollback neither restores nor deletes them, unless it deletes their
+/// network.
 fn skip_containers(changes: &mut Vec<Change>) {
     let deleted: BTreeSet<Key> = changes
         .iter()
@@ -138,7 +139,7 @@ fn unknown(domain: &Label, changes: &Changes) -> Vec<Detail> {
     changes.unknown.iter().map(|key| obstacle(domain, key, why)).collect()
 }
 
-/// Endpoints that would go while a workload is behind them.
+/// Error details for attached endpoints that the rollback would delete.
 fn attached(view: Option<&View>, names: &BTreeMap<NodeId, Label>, domain: &Label, changes: &Changes) -> Vec<Detail> {
     let gone = changes.changes.iter().filter(|change| change.then.is_none());
     let attached = gone.filter_map(|change| {
@@ -155,7 +156,7 @@ fn attached(view: Option<&View>, names: &BTreeMap<NodeId, Label>, domain: &Label
     attached.collect()
 }
 
-/// What the rules between objects have against the domain as it was, beside the other domains as they are.
+/// Runs admission on the rolled-back domain against the current state of the other domains, and returns the refusals.
 fn inadmissible(mut catalogue: Catalogue, domain: &Label, changes: &Changes) -> Vec<Detail> {
     let (mut objects, mut wrong) = (Vec::new(), Vec::new());
     for change in &changes.changes {
@@ -223,10 +224,13 @@ mod tests {
     }
 
     fn object(text: &str) -> Object {
-        overlay::manifest::parse("test", text).expect("good").remove(0).object
+        overlay::manifest::parse("test", text)
+            .expect("a valid manifest")
+            .remove(0)
+            .object
     }
 
-    /// Network `lan` as it was, and what is there.
+    /// A change of the network `lan` from `then` to the writer's current version.
     fn changes(then: Option<Signed<Intent>>, now: &Writer) -> Changes {
         let change = Change {
             key: lan(),
@@ -242,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_rules_forbid_stands_in_the_way() {
+    fn admission_failure_blocks_rollback() {
         let mut writer = Writer::new();
         let then = writer.writes(1, Some("10.0.0.0/24"));
         writer.writes(2, None);
@@ -264,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_go_does_not_stand_in_its_own_way() {
+    fn objects_to_be_deleted_do_not_conflict() {
         let mut writer = Writer::new();
         writer.writes(1, Some("10.0.0.0/24"));
         let mut catalogue = Catalogue::default();
@@ -274,7 +278,7 @@ mod tests {
         let mut other = changes(None, &writer);
         let mut elsewhere = Writer::new();
         let old = elsewhere.writes(1, Some("10.0.0.0/24"));
-        // The same subnet and number, under another name then.
+        // The same subnet and VNI had another name at the rollback time.
         let mut renamed = old.value().clone();
         renamed.key = Kind::Network.key(&label("old"));
         other.same.push(elsewhere.signs(renamed));
@@ -282,13 +286,13 @@ mod tests {
         other.changes.clear();
         assert!(
             !inadmissible(catalogue, &label("red"), &other).is_empty(),
-            "as long as both are there"
+            "the networks conflict if both exist"
         );
         assert_eq!(told(&changes(None, &writer).changes[0]).action, Written::Deleted);
     }
 
     #[test]
-    fn too_much_at_once_is_refused_with_what_to_do() {
+    fn oversized_rollback_is_refused_with_advice() {
         let mut writer = Writer::new();
         let then = writer.writes(1, Some("10.0.0.0/24"));
         let mut changes = changes(Some(then), &writer);

@@ -1,4 +1,4 @@
-//! What reading and writing objects needs.
+//! The shared context for reading and writing objects.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,7 +10,7 @@ use crate::reconcile::programmed::Waiter;
 use crate::reconcile::views::Sight;
 use crate::write_lock::Turns;
 
-/// What reading and writing objects needs.
+/// Handles to the parts of the daemon that object operations use.
 #[derive(Debug)]
 pub(crate) struct ObjectStore {
     pub(crate) membership: Membership,

@@ -13,10 +13,11 @@ use crate::api::types::error::{ApiError, Code, Detail};
 use crate::api::types::version::{Precondition, Version};
 use crate::display::rfc3339;
 
-/// The wire version with which objects say since when they have what they have.
+/// The first cluster version in which objects record their age: since when they have held exclusive resources such as a
+/// VNI.
 const AGES: u16 = 2;
 
-/// The version of an object: that of its one record, or, while several disagree, one made from all of them.
+/// An object's version: the digest of its record or, during a conflict, a digest over all its records.
 pub(crate) fn of(siblings: &Siblings) -> Version {
     let mut digests: Vec<Digest> = siblings.versions().map(Signed::digest).collect();
     digests.sort_unstable();
@@ -34,22 +35,22 @@ pub(crate) fn of_record(record: &Signed<Intent>) -> Version {
     Version::of(record.digest())
 }
 
-/// The version that an object has at this moment.
+/// An object's current version.
 pub(crate) fn held(store: &ObjectStore, scope: &Scope, key: &Key) -> Option<Version> {
     store.membership.read(|replica| replica.intent(scope, key).map(of))
 }
 
-/// An object about to be written, and what the client asked to hold of it.
+/// An object that is about to be written, with the client's precondition.
 #[derive(Debug, Clone)]
 pub(crate) struct Guarded {
     pub(crate) scope: Scope,
     pub(crate) key: Key,
     pub(crate) asked: Precondition,
-    /// Says in refusals where it was written.
+    /// The object's location in the request, for error details.
     pub(crate) place: Detail,
 }
 
-/// What was seen of the guarded objects, for a write that is done only if it is still so; or why it is not done.
+/// Checks the preconditions. Returns the versions that were seen, so that the write can be made conditional on them.
 pub(crate) fn check(store: &ObjectStore, guarded: &[Guarded]) -> Result<Vec<Saw>, ApiError> {
     let (saw, wrong) = store.membership.read(|replica| {
         let held: Vec<_> = guarded
@@ -86,7 +87,7 @@ fn holds(asked: &Precondition, held: Option<&Siblings>) -> bool {
     }
 }
 
-/// Why a write was not taken; what came in between its check and itself is told as the check would have.
+/// Converts a write error. A change between the check and the write is reported as a failed precondition.
 pub(crate) fn unwritten(store: &ObjectStore, error: WriteError, guarded: &[Guarded]) -> ApiError {
     match &error {
         WriteError::Changed(key) => {
@@ -97,7 +98,7 @@ pub(crate) fn unwritten(store: &ObjectStore, error: WriteError, guarded: &[Guard
     }
 }
 
-/// Tells of each object what is there.
+/// The error for failed preconditions, with the current state of each object.
 fn refusal(store: &ObjectStore, wrong: &[Guarded]) -> ApiError {
     ApiError {
         code: Code::PreconditionFailed,
@@ -141,8 +142,8 @@ fn told(asked: &Precondition, held: Option<&Siblings>) -> String {
     )
 }
 
-/// The body with which an object is written in place of what it is: it keeps since when it has what only one can have, once
-/// every node can read that.
+/// Carries an object's age over from the versions that `body` replaces, once the cluster version supports ages. The age
+/// decides between objects that want the same exclusive resource.
 pub(crate) fn follow(store: &ObjectStore, scope: &Scope, key: &Key, body: Body) -> Body {
     let Some((kind, _)) = Kind::of_key(key).filter(|_| store.membership.upgrade().agreed >= AGES) else {
         return body;
@@ -153,7 +154,7 @@ pub(crate) fn follow(store: &ObjectStore, scope: &Scope, key: &Key, body: Body) 
     })
 }
 
-/// Whether the versions of an object disagree.
+/// Whether an object has conflicting versions.
 pub(crate) fn disagree(replica: &Replica, scope: &Scope, key: &Key) -> bool {
     replica.intent(scope, key).is_some_and(|held| held.all().count() > 1)
 }
@@ -164,7 +165,7 @@ mod tests {
     use crate::sim::fixture::Writer;
 
     #[test]
-    fn who_names_one_of_several_versions_does_not_settle_the_others() {
+    fn precondition_on_one_sibling_fails_during_a_conflict() {
         let (mut here, mut there) = (Writer::new(), Writer::new());
         let first = here.writes(1, Some("10.0.0.0/24"));
         there.hears(&first);
@@ -179,7 +180,7 @@ mod tests {
         here.hears(&theirs);
         there.hears(&mine);
         let both = here.lan();
-        assert_eq!(of(&both), of(&there.lan()), "it is the same on every node");
+        assert_eq!(of(&both), of(&there.lan()), "the version is the same on every node");
         for one in [&first, &mine, &theirs] {
             assert!(!holds(&asks(of_record(one)), Some(&both)));
         }
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_deleted_is_absent_unless_another_version_lives() {
+    fn deleted_object_is_absent_unless_a_sibling_exists() {
         let (mut here, mut there) = (Writer::new(), Writer::new());
         assert!(holds(&Precondition::Absent, None) && !holds(&Precondition::Present, None));
         let first = here.writes(1, Some("10.0.0.0/24"));
@@ -211,7 +212,7 @@ mod tests {
         here.hears(&change);
         assert!(
             !holds(&Precondition::Absent, Some(&here.lan())),
-            "somebody changed it meanwhile"
+            "a concurrent update keeps the object present"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Answers calls about this host's flows, and runs its live traces and captures.
+//! Handles RPCs about this host's flows, and runs its live traces and captures.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
@@ -21,14 +21,14 @@ use crate::reconcile::{gateways, wire};
 use crate::status::report;
 use crate::status::sources::StatusSources;
 
-/// A session ends if it is not polled for so long.
+/// A session ends if it is not polled within this time.
 const LEASE: Duration = Duration::from_secs(60);
 const SESSIONS_MAX: usize = 16;
 const DOMAIN_SESSIONS_MAX: usize = 4;
-/// With one more frame, so many captured bytes still fit one call.
+/// Limit on captured bytes per poll. It leaves room for one more frame in the RPC's response.
 const CHUNK: usize = 512 * 1024;
 
-/// Each call is answered with a `Result<_, String>` of its own type.
+/// A request to a host's agent. The response is a `Result<_, String>` whose type depends on the variant.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Call {
     /// Returns `Vec<Peer>` and `Vec<Report>`.
@@ -40,7 +40,8 @@ pub(super) enum Call {
     /// Returns a trace's `Vec<Record>`, or a capture's [`Frames`].
     Poll(u64),
     Stop(u64),
-    /// Returns `Vec<(Label, String)>`: chains of the domain, and what is wrong with their steps here.
+    /// Returns `Vec<(Label, String)>`: the domain's chains whose steps have problems on this host, with a message for
+    /// each.
     ChainProblems(Label),
 }
 
@@ -68,7 +69,7 @@ enum Probe {
 
 type Sessions = HashMap<u64, Session>;
 
-/// This host's part in observation.
+/// The per-host agent for traces, captures and flow listings.
 #[derive(Debug)]
 pub(crate) struct Agent {
     pub(super) node: Arc<StatusSources>,
@@ -88,13 +89,13 @@ impl Agent {
         }
     }
 
-    /// Ends the sessions whose node has gone.
+    /// Periodically ends the sessions that the requesting node has stopped polling.
     pub(crate) async fn expire_sessions(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LEASE).await;
             let mut sessions = self.sessions.lock().await;
             sessions.retain(|_, it| it.polled.elapsed() < LEASE);
-            // The next round tries again.
+            // On failure, the next round retries.
             let _ = self.update_flags(&sessions).await;
         }
     }
@@ -221,7 +222,7 @@ impl Agent {
             .await?)
     }
 
-    /// Names the rules, and discards everything if the local ID has passed to another domain.
+    /// Resolves rule indices to policy names. Discards the samples if their local ID now belongs to another domain.
     fn records(&self, domain: &Label, all: Vec<Observed>) -> Vec<Record> {
         let directory = self.node.reconcile.directory.read();
         let record = |seen: Observed| {
@@ -247,7 +248,8 @@ fn encode<T: Serialize>(value: T) -> Result<Bytes, ApiError> {
     wire::encode(&Ok::<_, String>(value)).map_err(internal)
 }
 
-/// Takes from each pair of client and service in turn, so that a busy one cannot hide the others.
+/// Filters and truncates samples. It selects round-robin among (client, service) pairs, so that a busy one cannot hide
+/// the others.
 fn select(mut all: Vec<Observed>, filter: &Filter) -> (Vec<Observed>, bool) {
     all.retain(|it| filter.matches(it));
     all.sort_unstable_by_key(|it| Reverse(it.time));

@@ -1,4 +1,4 @@
-//! Finds the changes behind a trace in the domain's history.
+//! Searches a domain's history for the changes that explain a trace's verdict.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,10 +19,10 @@ use crate::display::rfc3339;
 use crate::objects::history::spec;
 use crate::objects::version;
 
-/// How many writes of policies and of the two endpoints are undone in search of another verdict.
+/// Limit on the batches of writes that are undone while searching for a different verdict.
 const UNDONE_MAX: usize = 64;
 
-/// The history of what some paths depend on.
+/// The history of the objects that a trace's paths depend on.
 pub(super) struct Blame {
     domain: Label,
     timeline: Timeline,
@@ -42,7 +42,8 @@ impl Blame {
         }
     }
 
-    /// The last write of an object, or the one since which it has had this rule. Edits of its other rules do not count.
+    /// The write that introduced `rule` into the object, ignoring later edits of other rules. Without a rule, the
+    /// object's last write.
     pub(super) fn origin(&self, key: &Key, rule: Option<&DecidingRule>) -> Option<ObjectChange> {
         let mut entries = self
             .timeline
@@ -74,8 +75,8 @@ impl Blame {
         ))
     }
 
-    /// The latest write that reversed the policy's verdict. Before a load balancer or floating IP on the `route` was last edited,
-    /// the connection may have had another destination, so the search ends there.
+    /// The latest write that reversed the policy verdict. The search stops at the last edit of a load balancer or
+    /// floating IP on the `route`, because the connection may have had another destination before that.
     pub(super) fn reversal(&self, checks: &[Check], route: &[Key]) -> Option<ObjectChange> {
         let mut entries = self.timeline.entries();
         let kind = |it: &Entry<'_>| Kind::of_key(&it.version.value().key).map(|(kind, _)| kind);

@@ -27,9 +27,9 @@ use crate::display::missing;
 use crate::wallclock;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The bytes of a packet block without its data.
+/// The size of a pcapng packet block without its data, in bytes.
 const BLOCK: u64 = 32;
-/// Enough for the file's headers and statistics.
+/// Bytes reserved for the file's headers and statistics.
 const FRAMING: u64 = 512;
 
 struct Running {

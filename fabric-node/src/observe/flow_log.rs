@@ -23,9 +23,9 @@ use crate::metrics::Work;
 use crate::wallclock;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Between two reports of drops, and of connections that are still active.
+/// How often drops and still active connections are logged.
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
-/// Conntrack's time of the last packet may be so many milliseconds early.
+/// Conntrack's last-seen time may lag behind the last packet by this many milliseconds.
 const LAG: u64 = 4000;
 const BATCH: usize = 4096;
 
@@ -41,7 +41,8 @@ pub(crate) struct FlowLog {
     path: PathBuf,
     max_size: u64,
     metrics: Work,
-    /// Each domain's names, the digest that they were read at, and when they may be read again.
+    /// For each domain: its names by address, the digest of the records that they came from, and the earliest time to
+    /// refresh them.
     names: HashMap<Label, (Names, Digest, Instant)>,
     failing: bool,
 }
@@ -159,7 +160,8 @@ impl FlowLog {
         lines
     }
 
-    /// Rereading a large domain that keeps changing may take a tenth of the time.
+    /// A domain's cached names. Refreshes are throttled to a tenth of the time, since a large domain may change
+    /// constantly.
     fn names(&mut self, domain: &Label) -> &Names {
         let (sight, begun) = (&self.agent.node.sight, Instant::now());
         if self

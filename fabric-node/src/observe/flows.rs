@@ -46,7 +46,7 @@ pub(crate) async fn list(agent: &Agent, domain: &Label, query: FlowsQuery) -> Re
     .await
 }
 
-/// Merges the hosts' records of each flow, newest first. Notes in `result` what is missing.
+/// Merges the hosts' records of each flow, newest first. Records truncation and unreachable hosts in `result`.
 pub(super) async fn collect(
     agent: &Agent,
     domain: &Label,

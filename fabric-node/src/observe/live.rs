@@ -21,13 +21,13 @@ use crate::api::types::observe::Coverage;
 use crate::display::called;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// A packet that takes longer to its next host counts as lost.
+/// A packet that takes longer than this to reach the next host counts as lost.
 const IN_FLIGHT: Duration = Duration::from_millis(250);
 const CONNECTIONS_MAX: usize = 5;
 
-/// What the hosts saw.
+/// The packets that the hosts observed.
 pub(super) struct Sightings {
-    /// The first packets, and where they entered.
+    /// The first packets, by the host at which they entered.
     first: BTreeMap<NodeId, Vec<Record>>,
     all: BTreeMap<NodeId, Vec<Record>>,
 }
@@ -51,7 +51,7 @@ pub(super) async fn watch(
         .and_then(|it| it.hosts.first())
         .filter(|it| hosts.contains(it));
     let entry = entry.map_or_else(|| hosts.clone(), |it| [*it].into());
-    // The first host starts last, so that the others see every packet that it sees.
+    // The entry host starts last, so that the others see every packet that it sees.
     for group in [&hosts - &entry, entry.clone()] {
         let answers = join_all(group.iter().map(|it| agent.call::<()>(*it, &start))).await;
         answers
@@ -75,7 +75,7 @@ pub(super) async fn watch(
 }
 
 impl Sightings {
-    /// One path for each of the first connections.
+    /// Builds a path for each of the first few connections.
     pub(super) fn paths(
         &self,
         tracer: &Tracer,
@@ -110,7 +110,7 @@ impl Sightings {
         paths.collect()
     }
 
-    /// The furthest that a connection's packets came on a host. A drop takes precedence.
+    /// The record of the furthest stage that a connection's packets reached on a host. A drop takes precedence.
     fn furthest(&self, host: NodeId, source: SocketAddr) -> Option<&Record> {
         self.all
             .get(&host)?
@@ -152,7 +152,8 @@ impl Journey<'_> {
         }
     }
 
-    /// Adds translations and rules. Cached packets pass no rules, so those that allow them come from the computed path.
+    /// Adds translations and rules to the path. Flow cache hits evaluate no rules, so the allowing rules are taken from
+    /// the computed path.
     fn explain(&mut self, host: NodeId, Record { seen, rules }: &Record) {
         let path = &mut self.path;
         if path.tuple.destination != seen.tuple.destination {

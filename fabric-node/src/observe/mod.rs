@@ -1,4 +1,5 @@
-//! Traces, flows, captures and the flow log. The node that gets a request asks the `agent` of each host concerned.
+//! Traces, flows, captures and the flow log. The node that receives a request queries the `agent` of each host
+//! involved.
 
 mod agent;
 mod blame;

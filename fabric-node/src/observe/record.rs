@@ -1,4 +1,4 @@
-//! What hosts report of flows, its filter, and its form in the API.
+//! Flow records as hosts report them, with their filtering and their conversion for the API.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -19,7 +19,7 @@ use crate::api::types::error::ApiError;
 use crate::api::types::observe::{DecidingRule, Flow, FlowEnd, Traffic};
 use crate::display::rfc3339;
 
-/// So many records fit one call.
+/// The number of records that fit in one RPC response.
 pub(super) const RECORDS_MAX: usize = 4000;
 pub(super) const ICMP: u8 = 1;
 pub(super) const ICMPV6: u8 = 58;
@@ -43,7 +43,7 @@ pub(super) struct Record {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Filter {
     pub(super) dropped: bool,
-    /// Only open connections. Pings and those without a reply must have had a packet since this time.
+    /// Matches only open connections. Pings and unanswered connections must have had a packet since this time.
     pub(super) open_since: Option<u64>,
     pub(super) either: Option<Vec<IpNet>>,
     pub(super) from: Option<Vec<IpNet>>,
@@ -85,11 +85,11 @@ impl Filter {
 }
 
 impl Record {
-    /// The connection's paths in some state of its domain.
+    /// Traces the connection through the domain state that `tracer` holds.
     pub(super) fn paths(&self, tracer: &Tracer) -> Vec<Path> {
         let (mut real, mut original) = (self.seen.tuple, self.seen.original_destination);
         if self.seen.outcome.state() == Some("tftp") {
-            // The rules for its request admit a transfer.
+            // A TFTP transfer is allowed by the rules for its request.
             original
                 .iter_mut()
                 .chain([&mut real.destination])
@@ -193,8 +193,8 @@ pub(super) fn protocol_number(name: &str) -> Result<u8, ApiError> {
     })
 }
 
-/// The addresses that a user means by an address, or by the name of an endpoint, load balancer or floating IP, or by a DNS name of
-/// the domain.
+/// Resolves user input to addresses. It may be an address, the name of an endpoint, load balancer or floating IP, or a
+/// DNS name of the domain.
 pub(super) fn addresses(Tracer { view, .. }: &Tracer, text: &str) -> Result<Vec<IpAddr>, ApiError> {
     if let Ok(address) = text.parse::<IpAddr>() {
         return Ok(vec![address.to_canonical()]);

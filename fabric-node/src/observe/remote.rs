@@ -1,4 +1,4 @@
-//! Calls the agents of any hosts.
+//! Calls the agents of local and remote hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::reconcile::wire::{self, Request};
 
 const CALL_MAX: Duration = Duration::from_secs(3);
 
-/// The answer to [`Call::Health`].
+/// The response to [`Call::Health`].
 pub(super) type HostHealth = (Vec<Peer>, Vec<Report>);
 
 impl Agent {
-    /// The answer or the refusal; nothing if the host does not answer.
+    /// Returns the agent's response or error, or `None` if the host does not respond.
     pub(super) async fn call<T: DeserializeOwned>(&self, host: NodeId, call: &Call) -> Option<Result<T, String>> {
         let (call, membership) = (wire::encode(call).ok()?, &self.node.membership);
         let answer = match host == membership.id() {
@@ -35,7 +35,7 @@ impl Agent {
         Some(answer.map_err(|error| format!("{}: {error}", self.name(host))))
     }
 
-    /// The answers of these hosts. The others are added to `coverage`.
+    /// Calls all these hosts and returns the successful responses. Hosts that fail are recorded in `coverage`.
     pub(super) async fn call_all<T: DeserializeOwned>(
         &self,
         hosts: &BTreeSet<NodeId>,

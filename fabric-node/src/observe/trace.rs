@@ -1,4 +1,4 @@
-//! Answers a trace request.
+//! Handles a trace request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -30,7 +30,7 @@ pub(crate) async fn trace(agent: &Arc<Agent>, domain: &Label, query: TraceQuery)
     )?);
     let mut tracer = tracer(&agent.node.sight, domain).await?;
     let (tuple, mut coverage) = (tuple(&tracer, &query)?, Coverage::default());
-    // Without health, the paths cover all backends.
+    // No backend health is set yet, so these paths cover all backends.
     let possible = tracer.paths(tuple, None);
     let health = agent
         .call_all(&hosts(&tracer, &possible), &Call::Health, &mut coverage)
@@ -115,7 +115,7 @@ fn tuple(tracer: &Tracer, query: &TraceQuery) -> Result<Tuple, ApiError> {
     })
 }
 
-/// Prefers a destination on the source's side of the gateway, and then IPv4.
+/// Chooses the source and destination address. Prefers a pair on the same side of the gateway, and then IPv4.
 fn ends(tracer: &Tracer, query: &TraceQuery, ipv6: bool) -> Result<(IpAddr, IpAddr), ApiError> {
     let (from, mut to) = (
         record::addresses(tracer, &query.source)?,
@@ -165,7 +165,7 @@ fn hosts(tracer: &Tracer, paths: &[Path]) -> BTreeSet<NodeId> {
     paths.iter().flat_map(|it| &it.hosts).chain(gateways).copied().collect()
 }
 
-/// Tells the tracer the active gateway nodes and the usable backends.
+/// Sets the active gateway nodes and the backend health in the tracer.
 fn add_health(agent: &Agent, tracer: &mut Tracer, paths: &[Path], health: &BTreeMap<NodeId, HostHealth>) {
     let (names, domain) = (agent.node.sight.names(), &tracer.view.domain);
     let id = |name: &String| names.iter().find(|it| it.1.as_str() == name).map(|it| *it.0);
@@ -190,7 +190,8 @@ fn add_health(agent: &Agent, tracer: &mut Tracer, paths: &[Path], health: &BTree
         .read(|replica| Health::read(replica, domain, &tracer.domain.edge, down));
 }
 
-/// What hosts report of the chain steps that they run for these paths. Qualifies the verdict of a path with such a step.
+/// Collects the problems that hosts report for the chain steps on these paths, and adds a caveat to each affected
+/// verdict.
 async fn chain_problems(agent: &Agent, tracer: &Tracer, paths: &mut [Path]) -> BTreeSet<String> {
     let chains = |path: &Path| {
         let steps = path.steps.iter().filter(|it| it.stage == Stage::Chain);
@@ -213,7 +214,7 @@ async fn chain_problems(agent: &Agent, tracer: &Tracer, paths: &mut [Path]) -> B
     all
 }
 
-/// Also qualifies the verdict of a path that is allowed but broken.
+/// Collects warnings about the paths. Also amends the verdict of an allowed path whose underlay is down.
 fn warnings(paths: &mut [Path], health: &BTreeMap<NodeId, HostHealth>, live: bool) -> Vec<String> {
     let down = BTreeSet::from_iter(paths.iter_mut().filter(|it| it.reason.is_none()).filter_map(|path| {
         let peer = path.hosts.windows(2).find_map(|hop| {

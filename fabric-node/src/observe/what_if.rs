@@ -13,10 +13,10 @@ use crate::api::types::error::ApiError;
 use crate::api::types::observe::Flows;
 use crate::wallclock;
 
-/// A ping or an unanswered connection counts as over after this time.
+/// A ping or an unanswered connection counts as closed after this idle time.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// Adds those of an existing domain to `result`.
+/// Adds to `result` the open connections that `writes` would break. The domain must exist.
 pub(crate) async fn cut(
     agent: &Agent,
     domain: &Label,

@@ -1,6 +1,8 @@
-//! Sends gratuitous ARP or an unsolicited neighbour advertisement to local workloads when an address gets another MAC address.
+//! Sends gratuitous ARP or an unsolicited neighbour advertisement to local workloads when an address gets another MAC
+//! address.
 //!
-//! The datapath answers ARP and ND itself, so workloads never hear from the new owner of a reused address and would keep a stale entry.
+//! The datapath answers ARP and ND itself, so workloads never see a reply from the new owner of a reused address and
+//! would keep a stale neighbour entry.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -35,7 +37,7 @@ impl Announcer {
         }
     }
 
-    /// Announces what an applied order has changed.
+    /// Announces the addresses whose MAC address the applied update changed.
     pub(super) fn applied(&mut self, domain: &DomainName, order: &Order, directory: &Directory) {
         let (forwarding, changed) = match order {
             Order::Remove => return drop(self.known.remove(domain)),
@@ -85,7 +87,8 @@ impl Announcer {
     }
 }
 
-/// An unsolicited neighbour advertisement (RFC 4861 section 7.2.6). Without the router flag, hosts would drop their routes.
+/// An unsolicited neighbour advertisement (RFC 4861 section 7.2.6). Without the router flag, hosts would drop their
+/// routes.
 fn advertisement(mac: [u8; 6], target: Ipv6Addr, is_router: bool) -> Vec<u8> {
     const ADVERTISEMENT: u8 = 136;
     const ROUTER: u8 = 0x80;

@@ -1,6 +1,6 @@
 //! The state of each domain that the datapath has applied.
 //!
-//! Pure bookkeeping; the reconcile task writes it, everybody else waits on it.
+//! The reconciler writes this state, and other tasks wait for it to change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,54 +9,53 @@ use membership::record::Digest;
 use overlay::condition::Conditions;
 use overlay::name::{DomainName, EndpointName};
 
-/// One domain in force.
+/// The applied state of one domain.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct InForce {
-    /// Number of the pass that made it; passes are numbered when they begin to read the replica.
+    /// The reconcile pass that produced this state. A pass gets its number before it reads the replica.
     pub(crate) pass: u64,
-    /// The domain's root at that reading.
+    /// Digest of the domain's records as that pass read them.
     pub(crate) root: Digest,
     /// Ports on this host.
     pub(crate) ports: BTreeMap<EndpointName, PortState>,
-    /// What keeps objects from working.
+    /// Conditions that keep objects from taking full effect.
     pub(crate) conditions: Conditions,
 }
 
-/// Everything in force, and what failed to be.
+/// The applied state of all domains, and the reconciler's current errors.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Force {
-    /// Domains by name.
     pub(crate) domains: BTreeMap<DomainName, InForce>,
-    /// Why the last pass over a domain failed.
+    /// The error of each domain whose last pass failed.
     pub(crate) failures: BTreeMap<DomainName, String>,
-    /// Why this host's tunnel end cannot be told.
+    /// The error from publishing this host's VTEP.
     pub(crate) vtep: Option<String>,
-    /// Why another build's tables stay in force though this one's are complete.
+    /// The error from the cutover of a hitless upgrade. The previous build's tables stay active meanwhile.
     pub(crate) take_over: Option<String>,
-    /// Domains of the start that were never brought into force.
+    /// Domains that existed at startup and have not been applied yet.
     pub(crate) unapplied: BTreeSet<DomainName>,
-    /// Whether every domain that was on disk at the start was tried once.
+    /// Whether every domain that existed at startup has been attempted once.
     pub(crate) started: bool,
 }
 
-/// From when on a state counts as in force: read after the state was in the replica.
+/// A state of a domain's records that a caller waits to see applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Target {
-    /// The domain's root then.
+    /// Digest of the domain's records in that state.
     pub(crate) root: Digest,
-    /// How many passes had begun then.
+    /// The number of passes that had started by then. Any later pass reads that state or a newer one.
     pub(crate) begun: u64,
 }
 
 impl Force {
-    /// Whether what the target stands for is obeyed: the same state, or one that was read later.
+    /// Whether the target state, or one read later, has been applied.
     pub(crate) fn reached(&self, domain: &DomainName, target: Target) -> bool {
         self.domains
             .get(domain)
             .is_some_and(|force| force.root == target.root || force.pass > target.begun)
     }
 
-    /// The port of an endpoint, if the pass that knows it reached the target.
+    /// An endpoint's port, once its domain has reached the target.
     pub(crate) fn port(&self, domain: &DomainName, endpoint: &EndpointName, target: Target) -> Option<&PortState> {
         if !self.reached(domain, target) {
             return None;
@@ -82,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_is_reached_by_the_same_state_or_a_later_reading() {
+    fn target_is_reached_by_same_digest_or_later_pass() {
         let red = "red".parse().expect("a label");
         let target = Target {
             root: Digest([7; 32]),

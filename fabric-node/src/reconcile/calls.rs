@@ -1,4 +1,4 @@
-//! Answers the calls of other nodes.
+//! Handles RPCs from other nodes.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::programmed::Waiter;
 use super::wire::{CONNECTIONS_PAGE, Request, Response, STEP_FLOWS_PAGE, TRANSLATIONS_PAGE};
 use crate::api::types::error::ApiError;
 
-/// Longest wait that another node is granted.
+/// Upper bound on the timeout that a caller may request.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 impl Waiter {
@@ -75,7 +75,7 @@ impl Waiter {
         })
     }
 
-    /// Writes a package to disk, and retries the steps that lack one.
+    /// Writes a package to disk, and retries the chain steps whose package was missing.
     pub(crate) async fn store_package(&self, bytes: Vec<u8>) -> Result<(), ApiError> {
         let packages = self.packages.clone();
         let stored = tokio::task::spawn_blocking(move || packages.put(&bytes))

@@ -1,4 +1,4 @@
-//! What DHCP, DNS and address learning know about the programmed ports. The reconciler writes it.
+//! Lookup tables of the programmed ports for DHCP, DNS and address learning. The reconciler keeps them up to date.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -68,7 +68,7 @@ pub(crate) struct Network {
 /// By qualified name.
 pub(crate) type StaticRecords = HashMap<String, Vec<Record>>;
 
-/// A MAC address, or an IP address at it.
+/// A MAC address, optionally with an IP address that was learned for it.
 pub(crate) type Learnable = ([u8; 6], Option<IpAddr>);
 
 #[derive(Debug, Default)]
@@ -76,7 +76,7 @@ pub(crate) struct Domain {
     pub(crate) networks: BTreeMap<NetworkName, Arc<Network>>,
     pub(crate) addresses: BTreeMap<EndpointName, Box<[IpAddr]>>,
     pub(crate) names: BTreeMap<IpAddr, EndpointName>,
-    /// Those of all networks.
+    /// The static DNS records of all networks.
     pub(crate) records: StaticRecords,
     /// The endpoints of each qualified alias, and the aliases of each endpoint.
     aliased: HashMap<String, BTreeSet<EndpointName>>,
@@ -255,7 +255,7 @@ impl Domain {
     }
 }
 
-/// Several networks may list the same record.
+/// Indexes records by qualified name, without duplicates: several networks may list the same record.
 fn by_name(domain: &DomainName, records: &[Record]) -> StaticRecords {
     let mut named = StaticRecords::new();
     for record in records {

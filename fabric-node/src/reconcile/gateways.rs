@@ -1,4 +1,4 @@
-//! This host's reports on gateways, and its drain flag.
+//! Builds this host's gateway status reports and stores its drain flag.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! How others see what is in force, and ask the task that owns the datapath. Refuses to wait for it without an end.
+//! The handle through which other tasks read the applied state and query the reconciler. Every query has a timeout.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -20,12 +20,12 @@ use super::health::Unreachable;
 use super::paths::Paths;
 use crate::api::types::error::ApiError;
 
-/// Longest time that an answer of the task is waited for: it may be in the midst of an apply.
+/// Timeout of a query. The reconciler may be in the middle of applying a domain.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 const LIVENESS_POLL: Duration = Duration::from_millis(500);
 
-/// What others ask the task.
+/// A message to the reconciler.
 pub(super) enum Question {
     Run(Box<dyn FnOnce(&mut Datapath) + Send>),
     Status(oneshot::Sender<datapath::Status>),
@@ -46,7 +46,7 @@ pub(crate) struct FunctionFile {
     pub(crate) path: PathBuf,
 }
 
-/// The other side of the task.
+/// A cloneable handle to the reconciler task.
 #[derive(Debug, Clone)]
 pub(crate) struct Handle {
     pub(super) questions: mpsc::Sender<Question>,
@@ -55,29 +55,29 @@ pub(crate) struct Handle {
     pub(crate) directory: Directory,
 }
 
-/// Why the task did not answer.
+/// Why a query failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AskError {
-    /// It did not come to it in time.
+    /// The reconciler's queue is full, or it did not reply in time.
     #[error("the datapath is busy")]
     Busy,
-    /// The datapath could not tell.
+    /// The datapath returned an error.
     #[error("cannot query the datapath: {0}")]
     Datapath(String),
 }
 
 impl Handle {
-    /// What is in force.
+    /// Subscribes to the applied state.
     pub(crate) fn force(&self) -> watch::Receiver<Force> {
         self.force.clone()
     }
 
-    /// How many passes have begun.
+    /// The number of reconcile passes started so far.
     pub(crate) fn begun(&self) -> u64 {
         self.begun.load(Ordering::SeqCst)
     }
 
-    /// Runs a closure in the task, between two of its jobs.
+    /// Runs a closure in the reconciler task, between two of its jobs.
     pub(crate) async fn with_datapath<T: Send + 'static>(
         &self,
         run: impl FnOnce(&mut Datapath) -> Result<T, datapath::Error> + Send + 'static,
@@ -96,12 +96,12 @@ impl Handle {
         self.with_datapath(|datapath| datapath.audits()).await
     }
 
-    /// What runs in the kernel. Answered by a task that is alive.
+    /// The status of the datapath. A reply also shows that the reconciler is alive.
     pub(crate) async fn status(&self) -> Result<datapath::Status, AskError> {
         self.ask(Question::Status).await
     }
 
-    /// Why an endpoint's workload could not be taken up at this moment, if it could not.
+    /// Checks whether an endpoint could be attached with this binding, and returns the reason if not.
     pub(crate) async fn check(
         &self,
         domain: &Label,
@@ -114,12 +114,11 @@ impl Handle {
             .map_err(AskError::Datapath)
     }
 
-    /// The functions on this host.
+    /// The functions loaded on this host.
     pub(crate) async fn functions(&self) -> Result<Result<Vec<LoadedFunction>, FunctionError>, AskError> {
         self.ask(Question::Functions).await
     }
 
-    /// Loads one.
     pub(crate) async fn load_function(
         &self,
         file: FunctionFile,
@@ -127,7 +126,6 @@ impl Handle {
         self.ask(|answer| Question::LoadFunction(file, answer)).await
     }
 
-    /// Removes one.
     pub(crate) async fn remove_function(
         &self,
         domain: Label,
@@ -145,10 +143,10 @@ impl Handle {
         }
     }
 
-    /// Tells the task whenever the set of unreachable hosts changes.
+    /// Notifies the reconciler whenever the set of unreachable hosts changes.
     pub(crate) async fn follow_paths(self, mut paths: Paths, membership: Membership) {
         let mut told = Unreachable::default();
-        // A host whose path is down may be declared dead at any time.
+        // Poll as well: gossip may declare a host dead at any time after its path went down.
         while !matches!(tokio::time::timeout(LIVENESS_POLL, paths.changed()).await, Ok(Err(_))) {
             let is_down = |(host, path): (&NodeId, &PathState)| (path.verdict == PathVerdict::Down).then_some(*host);
             let mut now = Unreachable {

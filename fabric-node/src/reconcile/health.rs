@@ -14,21 +14,22 @@ use super::{Reconciler, is_waiting};
 /// The hosts that this one cannot reach.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Unreachable {
-    /// Their path is down.
+    /// Hosts whose tunnel path fails its probes.
     pub(super) down: BTreeSet<NodeId>,
-    /// Gossip has lost them too.
+    /// The subset of `down` that gossip has also declared dead.
     pub(super) lost: BTreeSet<NodeId>,
 }
 
 impl Reconciler {
-    /// Adds the current health to compiled forwarding.
+    /// Adds the current backend health to compiled forwarding state.
     pub(super) fn add_health(&self, order: &mut Order) {
         if let Order::Whole(forwarding) | Order::Change(Change { forwarding, .. }) = order {
             forwarding.edge.health = self.health(&forwarding.domain, &forwarding.edge);
         }
     }
 
-    /// Completes a pass if only health check results have changed.
+    /// Completes a pass without compiling if only health check results changed. Returns `None` if a full pass is
+    /// needed.
     pub(super) fn health_pass(&mut self, domain: &DomainName, pass: u64) -> Option<()> {
         self.force
             .borrow()

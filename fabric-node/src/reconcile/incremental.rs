@@ -1,6 +1,6 @@
 //! Chooses between full and incremental compilation of a domain.
 //!
-//! It is compiled in full again when something other than endpoints or rules changed, and after the datapath failed.
+//! A domain is compiled in full when something other than endpoints or rules changed, and after a datapath error.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,81 +20,80 @@ use super::views::Sight;
 use super::withdraw::Outdated;
 use crate::metrics::Work;
 
-/// The domains that are followed.
+/// Keeps each domain's compiler state between passes.
 #[derive(Debug, Default)]
 pub(crate) struct Following(BTreeMap<DomainName, Entry>);
 
-/// A domain that is followed.
+/// The incremental compilation state of one domain.
 #[derive(Debug)]
 pub(crate) struct Entry {
-    /// What it was started with.
+    /// The cluster-wide inputs of the last full compilation.
     pub(crate) ground: Ground,
-    /// Up to which change of its records.
+    /// The replica's change counter for the domain at the last compilation.
     pub(crate) moment: u64,
     pub(crate) followed: Followed,
-    /// Something other than its records has changed.
+    /// Something other than the domain's records has changed, so the next pass must not be skipped.
     stale: bool,
 }
 
-/// What must stay for a domain to be followed.
+/// Cluster-wide inputs. If they change, the domain is compiled in full.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Ground {
     pub(crate) cluster: Arc<Cluster>,
-    /// Version of the list of those who witness claims.
+    /// Version of the anchor list, against which claims are verified.
     pub(crate) anchors: u64,
 }
 
-/// A domain looked at.
+/// A snapshot of a domain, ready to be compiled.
 #[derive(Debug)]
 pub(crate) struct Look {
     pub(crate) ground: Ground,
-    /// Digest of the domain's records at that moment.
+    /// Digest of the domain's records.
     pub(crate) root: Digest,
     pub(crate) moment: u64,
-    /// What this host says of endpoints that it has no more.
+    /// This host's facts about endpoints that are not attached here any more.
     pub(crate) outdated: Vec<Outdated>,
     /// An object that this build cannot decode, and why.
     pub(crate) undecodable: Option<String>,
     pub(crate) what: What,
 }
 
-/// What there is of a domain.
+/// How much of a domain needs compiling.
 #[derive(Debug)]
 pub(crate) enum What {
-    /// It does not exist.
+    /// The domain does not exist.
     Nothing,
-    /// It is followed, and this of it is to be compiled.
+    /// Only this part, incrementally.
     Part(Box<Part>),
-    /// All of it is to be compiled. Without holdings, those of the last pass are still valid.
+    /// The whole domain. Without holdings, those of the last pass are still valid.
     Whole(Box<(View, Option<Holdings>)>),
 }
 
-/// What is wanted of this host for a domain.
+/// The desired state of a domain on this host.
 #[derive(Debug)]
 pub(crate) struct Wanted {
     pub(crate) cluster: Arc<Cluster>,
-    /// Digest of the domain's records that this was made from.
+    /// Digest of the records that were compiled.
     pub(crate) root: Digest,
-    /// What this host says of endpoints that it has no more.
+    /// This host's facts about endpoints that are not attached here any more.
     pub(crate) outdated: Vec<Outdated>,
     /// An object that this build cannot decode, and why.
     pub(crate) undecodable: Option<String>,
     pub(crate) order: Order,
 }
 
-/// What the datapath is to do.
+/// An update of one domain in the datapath.
 #[derive(Debug)]
 pub(crate) enum Order {
-    /// To remove the domain.
     Remove,
-    /// To make the domain this.
+    /// Replaces the domain's state.
     Whole(Forwarding),
-    /// To change it so.
+    /// Applies an incremental change.
     Change(Change),
 }
 
 impl Following {
-    /// What a domain wants of `here` at this moment.
+    /// Compiles a domain's current records for the host `here`, incrementally if possible.
     pub(crate) fn find(&mut self, sight: &Sight, domain: &DomainName, here: NodeId, work: &Work) -> Wanted {
         let mut look = sight.look(domain, self.0.get(domain));
         if let What::Part(part) = look.what {
@@ -149,7 +148,7 @@ impl Following {
         }
     }
 
-    /// What the datapath has of a domain is not known: next time it is told all.
+    /// Forces a full compilation on the next pass, for when the domain's state in the datapath is unknown.
     pub(crate) fn forget(&mut self, domain: &DomainName) {
         self.0.remove(domain);
     }

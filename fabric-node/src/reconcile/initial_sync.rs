@@ -1,6 +1,6 @@
-//! Tracks the first pass after a start.
+//! Tracks the first pass over all domains after startup.
 //!
-//! Pure bookkeeping. A domain that fails keeps the node from taking over for a while, not from calling itself ready.
+//! A domain that fails delays the cutover of a hitless upgrade, but does not keep the node from becoming ready.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,20 +9,21 @@ use overlay::name::DomainName;
 
 use super::queue::Job;
 
-/// For so long what another build has of a domain is more than that the others go by what the cluster agreed on since.
+/// How long failing domains may delay the cutover. After that, keeping the other domains up to date matters more than
+/// preserving what the previous build programmed for the failing ones.
 pub(crate) const TAKE_OVER_WITHOUT: Duration = Duration::from_secs(300);
 
-/// The jobs of the start that are still to be done. Without any, all are.
+/// The startup jobs that are still outstanding. The default value has none.
 #[derive(Debug, Default)]
 pub(crate) struct First {
     untried: BTreeSet<Job>,
     unapplied: BTreeSet<DomainName>,
-    /// How many domains there were.
+    /// The number of domains at startup.
     domains: usize,
 }
 
 impl First {
-    /// Nothing is done yet, for the domains that are known at the start.
+    /// Starts tracking the domains that are known at startup.
     pub(crate) fn of(domains: BTreeSet<DomainName>) -> Self {
         Self {
             untried: domains.iter().cloned().map(Job::Domain).chain([Job::Vtep]).collect(),
@@ -31,7 +32,7 @@ impl First {
         }
     }
 
-    /// A job was done, or failed.
+    /// Records that a job succeeded or failed.
     pub(crate) fn note(&mut self, job: &Job, is_done: bool) {
         self.untried.remove(job);
         if let Job::Domain(domain) = job
@@ -41,20 +42,20 @@ impl First {
         }
     }
 
-    /// Whether each job was tried once: as much is in force as can be, which is what a start waits for.
+    /// Whether every job has been attempted once, which completes the startup.
     pub(crate) fn is_tried(&self) -> bool {
         self.untried.is_empty()
     }
 
-    /// Whether this build may take over from one with other tables, which has waited so long: each domain was applied once,
-    /// and so its tables hold all that the other build's do; or it has waited long enough for those that were not. A build
-    /// that can apply none has a fault of its own, and leaves all to the other.
+    /// Whether to cut over from the previous build's tables, after waiting for `waits`: either every domain has been
+    /// applied, or the wait for the failing ones has timed out. A build that can apply no domain at all is presumably
+    /// faulty, and never cuts over.
     pub(crate) fn may_take_over(&self, waits: Duration) -> bool {
         let some = self.unapplied.len() < self.domains;
         self.unapplied.is_empty() || some && self.is_tried() && waits >= TAKE_OVER_WITHOUT
     }
 
-    /// Domains that were never applied.
+    /// Domains that have not been applied yet.
     pub(crate) fn unapplied(&self) -> &BTreeSet<DomainName> {
         &self.unapplied
     }
@@ -69,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_domain_that_fails_is_tried_and_keeps_what_another_build_applied_for_a_while() {
+    fn failing_domain_delays_cutover_until_timeout() {
         let (soon, late) = (TAKE_OVER_WITHOUT - Duration::from_secs(1), TAKE_OVER_WITHOUT);
         let (red, blue) = (Job::Domain(domain("red")), Job::Domain(domain("blue")));
         let mut first = First::of([domain("red"), domain("blue")].into());
@@ -77,21 +78,27 @@ mod tests {
         first.note(&red, true);
         assert!(
             !first.is_tried() && !first.may_take_over(late),
-            "blue has not had its turn"
+            "blue has not been attempted"
         );
         first.note(&blue, false);
-        assert!(first.is_tried(), "all had their turn");
-        assert!(!first.may_take_over(soon), "blue is only in the other build's tables");
-        assert!(first.may_take_over(late), "red does not wait for blue for ever");
+        assert!(first.is_tried(), "all jobs were attempted");
+        assert!(
+            !first.may_take_over(soon),
+            "blue is only in the previous build's tables"
+        );
+        assert!(first.may_take_over(late), "the wait for blue times out");
         assert_eq!(*first.unapplied(), [domain("blue")].into());
         first.note(&blue, true);
         assert!(first.may_take_over(soon));
         first.note(&blue, false);
-        assert!(first.may_take_over(soon), "what was applied once stays in the tables");
+        assert!(
+            first.may_take_over(soon),
+            "a domain that was applied once stays in the tables"
+        );
     }
 
     #[test]
-    fn a_build_that_can_apply_nothing_never_takes_over() {
+    fn no_cutover_if_every_domain_fails() {
         let mut first = First::of([domain("red"), domain("blue")].into());
         for job in [Job::Vtep, Job::Domain(domain("red")), Job::Domain(domain("blue"))] {
             first.note(&job, false);
@@ -102,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tunnel_end_that_cannot_be_told_keeps_no_domain_back() {
+    fn vtep_failure_does_not_delay_cutover() {
         let mut first = First::of([domain("red")].into());
         first.note(&Job::Domain(domain("red")), true);
         first.note(&Job::Vtep, false);

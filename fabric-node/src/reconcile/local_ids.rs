@@ -21,7 +21,7 @@ pub(crate) struct LocalIds {
 }
 
 impl LocalIds {
-    /// Records what has been applied.
+    /// Records the domain's local ID and rule sets after an update was applied.
     pub(super) fn update(directory: &Directory, datapath: &Datapath, domain: &DomainName, order: &Order) {
         let all = &mut directory.write().ids;
         let (Some((id, sets)), Order::Whole(forwarding) | Order::Change(Change { forwarding, .. })) =
@@ -41,7 +41,7 @@ impl LocalIds {
         }
     }
 
-    /// The recorded decisions, as far as their rules are known.
+    /// The policy verdicts in a sample. Omits those whose rule set is not known any more.
     pub(crate) fn decisions(&self, seen: &Observed) -> impl Iterator<Item = Decision> {
         (0..2).filter_map(|side| {
             let rule = match seen.rules[side]? {

@@ -1,6 +1,6 @@
 //! The task that owns the datapath: it compiles each changed domain and applies the result.
 //!
-//! Everybody else sees what is in force through [`Handle`].
+//! Other tasks read the applied state through [`Handle`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -53,34 +53,32 @@ pub(crate) mod vtep;
 pub(crate) mod wire;
 pub(crate) mod withdraw;
 
-/// Longest time that the datapath may take for one domain.
+/// Timeout for applying one domain to the datapath.
 const APPLY_MAX: Duration = Duration::from_secs(30);
-/// After this time a domain with a port that waits for its workload is looked at again.
+/// Retry interval for a domain with a port whose interface or namespace is not ready.
 const WAITING_AGAIN: Duration = Duration::from_secs(2);
-/// Questions that wait for an answer at the same time.
+/// Capacity of the query channel.
 const QUESTIONS: usize = 64;
-/// Workloads that are looked at at the same time, beside the task.
+/// Limit on concurrent binding checks, which run in tasks of their own.
 const CHECKS: usize = 8;
 const APPLIANCE_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Why the datapath did not bring a domain into force.
+/// Why a domain was not applied.
 #[derive(Debug, thiserror::Error)]
 enum Stopped {
-    /// It has to be told all.
+    /// The datapath rejected an incremental change and needs the full state.
     #[error("it has to be applied as a whole")]
     Whole,
-    /// It did not end.
     #[error("the datapath took longer than {} s", APPLY_MAX.as_secs())]
     Late,
     /// Applying the domain would treat this object as deleted.
     #[error("cannot decode {0}: the installed state is kept until the node is upgraded or the object is applied again")]
     Undecodable(String),
-    /// It failed.
     #[error(transparent)]
     Datapath(datapath::Error),
 }
 
-/// What became of a domain's ports.
+/// The state of a domain's ports after an update.
 type Done = Result<BTreeMap<EndpointName, PortState>, Stopped>;
 
 impl From<datapath::Error> for Stopped {
@@ -92,7 +90,7 @@ impl From<datapath::Error> for Stopped {
     }
 }
 
-/// The task.
+/// The task that keeps the datapath in sync with the replica.
 pub(crate) struct Reconciler {
     membership: Membership,
     sight: Sight,
@@ -117,7 +115,7 @@ pub(crate) struct Reconciler {
 }
 
 impl Reconciler {
-    /// The task over an open datapath, which also says whose paths are probed; [`Self::run`] drives it.
+    /// Creates the task for an open datapath. [`Self::run`] drives it.
     pub(crate) fn new(
         sight: Sight,
         membership: Membership,
@@ -162,8 +160,8 @@ impl Reconciler {
         )
     }
 
-    /// Works until stopped. What is in force stays in force. Each kind of work gets its turn, however much there is of
-    /// another; and none is broken off for another.
+    /// Runs until stopped, and leaves the datapath programmed. No source of work can starve another, and none
+    /// interrupts another.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut changes = self.membership.changes();
         self.mark_everything();
@@ -208,7 +206,7 @@ impl Reconciler {
         }
     }
 
-    /// Agreed on, or installed from before.
+    /// The domains in the replica, and those still installed in the datapath.
     fn known_domains(&self) -> BTreeSet<DomainName> {
         let mut domains = self.sight.domains();
         domains.extend(self.datapath.domains());
@@ -216,13 +214,13 @@ impl Reconciler {
     }
 
     fn answer(&mut self, question: Question) {
-        // Who asked may have gone.
+        // Send errors are ignored: the caller may have timed out.
         match question {
             Question::Unreachable(hosts) => self.set_unreachable(hosts),
             Question::Run(run) => run(&mut self.datapath),
             Question::Status(to) => drop(to.send(self.datapath.status())),
             Question::Check(domain, endpoint, binding, to) => {
-                // Where there are too many, who asks is told that the datapath is busy.
+                // Without a permit the reply channel is dropped, which the caller reports as "busy".
                 if let Ok(permit) = self.checks.clone().try_acquire_owned() {
                     let check = tokio::time::timeout(ANSWER_MAX, self.datapath.check(&domain, &endpoint, &binding));
                     tokio::spawn(async move {
@@ -246,7 +244,7 @@ impl Reconciler {
         }
     }
 
-    /// Does one job that is due.
+    /// Runs one job that is due.
     async fn work(&mut self) {
         let Some(job) = self.agenda.take(Instant::now()) else {
             return;
@@ -297,7 +295,7 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Hands a domain to what compiles and applies it, unless that crashed on it before.
+    /// Compiles and applies a domain, unless it is quarantined because of earlier crashes.
     async fn bring_into_force(&mut self, domain: &DomainName) -> Result<(), String> {
         let root = self.sight.root(&Scope::Domain(domain.clone()));
         let begun = self.quarantine.begin(domain, root);
@@ -325,7 +323,7 @@ impl Reconciler {
             }
         };
         if ports.values().any(is_waiting) {
-            // Nothing tells when a namespace appears.
+            // There is no notification when a namespace appears, so poll.
             self.agenda
                 .later(Job::Domain(domain.clone()), Instant::now() + WAITING_AGAIN);
         }
@@ -343,11 +341,11 @@ impl Reconciler {
             self.forget_if_nothing_is_left(domain);
         }
         let corrected = self.correct(domain, wanted.outdated).await;
-        // What is to be corrected is found where all is looked at.
+        // Only a full compilation would find the outdated facts again.
         corrected.inspect_err(|_| self.following.forget(domain))
     }
 
-    /// Reads what is wanted for a domain and makes the datapath do it. A panic of the pure part is an error.
+    /// Compiles a domain and applies the result. A panic in the compiler is returned as an error.
     async fn pass(&mut self, domain: &DomainName, under_way: &mut UnderWay) -> Result<(Wanted, Done), String> {
         let here = self.membership.id();
         let found = under_way.contain(|| self.following.find(&self.sight, domain, here, &self.work));
@@ -356,7 +354,7 @@ impl Reconciler {
             panicked.to_string()
         })?;
         if wanted.cluster != self.cluster {
-            // Tunnel ends, names and VNIs concern every domain.
+            // VTEPs, node names and VNIs affect every domain.
             self.cluster = wanted.cluster.clone();
             self.mark_everything();
         }
@@ -380,7 +378,7 @@ impl Reconciler {
         Ok((wanted, done))
     }
 
-    /// Makes the datapath do it; what became of the domain's ports.
+    /// Applies an update to the datapath and returns the state of the domain's ports.
     async fn obey(
         &mut self,
         domain: &DomainName,
@@ -418,7 +416,7 @@ impl Reconciler {
         Ok(applied.ports)
     }
 
-    /// A deleted domain is kept in the bookkeeping while its records are, so that its deletion can be awaited.
+    /// A deleted domain stays in the applied state while it has records, so that callers can wait for its deletion.
     fn forget_if_nothing_is_left(&self, domain: &DomainName) {
         if !self.sight.domains().contains(domain) {
             self.force.send_modify(|force| {
@@ -427,8 +425,8 @@ impl Reconciler {
         }
     }
 
-    /// Corrects what this host says of endpoints that another host won, that were deleted, or that it left, unless that is
-    /// no longer so: an endpoint may have been made again or come back while the datapath let go of it.
+    /// Withdraws this host's facts about endpoints that moved to another host, were deleted or were detached. Each fact
+    /// is checked again first: the endpoint may have been recreated or reattached while the datapath removed its port.
     async fn correct(&self, domain: &DomainName, outdated: Vec<Outdated>) -> Result<(), String> {
         let (scope, here) = (Scope::Domain(domain.clone()), self.membership.id());
         let stands = |word: &Outdated| {
@@ -480,7 +478,7 @@ fn is_waiting(port: &PortState) -> bool {
     matches!(port, PortState::Waiting(_))
 }
 
-/// What the ports of a domain wait for, by endpoint.
+/// The reason why each waiting port is not programmed, by endpoint.
 pub(crate) fn waiting(in_force: &InForce) -> BTreeMap<String, String> {
     let waits = in_force.ports.iter().filter_map(|(endpoint, port)| match port {
         PortState::Waiting(why) => Some((endpoint.to_string(), why.clone())),

@@ -10,15 +10,15 @@ use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-/// Tunnel ends of the hosts that each domain has stations on.
+/// For each domain, the VTEPs of the hosts that its FDB entries point to.
 type Wanted = BTreeMap<DomainName, BTreeMap<NodeId, Vtep>>;
 
-/// Says which paths are to be probed.
+/// Tells the prober task which hosts to probe.
 #[derive(Debug)]
 pub(crate) struct Wish(watch::Sender<Wanted>);
 
 impl Wish {
-    /// Which hosts a domain needs from here.
+    /// Sets the remote hosts that a domain needs to reach.
     pub(crate) fn want(&self, domain: &DomainName, hosts: &BTreeMap<NodeId, Vtep>) {
         self.0.send_if_modified(|wanted| {
             let before = if hosts.is_empty() {
@@ -31,10 +31,10 @@ impl Wish {
     }
 }
 
-/// What is known of the path to each host that is probed.
+/// The state of the path to each probed host.
 pub(crate) type Paths = watch::Receiver<BTreeMap<NodeId, PathState>>;
 
-/// Probes until stopped.
+/// Spawns the prober task, which runs until stopped.
 pub(crate) fn start(prober: Prober, stop: CancellationToken) -> (Wish, Paths) {
     let (wish, wanted) = watch::channel(Wanted::new());
     let (found, paths) = watch::channel(BTreeMap::new());
@@ -62,7 +62,7 @@ async fn run(
             && worked
         {
             tracing::warn!(%error, "paths cannot be probed: trying again");
-            // What was asked for may not have been taken.
+            // The prober may not have accepted the list of hosts, so pass it again.
             wanted.mark_changed();
         }
         worked = result.is_ok();
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_wish_is_heard_once_and_an_empty_one_ends_it() {
+    async fn targets_notify_only_on_change() {
         let (sender, mut wanted) = watch::channel(Wanted::new());
         let wish = Wish(sender);
         let red: DomainName = "red".parse().expect("a label");
@@ -105,7 +105,7 @@ mod tests {
         let hosts: BTreeMap<NodeId, Vtep> = [(NodeId::of_key(&[2; 32]), host)].into();
         let mut heard = |hosts: &BTreeMap<NodeId, Vtep>| {
             wish.want(&red, hosts);
-            let heard = wanted.has_changed().expect("the wish is there");
+            let heard = wanted.has_changed().expect("the sender is alive");
             wanted.mark_unchanged();
             (heard, wanted.borrow().len())
         };

@@ -17,10 +17,10 @@ use super::wire::{self, Request, Response};
 use crate::api::types::Programmed;
 use crate::packages::Packages;
 
-/// Part of the wait that is kept for question and answer to travel.
+/// The part of the timeout that is reserved for the RPC's round trip.
 const TRAVEL: Duration = Duration::from_millis(50);
 
-/// Waits for what is in force.
+/// Waits for writes to be applied to the datapath, and calls other nodes.
 #[derive(Debug, Clone)]
 pub(crate) struct Waiter {
     pub(crate) membership: Membership,
@@ -29,7 +29,6 @@ pub(crate) struct Waiter {
     pub(crate) packages: Packages,
 }
 
-/// The scope a mark is of.
 pub(crate) fn scope(mark: &Mark) -> &Scope {
     match mark {
         Mark::Facts { scope, .. } | Mark::Intents { scope, .. } => scope,
@@ -37,7 +36,7 @@ pub(crate) fn scope(mark: &Mark) -> &Scope {
 }
 
 impl Waiter {
-    /// Whether what the marks name is in force here before the deadline.
+    /// Waits until the marked writes are applied on this host. Returns false at the deadline.
     pub(crate) async fn here(&self, marks: &[Mark], deadline: Instant) -> bool {
         let wait = async {
             for mark in marks {
@@ -50,7 +49,7 @@ impl Waiter {
         tokio::time::timeout_at(deadline, wait).await.is_ok()
     }
 
-    /// What has to be in force for all that the replica holds of a domain to be.
+    /// The target that stands for the domain's current records in the replica.
     pub(crate) fn target(&self, domain: &DomainName) -> Target {
         let root = self.sight.root(&Scope::Domain(domain.clone()));
         Target {
@@ -64,7 +63,7 @@ impl Waiter {
         while !self.membership.holds(mark) {
             match changes.recv().await {
                 Ok(_) | Err(tokio::sync::broadcast::error::RecvError::Lagged(_)) => {}
-                // The node stops; who asked gives up at the deadline.
+                // The node is shutting down. The caller gives up at its deadline.
                 Err(tokio::sync::broadcast::error::RecvError::Closed) => std::future::pending().await,
             }
         }
@@ -76,12 +75,12 @@ impl Waiter {
             |force: &Force| !force.domains.contains_key(domain) && !self.sight.domains().contains(domain);
         let obeyed = force.wait_for(|force| force.reached(domain, target) || is_forgotten(force));
         if obeyed.await.is_err() {
-            // The node stops.
+            // The node is shutting down.
             std::future::pending::<()>().await;
         }
     }
 
-    /// Asks these hosts, this one included if it is among them, until all answered or the deadline came.
+    /// Waits until `hosts`, which may include this one, have applied the marked writes, or until the deadline.
     pub(crate) async fn everywhere(&self, marks: &[Mark], hosts: &BTreeSet<NodeId>, deadline: Instant) -> Programmed {
         let members = self.membership.members();
         let asked = hosts.iter().map(|host| {
@@ -115,7 +114,7 @@ impl Waiter {
         deadline: Instant,
     ) -> (String, State) {
         let name = member.map_or_else(|| host.to_string(), |member| member.record.name.to_string());
-        // One that is only suspect may answer; if there is no connection, that is known at once.
+        // A suspect node may still reply, and the call fails at once if there is no connection.
         let reachable = member.is_some_and(|member| member.liveness != Liveness::Dead);
         let state = if host == self.membership.id() {
             if self.here(marks, deadline).await {
@@ -153,7 +152,7 @@ impl Waiter {
         }
     }
 
-    /// Hosts that a domain concerns: those with one of its endpoints, and this one.
+    /// The hosts that are involved in a domain, plus this one.
     pub(crate) fn hosts(&self, domain: &Label) -> BTreeSet<NodeId> {
         let view = self.sight.read(domain).view;
         let mut hosts = view.map(|it| it.involved_hosts()).unwrap_or_default();
@@ -161,7 +160,7 @@ impl Waiter {
         hosts
     }
 
-    /// The other nodes that may answer.
+    /// The other nodes that have not been declared dead.
     pub(crate) fn live_peers(&self) -> Vec<NodeId> {
         let members = self.membership.members().into_iter();
         members
@@ -170,7 +169,7 @@ impl Waiter {
             .collect()
     }
 
-    /// Asks any host, including this one.
+    /// Sends a request to any host, including this one.
     pub(crate) async fn call(&self, host: NodeId, request: Request, timeout: Duration) -> Result<Response, String> {
         if host == self.membership.id() {
             return self.answer(request).await.map_err(|error| error.message);

@@ -1,9 +1,9 @@
 //! The reconciler's work queue.
 //!
-//! Pure: time is an argument.
+//! The caller supplies the time.
 //!
-//! A job that is marked several times within [`GATHER`] is done once; one that failed is tried again after a delay
-//! that doubles up to [`RETRY_MAX`]. A change marks a failed job for now: what was wrong may be right.
+//! A job that is marked several times within [`GATHER`] runs once. A failed job is retried with exponential backoff up
+//! to [`RETRY_MAX`]. Marking it again skips the backoff, because the change may have fixed the cause.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,25 +11,23 @@ use std::time::Duration;
 use overlay::name::DomainName;
 use tokio::time::Instant;
 
-/// Marks within this time are one.
+/// Marks within this interval are coalesced.
 const GATHER: Duration = Duration::from_millis(5);
 /// Delay after the first failure.
 const RETRY_MIN: Duration = Duration::from_millis(250);
-/// Longest delay.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// A piece of work.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Job {
-    /// Say where this host's tunnel ends.
+    /// Publishes this host's VTEP.
     Vtep,
-    /// Let packets go by this build's tables.
+    /// Cuts over to this build's tables in a hitless upgrade.
     TakeOver,
-    /// Bring one domain into force.
+    /// Compiles and applies one domain.
     Domain(DomainName),
 }
 
-/// What is to be done.
+/// Pending jobs with their due times and failure counts.
 #[derive(Debug, Default)]
 pub(crate) struct Agenda {
     due: BTreeMap<Job, Instant>,
@@ -37,14 +35,14 @@ pub(crate) struct Agenda {
 }
 
 impl Agenda {
-    /// Something changed that the job depends on.
+    /// Schedules a job because one of its inputs changed.
     pub(crate) fn mark(&mut self, job: Job, now: Instant) {
         let soon = now + GATHER;
         let due = self.due.entry(job).or_insert(soon);
         *due = soon.min(*due);
     }
 
-    /// The job is to be done then, if nothing asks for it before.
+    /// Schedules a job for `when`, unless it is already scheduled.
     pub(crate) fn later(&mut self, job: Job, when: Instant) {
         self.due.entry(job).or_insert(when);
     }
@@ -54,7 +52,7 @@ impl Agenda {
         self.due.values().min().copied()
     }
 
-    /// Takes the job that has been due for longest.
+    /// Removes and returns the most overdue job.
     pub(crate) fn take(&mut self, now: Instant) -> Option<Job> {
         let (job, due) = self.due.iter().min_by_key(|(_, due)| **due)?;
         let job = (*due <= now).then(|| job.clone())?;
@@ -62,12 +60,12 @@ impl Agenda {
         Some(job)
     }
 
-    /// A job was done.
+    /// Resets a job's backoff after a success.
     pub(crate) fn done(&mut self, job: &Job) {
         self.failures.remove(job);
     }
 
-    /// A job failed; how long until it is tried again.
+    /// Schedules the retry of a failed job, and returns the delay.
     pub(crate) fn failed(&mut self, job: Job, now: Instant) -> Duration {
         let failures = self.failures.entry(job.clone()).or_default();
         let delay = RETRY_MIN.saturating_mul(1 << (*failures).min(16)).min(RETRY_MAX);
@@ -86,19 +84,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn marks_close_together_are_one_job() {
+    async fn close_marks_are_coalesced() {
         let (mut agenda, start) = (Agenda::default(), Instant::now());
         agenda.mark(red(), start);
         agenda.mark(red(), start + Duration::from_millis(3));
         assert_eq!(agenda.take(start), None);
-        let due = agenda.next().expect("something is due");
+        let due = agenda.next().expect("a job is scheduled");
         assert_eq!(due, start + GATHER);
         assert_eq!(agenda.take(due), Some(red()));
         assert_eq!((agenda.take(due), agenda.next()), (None, None));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_job_that_is_always_due_keeps_no_other_waiting() {
+    async fn busy_job_does_not_starve_others() {
         let (mut agenda, mut now) = (Agenda::default(), Instant::now());
         let blue = Job::Domain("blue".parse().expect("a label"));
         agenda.mark(blue.clone(), now);
@@ -113,7 +111,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failures_are_tried_again_ever_later_and_changes_at_once() {
+    async fn failures_back_off_and_changes_skip_the_backoff() {
         let (mut agenda, now) = (Agenda::default(), Instant::now());
         let mut delays = Vec::new();
         for _ in 0..9 {

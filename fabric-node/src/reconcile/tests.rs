@@ -1,4 +1,4 @@
-//! The reconciler with a real store and datapath, in namespaces of its own.
+//! Tests the reconciler with a real store and datapath, in private network and mount namespaces.
 
 use std::process::Command;
 

@@ -20,15 +20,15 @@ use super::incremental::{Entry, Ground, Look, What};
 use super::withdraw::{Outdated, Own};
 use crate::api::backend::Author;
 
-/// Claims whose signatures were checked are remembered up to this many, good ones and others apart.
+/// Capacity of each of the two claim verification caches.
 const VERDICTS_MAX: usize = 65_536;
 
-/// What checking claims came to, by digests of (version of the anchors, claim).
+/// Cached results of claim verification, keyed by the digest of (anchor list version, claim).
 #[derive(Debug, Default)]
 struct Verdicts {
-    /// The latest list of anchors that proves it.
+    /// Valid claims, with the version of the latest anchor list that proves each.
     good: BTreeMap<Digest, u64>,
-    /// How many nodes were known then: a further one may be a witness.
+    /// Invalid claims, with the size of the keyring at the time: a key that arrives later may make the claim valid.
     bad: BTreeMap<Digest, usize>,
 }
 
@@ -39,16 +39,16 @@ fn remember<T>(verdicts: &mut BTreeMap<Digest, T>, claim: Digest, verdict: T) {
     verdicts.insert(claim, verdict);
 }
 
-/// A domain at one moment.
+/// A snapshot of a domain's view.
 #[derive(Debug, Clone)]
 pub(crate) struct Seen {
-    /// None if the domain does not exist.
+    /// `None` if the domain does not exist.
     pub(crate) view: Option<View>,
-    /// Digest of the domain's records that this was made from.
+    /// Digest of the records from which the view was built.
     pub(crate) root: Digest,
 }
 
-/// Looks at the replica. Clones share what was verified.
+/// Builds views from the replica. Clones share their caches.
 #[derive(Debug, Clone)]
 pub(crate) struct Sight {
     pub(crate) membership: Membership,
@@ -57,18 +57,18 @@ pub(crate) struct Sight {
     book: Arc<Mutex<Book>>,
 }
 
-/// All objects, as they were when they were looked at last. A node that takes no writes has none.
+/// The cached catalogue of all objects. It is built on first use, so it stays empty on a node that accepts no writes.
 #[derive(Debug, Default)]
 struct Book {
-    /// Version of the anchors by whom claims were witnessed.
+    /// Version of the anchor list against which claims were verified.
     anchors: u64,
-    /// Up to which change of each domain.
+    /// Each domain's change counter at the last refresh.
     moments: BTreeMap<DomainName, u64>,
     catalogue: Catalogue,
 }
 
 impl Book {
-    /// Reads what changed since.
+    /// Reads the records that changed since the last refresh.
     fn follow(&mut self, replica: &Replica, anchors: u64, verify: &dyn Fn(&Claim) -> Option<u64>) {
         let there: BTreeMap<DomainName, u64> = replica
             .scopes()
@@ -97,21 +97,21 @@ impl Book {
     }
 }
 
-/// What the views of all domains share, and which state it was made from.
+/// The cached cluster-wide state that all views share, and the inputs from which it was built.
 #[derive(Debug)]
 struct Shared {
-    /// Up to which change of all scopes.
+    /// The replica's global change counter.
     moment: u64,
-    /// Up to which change of each scope.
+    /// Each scope's change counter.
     moments: BTreeMap<Scope, u64>,
     names: BTreeMap<NodeId, Label>,
-    /// Version of the anchors by whom claims were witnessed.
+    /// Version of the anchor list against which claims were verified.
     anchors: u64,
     cluster: Arc<Cluster>,
 }
 
 impl Shared {
-    /// Takes note of changes that change nothing of this; whether there were no others.
+    /// Advances the counters past changes that do not affect the cache. Returns false if it must be rebuilt.
     fn follow(&mut self, replica: &Replica) -> bool {
         if self.moment == replica.moment_of_all() {
             return true;
@@ -150,7 +150,7 @@ impl Sight {
         }
     }
 
-    /// A domain as the replica has it at this moment.
+    /// Builds the current view of a domain.
     pub(crate) fn read(&self, domain: &DomainName) -> Seen {
         let (names, cluster) = (self.names(), self.membership.cluster());
         self.membership.read(|replica| {
@@ -183,7 +183,7 @@ impl Sight {
         })
     }
 
-    /// What of a domain is to be compiled: all of it, or, if it is followed, what changed since.
+    /// Reads the compiler's input for a domain: only the changes since `followed` if possible, otherwise all of it.
     pub(crate) fn look(&self, domain: &DomainName, followed: Option<&Entry>) -> Look {
         let (names, cluster, scope) = (self.names(), self.membership.cluster(), Scope::Domain(domain.clone()));
         self.membership.read(|replica| {
@@ -222,7 +222,7 @@ impl Sight {
         })
     }
 
-    /// What the views of all domains share, at this moment.
+    /// The current cluster-wide state that all views share.
     pub(crate) fn cluster(&self) -> Arc<Cluster> {
         let (names, cluster) = (self.names(), self.membership.cluster());
         self.membership.read(|replica| {
@@ -231,7 +231,7 @@ impl Sight {
         })
     }
 
-    /// Where tunnels end, and who disagrees on that. No domain's records are looked at.
+    /// Only the hosts' VTEPs and their address conflicts. Reads no domain's records.
     pub(crate) fn tunnel_ends(&self) -> Cluster {
         let cluster = self.membership.cluster();
         self.membership.read(|replica| {
@@ -240,8 +240,8 @@ impl Sight {
         })
     }
 
-    /// Made anew only when a network, a name, a record of the hosts or the anchors changed: it takes all networks of all
-    /// domains to make.
+    /// Returns the cached cluster-wide state. Building it reads the networks of all domains, so it is rebuilt only when
+    /// a network, a gateway, a node name, a system record or the anchor list has changed.
     fn shared(
         &self,
         replica: &Replica,
@@ -280,7 +280,7 @@ impl Sight {
         })
     }
 
-    /// How many objects (deleted ones that are remembered included) and facts each scope has.
+    /// The number of objects (including tombstones) and of facts in each scope.
     pub(crate) fn records(&self) -> BTreeMap<Scope, (usize, usize)> {
         self.membership.read(|replica| {
             let count = |scope: &Scope| (replica.intents(scope).count(), replica.facts(scope).count());
@@ -288,7 +288,7 @@ impl Sight {
         })
     }
 
-    /// Looks at all objects, for the rules between them.
+    /// Runs `look` on the up-to-date catalogue of all objects, which is used for cross-object validation.
     pub(crate) fn with_catalogue<T>(&self, look: impl FnOnce(&Catalogue) -> T) -> T {
         let cluster = self.membership.cluster();
         let node_addresses = self.cluster().addresses.clone();
@@ -308,7 +308,7 @@ impl Sight {
         self.membership.read(|replica| replica.root(scope))
     }
 
-    /// Names the versions of objects as they are here.
+    /// A mark for the current local versions of these objects.
     pub(crate) fn versions(&self, scope: &Scope, keys: impl IntoIterator<Item = Key>) -> Mark {
         let versions = self.membership.read(|replica| {
             let of = |key: Key| {
@@ -331,12 +331,12 @@ impl Sight {
             .map_or_else(|| here.to_string(), ToString::to_string)
     }
 
-    /// Who is recorded as the author of a write.
+    /// The author to record for a write: `AUTHOR@NODE`.
     pub(crate) fn author(&self, author: &Author) -> String {
         format!("{author}@{}", self.name())
     }
 
-    /// What the nodes are called.
+    /// The names of all members.
     pub(crate) fn names(&self) -> BTreeMap<NodeId, Label> {
         self.membership
             .members()
@@ -355,7 +355,7 @@ impl Sight {
         Own { replica, scope, here }.outdated(view, names)
     }
 
-    /// The latest list of anchors that proves a claim.
+    /// Verifies a claim through the cache, and returns the version of the latest anchor list that proves it.
     fn proof(&self, claim: &Claim, anchors: &Anchors, cluster: ClusterId, replica: &Replica) -> Option<u64> {
         let known_as = Digest::of(&[&postcard::to_stdvec(&(anchors.version, claim)).ok()?]);
         let verdicts = || self.verdicts.lock().unwrap_or_else(PoisonError::into_inner);

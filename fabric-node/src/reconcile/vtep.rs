@@ -11,28 +11,28 @@ use overlay::fact::{Content, FactError, TUNNEL_CLAIM_KIND, Vtep};
 use super::views::Sight;
 use crate::config::resolve::Addresses;
 
-/// What is said of the underlay before it is known by which interfaces tunnels leave: Ethernet's MTU.
+/// The underlay MTU to publish until the tunnels' egress interfaces are known: that of Ethernet.
 const USUAL_MTU: u16 = 1500;
-/// How long a host's word stands before it says a larger MTU: the networks of the whole cluster follow the smallest one, and
-/// routes may come and go.
+/// Hold-down time before a larger MTU is published. All networks of the cluster use the smallest MTU of any host, and
+/// routes may flap.
 const HOLD: Duration = Duration::from_secs(60);
 
-/// Why the word cannot be given.
+/// Why the VTEP could not be published.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VtepError {
     /// No interface has the address.
     #[error("{0}")]
     Underlay(#[from] datapath::Error),
-    /// Not sayable.
+    /// The fact could not be encoded.
     #[error("{0}")]
     Content(#[from] FactError),
-    /// Not written.
+    /// The fact could not be written.
     #[error("{0}")]
     Write(#[from] WriteError),
 }
 
-/// Says where this host's tunnel ends, if that is not what it says already. Returns after which time to look again, if its
-/// MTU is not to be raised yet.
+/// Publishes this host's VTEP if it has changed. If an MTU change has to wait, returns the delay after which to try
+/// again.
 pub(crate) async fn publish(
     membership: &Membership,
     sight: &Sight,
@@ -79,7 +79,8 @@ pub(crate) async fn publish(
     Ok(again)
 }
 
-/// Whether another host says it has an address that this one said before and has not claimed: a new word would lose it.
+/// Whether another host also advertises an address that this host published first but has not claimed. Republishing the
+/// VTEP would then lose the address to that host.
 fn is_contested(membership: &Membership, sight: &Sight) -> bool {
     let here = membership.id();
     let is_claimed = membership.read(|replica| {
@@ -89,7 +90,8 @@ fn is_contested(membership: &Membership, sight: &Sight) -> bool {
     !is_claimed && sight.tunnel_ends().clashes.values().any(|(_, holder)| *holder == here)
 }
 
-/// What is not known for certain, as after a start or while a host is cut off, does not change what was said.
+/// The MTU to publish. An uncertain value, as after startup or while the host is isolated, does not replace the
+/// published one.
 fn mtu(carried: UnderlayMtu, said: Option<&Vtep>) -> u16 {
     let said = said.map(|said| said.underlay_mtu);
     let bounded = |mtu| u16::try_from(mtu).unwrap_or(u16::MAX);
@@ -100,7 +102,7 @@ fn mtu(carried: UnderlayMtu, said: Option<&Vtep>) -> u16 {
     }
 }
 
-/// For how long a word of that time still stands.
+/// The remaining hold-down time of a fact that was published at `since`.
 fn hold(since: Stamp, now: Stamp) -> Option<Duration> {
     let age = Duration::from_millis(now.millis.saturating_sub(since.millis));
     HOLD.checked_sub(age).filter(|rest| !rest.is_zero())
@@ -111,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_certain_does_not_change_what_was_said() {
+    fn uncertain_mtu_keeps_the_published_value() {
         let said = Vtep {
             ipv4: Some([192, 0, 2, 1].into()),
             ipv6: None,
@@ -127,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_stands_for_a_minute() {
+    fn hold_down_lasts_a_minute() {
         let at = |millis| Stamp { millis, logical: 0 };
         assert_eq!(hold(at(5_000), at(25_000)), Some(Duration::from_secs(40)));
         assert_eq!(hold(at(5_000), at(65_000)), None);

@@ -15,25 +15,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::types::edge::Report;
 
-/// The version of the questions and answers.
+/// Version of the RPC encoding.
 const VERSION: u8 = 1;
-/// So many conntrack entries fit one frame.
+/// The number of conntrack entries that fit in one frame.
 pub(crate) const CONNECTIONS_PAGE: usize = 16_384;
 /// A translation has two tuples.
 pub(crate) const TRANSLATIONS_PAGE: usize = CONNECTIONS_PAGE / 2;
 pub(crate) const STEP_FLOWS_PAGE: usize = CONNECTIONS_PAGE / 4;
 
-/// A question.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Answer when what the marks name is in force, or after this time.
+    /// Replies once the marked writes are applied, or after the timeout.
     AwaitProgrammed {
-        /// What was written.
         marks: Vec<Mark>,
-        /// Bounded by the answering node as well.
+        /// The timeout. The receiver caps it too.
         millis: u32,
     },
-    /// One page of the conntrack entries that have an end in these prefixes.
+    /// One page of the conntrack entries with an address in these prefixes.
     Connections {
         domain: Label,
         prefixes: Vec<IpNet>,
@@ -53,9 +51,9 @@ pub(crate) enum Request {
     /// Stores a package. This and the following need cluster version 6.
     StorePackage(Vec<u8>),
     Package(Digest),
-    /// Reports on a domain's steps.
+    /// Reports on a domain's chain steps.
     Steps(Label),
-    /// A page of the steps' flow state of these addresses.
+    /// A page of the chain steps' flow state for these addresses.
     StepFlows {
         domain: Label,
         prefixes: Vec<IpNet>,
@@ -67,14 +65,13 @@ pub(crate) enum Request {
     Closed(Vec<PortBlock>),
 }
 
-/// An answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Response {
-    /// It is in force.
+    /// The writes are applied.
     Programmed,
-    /// It was not within the time.
+    /// The writes were not applied before the timeout.
     NotYet,
-    /// Full pages are in the order of their tuples.
+    /// Full pages are sorted by tuple.
     Connections(Vec<TrackedConnection>),
     Translations(Vec<TrackedTranslation>),
     Gateways(Vec<Report>),
@@ -84,13 +81,13 @@ pub(crate) enum Response {
     Closed(Vec<ClosedConnection>),
 }
 
-/// Why bytes are no question or answer.
+/// Why a message could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WireError {
     /// Sent by another release.
     #[error("version {0} of calls is not known; upgrade all nodes")]
     Version(u8),
-    /// Cut or damaged.
+    /// Truncated or corrupt.
     #[error("a damaged call")]
     Damaged,
 }
@@ -112,7 +109,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> 
     }
 }
 
-/// Reads a question and an answer of any bytes, for fuzzers.
+/// Fuzz target: decodes arbitrary bytes as a request and as a response.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn read_call(bytes: &[u8]) {
     let _answer = decode::<Response>(bytes);
@@ -138,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_asked_is_read_and_nothing_else() {
+    fn request_round_trips_and_malformed_input_is_rejected() {
         let origin = NodeId::of_key(&[1; 32]);
         let mark = Mark::Facts {
             origin,
@@ -153,7 +150,7 @@ mod tests {
         let bytes = encode(&request).expect("encoded");
         assert_eq!(decode::<Request>(&bytes), Ok(request));
         for length in 0..bytes.len() {
-            assert!(decode::<Request>(&bytes[..length]).is_err(), "cut at {length}");
+            assert!(decode::<Request>(&bytes[..length]).is_err(), "truncated at {length}");
         }
         assert_eq!(decode::<Request>(&[&bytes[..], &[0]].concat()), Err(WireError::Damaged));
         assert_eq!(decode::<Response>(&[9, 0]), Err(WireError::Version(9)));

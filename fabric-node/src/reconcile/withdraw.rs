@@ -1,6 +1,7 @@
 //! Withdraws the attachments of endpoints that left this host.
 //!
-//! With the later word gone, the earlier one would count again, and so would the workload there.
+//! The attachment with the highest counter wins. If it were simply deleted, an older attachment on another host would
+//! win again and reconnect the workload there. So it is replaced by a detachment until no older attachment remains.
 
 use std::collections::BTreeSet;
 
@@ -14,17 +15,17 @@ use overlay::object::Kind;
 use overlay::view::workload::{LEARNED_KIND, STANDBY_KIND};
 use overlay::view::{View, precedence};
 
-/// What this host says of an endpoint, and what it should say.
+/// One of this host's facts about an endpoint that must be replaced or withdrawn.
 #[derive(Debug)]
 pub(crate) struct Outdated {
-    /// Epoch and number of what it says.
+    /// Epoch and sequence number of the published fact.
     pub(crate) said: (u64, u64),
-    /// Because the endpoint was deleted.
+    /// Whether the reason is that the endpoint was deleted.
     deleted: bool,
     pub(crate) write: FactWrite,
 }
 
-/// What this host says of one domain.
+/// This host's facts in one domain.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Own<'a> {
     pub(crate) replica: &'a Replica,
@@ -33,7 +34,8 @@ pub(crate) struct Own<'a> {
 }
 
 impl Own<'_> {
-    /// What to say in place of an attachment with this counter.
+    /// The replacement for an attachment with this counter: a detachment if an older attachment would otherwise win,
+    /// else nothing.
     pub(crate) fn left(&self, key: &Key, counter: u64) -> Option<Body> {
         let mut others = self.replica.facts_about(self.scope, key);
         let would_count = others.any(|fact| {
@@ -45,7 +47,7 @@ impl Own<'_> {
         left.and_then(Result::ok)
     }
 
-    /// What to say when the endpoint is detached here; none if it is not attached here.
+    /// The write that detaches an endpoint, or `None` if it is not attached here.
     pub(crate) fn detach(&self, key: &Key) -> Option<FactWrite> {
         let said = self.replica.fact(self.scope, self.here, key)?.body.as_ref()?;
         if Detachment::decode(said).is_ok() {
@@ -58,9 +60,9 @@ impl Own<'_> {
         })
     }
 
-    /// What this host says of endpoints although another host won them or they were deleted, and of those that it left
-    /// although nobody says an earlier word any more. An endpoint that is merely not known (yet) is no reason to let go.
-    /// `names` are those that the view has, if it is not of the whole domain.
+    /// Finds this host's facts about endpoints that another host won or that were deleted, and detachments that mask no
+    /// older attachment any more. An endpoint that is merely unknown is kept, since its object may not have arrived
+    /// yet. If the view is partial, `names` lists the endpoints that it covers.
     pub(crate) fn outdated(&self, view: Option<&View>, names: Option<&BTreeSet<EndpointName>>) -> Vec<Outdated> {
         let facts = self.replica.facts_from(self.scope, self.here);
         let mine = facts.filter(|fact| [ATTACHMENT_KIND, STANDBY_KIND, LEARNED_KIND].contains(&&*fact.key.kind));
@@ -82,7 +84,7 @@ impl Own<'_> {
         outdated.collect()
     }
 
-    /// Whether the endpoint was not made again.
+    /// Whether the fact is still outdated, that is, its deleted endpoint has not been recreated.
     pub(crate) fn is_still(&self, word: &Outdated) -> bool {
         !word.deleted || self.is_deleted(&word.write.key.name)
     }
@@ -95,7 +97,7 @@ impl Own<'_> {
         object.is_some_and(|versions| versions.shown().body.is_none())
     }
 
-    /// What to say in place of a fact; none if it stands.
+    /// The new body for a fact: `None` keeps the fact, and `Some(None)` deletes it.
     fn instead(&self, fact: &Fact, endpoint: &EndpointName, view: Option<&View>) -> Option<Option<Body>> {
         let body = fact.body.as_ref()?;
         match &*fact.key.kind {
@@ -131,10 +133,10 @@ mod tests {
     use crate::sim::fixture::red;
 
     fn web() -> Key {
-        Kind::Endpoint.key(&"web".parse().expect("a name"))
+        Kind::Endpoint.key(&"web".parse().expect("a valid name"))
     }
 
-    /// A host and what it holds.
+    /// A simulated host with its replica.
     struct Host {
         key: NodeKey,
         replica: Replica,
@@ -147,14 +149,14 @@ mod tests {
             let objects = "kind: Domain\nname: red\nspec: {}\n---\n\
                  kind: Network\ndomain: red\nname: lan\nspec: {subnets: [10.0.0.0/24], vni: 7}\n---\n\
                  kind: Endpoint\ndomain: red\nname: web\nspec: {network: lan}\n";
-            let documents = manifest::parse("test", objects).expect("good").into_iter();
+            let documents = manifest::parse("test", objects).expect("a valid manifest").into_iter();
             let writes = documents.map(|document| Write {
                 key: document.object.key(),
                 body: Some(document.object.spec.encode()),
             });
             let empty = Replica::default();
             let made = author::intents(&empty, &keys[0], &red(), "alice", writes.collect(), Stamp::default());
-            let made = made.expect("small");
+            let made = made.expect("within the size limit");
             keys.map(|key| {
                 let mut host = Self {
                     key,
@@ -176,7 +178,8 @@ mod tests {
         fn says(&mut self, write: FactWrite) -> Authored {
             let FactWrite { key, body } = write;
             let write = Write { key, body };
-            let made = author::facts(&self.replica, &self.key, &red(), vec![write], Stamp::default()).expect("small");
+            let made = author::facts(&self.replica, &self.key, &red(), vec![write], Stamp::default())
+                .expect("within the size limit");
             self.hears(&made);
             made
         }
@@ -185,7 +188,7 @@ mod tests {
             self.replica.merge(&made.batch).expect("no gap");
         }
 
-        /// Writes the endpoint's object; nothing deletes it.
+        /// Writes the endpoint's object. `None` deletes it.
         fn writes(&mut self, body: Option<Body>) {
             let write = Write { key: web(), body };
             let made = author::intents(&self.replica, &self.key, &red(), "alice", vec![write], Stamp::default());
@@ -194,20 +197,20 @@ mod tests {
 
         fn view(&self) -> View {
             let domain = "red".parse().expect("a name");
-            View::from_replica(&self.replica, &domain, &Cluster::default(), &|_| Some(1)).expect("there")
+            View::from_replica(&self.replica, &domain, &Cluster::default(), &|_| Some(1)).expect("the domain exists")
         }
 
-        /// Where web is, as this host sees it.
+        /// The host on which web is attached, according to this replica.
         fn place(&self) -> Option<NodeId> {
             let view = self.view();
-            let web = view.endpoints.values().next().expect("there");
+            let web = view.endpoints.values().next().expect("the endpoint exists");
             web.attachment.as_ref().map(|(host, _)| *host)
         }
 
-        /// Has web attached here.
+        /// Attaches web to this host.
         fn attach(&mut self) -> Authored {
             let view = self.view();
-            let (name, web) = view.endpoints.first_key_value().expect("there");
+            let (name, web) = view.endpoints.first_key_value().expect("the endpoint exists");
             let tap = Binding::Interface {
                 name: "tap0".to_owned(),
             };
@@ -223,17 +226,17 @@ mod tests {
             };
             self.says(FactWrite {
                 key: Attachment::key(name),
-                body: Some(said.encode().expect("small")),
+                body: Some(said.encode().expect("within the size limit")),
             })
         }
 
         fn detach(&mut self) -> Authored {
             let key = Attachment::key(&"web".parse().expect("a name"));
-            let write = self.own(&red()).detach(&key).expect("it is here");
+            let write = self.own(&red()).detach(&key).expect("attached on this host");
             self.says(write)
         }
 
-        /// Says what it has to say instead of what it says; how much that was.
+        /// Replaces this host's outdated facts, and returns the writes.
         fn corrects(&mut self) -> Vec<Authored> {
             let outdated = self.own(&red()).outdated(Some(&self.view()), None);
             outdated.into_iter().map(|word| self.says(word.write)).collect()
@@ -245,30 +248,40 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_was_cut_off_does_not_get_a_detached_endpoint_back() {
+    fn partitioned_host_does_not_regain_detached_endpoint() {
         let [mut here, mut away] = Host::two();
         here.hears(&away.attach());
         assert_eq!(here.place(), Some(away.key.id()));
-        // The other one hears nothing of this.
+        // The other host is partitioned and misses these writes.
         let attached = here.attach();
         let detached = here.detach();
-        assert_eq!((here.place(), here.corrects().len()), (None, 0), "it stays so");
+        assert_eq!(
+            (here.place(), here.corrects().len()),
+            (None, 0),
+            "the endpoint stays detached"
+        );
         assert_eq!(away.place(), Some(away.key.id()));
-        // It comes back.
+        // The partition heals.
         away.hears(&attached);
         away.hears(&detached);
-        assert_eq!(away.place(), None, "its workload is cut off");
+        assert_eq!(away.place(), None, "the old attachment has lost");
         let gone = away.corrects();
         assert_eq!((gone.len(), away.corrects().len()), (1, 0));
         here.hears(&gone[0]);
-        // Nobody says an earlier word: nothing is left to be said.
+        // No older attachment remains, so the detachment is withdrawn too.
         assert_eq!((here.corrects().len(), here.words(), here.place()), (1, 0, None));
     }
 
     #[test]
-    fn an_endpoint_that_is_made_again_keeps_its_workload() {
+    fn recreated_endpoint_keeps_its_attachment() {
         let [mut here, _] = Host::two();
-        let made = here.replica.intent(&red(), &web()).expect("there").shown().body.clone();
+        let made = here
+            .replica
+            .intent(&red(), &web())
+            .expect("the endpoint exists")
+            .shown()
+            .body
+            .clone();
         here.attach();
         here.writes(None);
         let outdated = here.own(&red()).outdated(Some(&here.view()), None);
@@ -278,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_does_one_that_had_attached_it_at_the_same_time() {
+    fn loser_of_concurrent_attach_does_not_regain_detached_endpoint() {
         let mut hosts = Host::two();
         hosts.sort_by_key(|host| host.key.id());
         let [mut winner, mut loser] = hosts;
@@ -293,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_that_was_detached_is_attached_again_above_all_that_was_said() {
+    fn reattach_outranks_earlier_detachment() {
         let [mut here, mut away] = Host::two();
         here.hears(&away.attach());
         here.attach();
@@ -305,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn who_alone_had_an_endpoint_says_nothing_when_it_is_detached() {
+    fn detach_without_other_attachments_leaves_no_fact() {
         let [mut here, _] = Host::two();
         here.attach();
         here.detach();

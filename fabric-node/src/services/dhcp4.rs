@@ -12,7 +12,7 @@ use overlay::object::services::Dhcp;
 use super::frame::{BROADCAST, Envelope};
 use crate::reconcile::directory::Workload;
 
-/// Long, so that a stopped daemon costs no address.
+/// Long, so that guests keep their addresses while the daemon is down.
 pub(super) const LEASE_SECONDS: u32 = 24 * 3600;
 /// Short, so that guests soon learn of changes.
 pub(super) const RENEW_SECONDS: u32 = 600;
@@ -23,7 +23,8 @@ const IP_AND_UDP: usize = 28;
 
 /// The reply frame; none for a release or decline.
 pub(super) fn answer(workload: &Workload, dhcp: &Dhcp, message: &[u8]) -> Result<Option<Vec<u8>>, Reason> {
-    // Options are decoded on demand, so that an odd one, such as a host name that is not UTF-8, hides no other.
+    // Options are decoded on demand, so that an invalid one, such as a host name that is not UTF-8, does not hide the
+    // others.
     let request = Request::new(message).map_err(|_| Reason::ServiceMalformed)?;
     if request.opcode() != Opcode::BootRequest
         || request.hlen() != 6
@@ -81,7 +82,8 @@ fn fixed<const N: usize>(request: &Request<'_>, code: OptionCode) -> Option<[u8;
     request.opts().find(|it| it.code() == code)?.data().try_into().ok()
 }
 
-/// The wanted address if it is the endpoint's, else its first; and the server's address in that subnet.
+/// The address to lease (the requested one if the endpoint has it, else its first), and the server's address in that
+/// subnet.
 fn lease(workload: &Workload, wanted: Ipv4Addr) -> Option<(Ipv4Net, Ipv4Addr)> {
     let addresses = &workload.port.addresses;
     let (address, length) = addresses
@@ -103,7 +105,7 @@ fn ipv4(addresses: &[IpAddr]) -> Option<Vec<Ipv4Addr>> {
 
 struct Reply {
     message: Message,
-    /// Bytes that the client still accepts.
+    /// The bytes left for options within the client's maximum message size.
     room: usize,
 }
 
@@ -118,7 +120,7 @@ impl Reply {
         message.set_opcode(Opcode::BootReply).set_flags(request.flags());
         let mut reply = Self {
             message,
-            // One byte ends the options.
+            // One byte is reserved for the End option.
             room: usize::from(limit) - IP_AND_UDP - MAGIC_OFFSET - v4::MAGIC.len() - 1,
         };
         reply.add(DhcpOption::MessageType(kind));
@@ -163,8 +165,8 @@ impl Reply {
         }
     }
 
-    /// As many routes as fit one option. Clients that use them ignore the router option, so the default route is among them
-    /// (RFC 3442).
+    /// As many routes as fit one option. Clients that use them ignore the router option, so the default route is among
+    /// them (RFC 3442).
     fn routes(&mut self, workload: &Workload, gateway: Ipv4Addr, default_route: bool) {
         let prefixes = workload.port.options.routes.iter().filter_map(|prefix| match prefix {
             IpNet::V4(v4) => Some(*v4),

@@ -29,7 +29,7 @@ pub(super) fn answer(workload: &Workload, dhcp: &Dhcp, to: Envelope, message: &[
     // A DUID-LL that is the same on every host, so that a renewal succeeds after a migration.
     let server = DhcpOption::ServerId([&[0, 3, 0, 1, 2, 0][..], &workload.port.vni.get().to_be_bytes()].concat());
     let client = options.get(OptionCode::ClientId);
-    // Section 16.
+    // Message validation (RFC 8415 section 16).
     match (kind, client, options.get(OptionCode::ServerId)) {
         (_, _, Some(named)) if *named != server => return Err(Reason::ServiceRefused),
         (Type::Solicit | Type::Confirm | Type::Rebind, Some(_), None)

@@ -10,7 +10,7 @@ const TTL: u8 = 64;
 
 /// A workload's packet to a service.
 pub(super) struct Request<'a> {
-    /// Its addresses, reversed.
+    /// The request's addresses, swapped for the reply.
     pub(super) reply: Envelope,
     pub(super) payload: Payload<'a>,
 }
@@ -81,7 +81,7 @@ impl Envelope {
         frame
     }
 
-    /// A frame around a finished IP packet.
+    /// Wraps a complete IP packet in an Ethernet frame.
     pub(super) fn ethernet(&self, packet: &[u8]) -> Vec<u8> {
         let ether_type = if self.to.is_ipv4() { [0x08, 0x00] } else { [0x86, 0xdd] };
         [&self.to_mac[..], &self.from_mac, &ether_type, packet].concat()

@@ -19,7 +19,7 @@ use crate::reconcile::directory::{Domain, Network, Workload};
 
 static WORKLOAD: LazyLock<Workload> = LazyLock::new(workload);
 
-/// The bytes as a frame, and as a DHCPv4 and a DHCPv6 request. Any reply is well-formed.
+/// Handles the bytes as a frame, as a DHCPv4 request and as a DHCPv6 request, and checks that any reply is well-formed.
 pub(crate) fn dhcp(bytes: &[u8]) {
     let _reply = Request::parse(bytes).and_then(|request| super::configure(&WORKLOAD, &request));
     let reply = configure(&WORKLOAD, "0.0.0.0:68", bytes).unwrap_or_default();
@@ -28,7 +28,7 @@ pub(crate) fn dhcp(bytes: &[u8]) {
     assert!(matches!(reply.as_deref(), Err(_) | Ok([2 | 7, ..])));
 }
 
-/// The bytes as a guest's query, and as a forwarder's reply to their own question.
+/// Handles the bytes as a guest's query, and as a forwarder's reply to the question that they contain.
 pub(crate) fn dns(bytes: &[u8]) {
     if let Some(answer) = zone::answer(&Domain::default(), &WORKLOAD.network, bytes) {
         Message::from_vec(&answer.datagram()).unwrap();

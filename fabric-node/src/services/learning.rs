@@ -23,11 +23,11 @@ use crate::reconcile::directory::{Learnable, Workload};
 
 /// The shortest time between two facts of one endpoint.
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);
-/// How long other hosts are awaited before dropped frames are replayed.
+/// How long to wait for other hosts to apply a learned address before the dropped frames are replayed.
 const CONFIRM_MAX: Duration = Duration::from_millis(500);
-/// How long an address that the endpoint did not get is ignored.
+/// How long to ignore an address after the endpoint announced it and was not granted it.
 const HOLD_DOWN: Duration = Duration::from_secs(2);
-/// Frames that wait per endpoint.
+/// Queue length per endpoint, in frames.
 const BACKLOG: usize = 256;
 
 const SOLICITATION: u8 = 135;
@@ -75,7 +75,8 @@ impl Learners {
         let _ = task.try_send(Observation { address, dropped });
     }
 
-    /// Asks the local ports of a network who has the destination of a routed frame. Their answer is an announcement.
+    /// Sends an ARP request or neighbour solicitation for a routed frame's destination to the network's local ports.
+    /// The reply is learned like any announcement.
     pub(super) fn solicit(&self, workload: &Workload, frame: &[u8]) {
         let Some(request) = solicitation(workload, frame) else {
             return;
@@ -130,7 +131,8 @@ async fn learn(
                 .filter(missing)
                 .map(|address| (address, now + HOLD_DOWN)),
         );
-        // Without this, two VRRP masters would take the virtual MAC from each other and never hear each other.
+        // Without the replay, two VRRP masters would keep taking the virtual MAC from each other, and neither would
+        // receive the other's advertisements.
         for frame in batch
             .iter()
             .filter(|it| !missing(&(it.address.0, None)))
@@ -185,7 +187,8 @@ async fn publish(local: &LocalEndpoints, workload: &Workload, addresses: &[Learn
     Ok(())
 }
 
-/// The frame's source MAC if the port may take it, with the on-link address that an ARP or ND message binds to it.
+/// The frame's source MAC address if the port may use it, with the on-link address that an ARP or ND message binds to
+/// it.
 fn announced(workload: &Workload, frame: &[u8]) -> Option<Learnable> {
     let (port, octets): (_, [u8; 6]) = (&workload.port, *frame.get(6..)?.first_chunk()?);
     let mac = Mac::try_from(octets).ok()?;

@@ -1,5 +1,5 @@
-//! Answers the frames that the datapath punts: DHCP, router solicitations, DNS, announcements of shared addresses, and a
-//! migrated guest's first frame.
+//! Answers the frames that the datapath punts: DHCP, router solicitations, DNS, announcements of shared addresses, and
+//! a migrated guest's first frame.
 
 mod dhcp4;
 mod dhcp6;
@@ -35,7 +35,7 @@ use crate::endpoint::standby;
 use crate::gateway::held::Hold;
 use crate::reconcile::directory::{Directory, Workload};
 
-/// How often due router advertisements are sent and finished tasks are forgotten.
+/// How often due router advertisements are sent and finished tasks are cleaned up.
 const TICK: Duration = Duration::from_secs(1);
 /// Frames that are answered before the ring is read again.
 const BATCH: usize = 32;
@@ -79,7 +79,7 @@ pub(crate) async fn run(
             },
             () = tokio::task::yield_now(), if !server.queue.is_empty() => {}
         }
-        // Reading outpaces answering, so a flood fills its sender's queue and not the shared ring.
+        // Reading is faster than answering, so a flood fills its sender's queue and not the shared ring.
         std::iter::from_fn(|| receiver.try_receive())
             .take(BATCH * BATCH)
             .for_each(|punted| server.enqueue(punted));
@@ -117,7 +117,8 @@ impl Server {
         }
     }
 
-    /// Frames of the other kinds are copies, or the datapath has counted them.
+    /// Counts a dropped DHCP, DNS or health check frame. Other kinds are copies, or were already counted by the
+    /// datapath.
     fn count_drop(&self, punted: &Punted, reason: Reason) {
         if matches!(punted.kind, KIND_DHCP | KIND_DNS | KIND_HEALTH) {
             let port = PortId {
@@ -178,7 +179,7 @@ fn configure(workload: &Workload, request: &Request<'_>) -> Result<Option<Vec<u8
     let dhcp = workload.network.services.dhcp.as_ref().ok_or(Reason::ServiceRefused)?;
     match request.payload {
         Payload::Icmp6 => Ok(ra::frame(workload, request.reply.to_mac)),
-        // The endpoint's addresses are not for the machines behind it.
+        // Machines bridged behind the port must not get the endpoint's addresses.
         Payload::Udp(_) if request.reply.to_mac != workload.port.mac.octets() => Err(Reason::ServiceRefused),
         Payload::Udp(message) if request.reply.to.is_ipv4() => dhcp4::answer(workload, dhcp, message),
         Payload::Udp(message) => dhcp6::answer(workload, dhcp, request.reply, message).map(Some),

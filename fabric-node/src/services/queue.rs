@@ -1,4 +1,4 @@
-//! A queue that serves endpoints in turn.
+//! A queue that serves endpoints round-robin.
 
 use std::collections::{HashMap, VecDeque};
 

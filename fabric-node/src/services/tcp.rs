@@ -1,4 +1,4 @@
-//! The server side of one TCP connection with a workload. It runs in user space, so that tenants never reach the host's stack.
+//! One TCP connection with a workload. It runs in user space, so that tenants never reach the host's stack.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::frame::Envelope;
 /// The receive window. It keeps the client's GSO packets short enough to be punted whole.
 const WINDOW: usize = 1900;
 const SEND_BUFFER: usize = 8192;
-/// Every network carries this.
+/// The smallest MTU of any network.
 const MTU: usize = 1280;
 
 pub(super) struct Connection {

@@ -11,7 +11,7 @@ use membership::signed::Signed;
 use overlay::manifest;
 use overlay::object::Kind;
 
-/// A node and what it holds.
+/// A simulated node with its replica.
 pub(crate) struct Writer {
     key: NodeKey,
     pub(crate) replica: Replica,
@@ -34,12 +34,12 @@ impl Writer {
         }
     }
 
-    /// Gives network `lan` this subnet, or deletes it.
+    /// Writes the network `lan` with this subnet, or deletes it if there is none.
     pub(crate) fn writes(&mut self, millis: u64, subnet: Option<&str>) -> Signed<Intent> {
         let body = subnet.map(|subnet| {
             let text = format!("{{kind: Network, domain: red, name: lan, spec: {{subnets: [{subnet}], vni: 7}}}}");
             manifest::parse("test", &text)
-                .expect("good")
+                .expect("a valid manifest")
                 .remove(0)
                 .object
                 .spec
@@ -47,11 +47,12 @@ impl Writer {
         });
         let stamp = Stamp { millis, logical: 0 };
         let write = Write { key: lan(), body };
-        let made = intents(&self.replica, &self.key, &red(), "alice@h1", vec![write], stamp).expect("small");
+        let made =
+            intents(&self.replica, &self.key, &red(), "alice@h1", vec![write], stamp).expect("within the size limit");
         self.merge(&made);
         match made.batch {
             Batch::Intents(batch) => batch.versions()[0].clone(),
-            Batch::Facts(_) => unreachable!("objects were written"),
+            Batch::Facts(_) => unreachable!("intents produce an intent batch"),
         }
     }
 
@@ -59,20 +60,24 @@ impl Writer {
         self.replica.merge(&made.batch).expect("no gap in objects");
     }
 
-    /// Signs what no node would write.
+    /// Signs an arbitrary intent as this writer.
     pub(crate) fn signs(&self, mut intent: Intent) -> Signed<Intent> {
         intent.dot.writer = self.key.id();
-        Signed::sign(intent, &self.key).expect("small")
+        Signed::sign(intent, &self.key).expect("within the size limit")
     }
 
-    /// Hears of what another one wrote.
+    /// Merges a version from another writer.
     pub(crate) fn hears(&mut self, version: &Signed<Intent>) {
-        let batch = membership::batch::IntentBatch::new(red(), vec![version.clone()]).expect("of red");
+        let batch =
+            membership::batch::IntentBatch::new(red(), vec![version.clone()]).expect("the version is in domain red");
         self.replica.merge(&Batch::Intents(batch)).expect("no gap in objects");
     }
 
-    /// What it holds of network `lan`.
+    /// This replica's versions of the network `lan`.
     pub(crate) fn lan(&self) -> Siblings {
-        self.replica.intent(&red(), &lan()).expect("written").clone()
+        self.replica
+            .intent(&red(), &lan())
+            .expect("the network has been written")
+            .clone()
     }
 }

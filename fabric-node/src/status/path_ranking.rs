@@ -4,11 +4,10 @@ use std::cmp::Reverse;
 
 use crate::api::types::{Path, Peer};
 
-/// How many `status` shows.
+/// The number of paths that `status` shows.
 const SHOWN: usize = 10;
 
-/// The peers with the worst paths, worst first: what is down, what loses most, what takes longest. Of a path that is not
-/// probed nothing bad is known.
+/// The peers with the worst paths: those that are down first, then by loss, then by RTT. Unprobed paths come last.
 pub(crate) fn worst(peers: &[Peer]) -> Vec<Peer> {
     let mut order: Vec<&Peer> = peers.iter().collect();
     order.sort_by_key(|peer| {
@@ -42,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_come_first_and_the_best_are_left_out() {
+    fn worst_paths_come_first_and_the_list_is_truncated() {
         let mut peers: Vec<Peer> = (0..SHOWN)
             .map(|number| peer(&format!("good-{number}"), Path::Up, Some(0), Some(100)))
             .collect();

@@ -14,10 +14,10 @@ use crate::api::types::quarantine::{Quarantined, Released, Suspect};
 use crate::display::{called, rfc3339};
 use crate::reconcile::quarantine::Entry;
 
-/// Most versions that are named.
+/// The number of recent writes that are listed as suspects.
 const NAMED_MAX: usize = 5;
 
-/// All domains that are left alone.
+/// The quarantined domains.
 pub(crate) fn list(sources: &StatusSources) -> Vec<Quarantined> {
     let held = sources.quarantine.held();
     if held.is_empty() {
@@ -40,7 +40,7 @@ pub(crate) fn list(sources: &StatusSources) -> Vec<Quarantined> {
     held.into_iter().map(told).collect()
 }
 
-/// Has a domain handled again.
+/// Releases a domain from quarantine, so that it is processed again.
 pub(crate) fn release(sources: &StatusSources, domain: &Label) -> Result<Released, ApiError> {
     match sources.quarantine.release(domain) {
         true => Ok(Released {
@@ -52,7 +52,7 @@ pub(crate) fn release(sources: &StatusSources, domain: &Label) -> Result<Release
     }
 }
 
-/// What an operator is told in `status`.
+/// One alarm for each quarantined domain.
 pub(crate) fn alarms(sources: &StatusSources) -> Vec<Alarm> {
     list(sources).iter().map(alarm).collect()
 }
@@ -77,7 +77,7 @@ fn alarm(held: &Quarantined) -> Alarm {
     }
 }
 
-/// The latest versions of a domain's objects.
+/// The most recently written objects of a domain, newest first.
 fn written_last(replica: &Replica, domain: &DomainName, names: &BTreeMap<NodeId, Label>) -> Vec<Suspect> {
     let scope = Scope::Domain(domain.clone());
     let objects = replica.intents(&scope);
@@ -104,14 +104,14 @@ mod tests {
     use crate::sim::fixture::Writer;
 
     #[test]
-    fn who_wrote_last_is_named() {
+    fn alarm_names_the_last_write() {
         let mut writer = Writer::new();
         let first = writer.writes(1_000, Some("10.0.0.0/24"));
         let last = writer.writes(2_000, Some("10.0.1.0/24"));
         assert_ne!(first.digest(), last.digest());
         let domain: DomainName = "red".parse().expect("a name");
         let suspects = written_last(&writer.replica, &domain, &BTreeMap::new());
-        assert_eq!(suspects.len(), 1, "what was replaced is not there any more");
+        assert_eq!(suspects.len(), 1, "superseded versions are not listed");
         assert_eq!(
             (suspects[0].name.as_str(), suspects[0].author.as_str()),
             ("lan", "alice@h1")

@@ -25,13 +25,13 @@ use crate::reconcile::views::Sight;
 use crate::reconcile::waiting;
 use crate::wallclock;
 
-/// How long a build may take to take over from one with other tables before that is an alarm.
+/// A hitless upgrade whose cutover is pending for this long raises an alarm.
 const TAKE_OVER_MAX: Duration = Duration::from_secs(30);
 
-/// The use of a conntrack quota from which it is an alarm.
+/// The use of a conntrack quota that raises an alarm.
 const PRESSURE_PERCENT: u8 = 80;
 
-/// All of `GET /v1/status`.
+/// Builds the response to `GET /v1/status`.
 pub(crate) fn status(sources: &StatusSources, datapath: datapath::Status, audits: Vec<AuditCount>) -> Status {
     let force = sources.reconcile.force().borrow().clone();
     let membership = &sources.membership;
@@ -142,7 +142,7 @@ fn path(verdict: PathVerdict) -> Path {
     }
 }
 
-/// The peers of which something is gone, and what. Gossip knows about daemons, probes about paths.
+/// Classifies the peers with a failure. Gossip shows whether the daemon is up, and probes whether the path is.
 fn lost(peers: &[Peer]) -> Vec<LostPeer> {
     let what = |peer: &Peer| match (peer.state, peer.path) {
         (PeerState::Dead, Path::Up) => Some(Loss::DaemonGone),
@@ -172,7 +172,7 @@ fn counts(peers: &[Peer]) -> PeerCounts {
     }
 }
 
-/// None for a domain that was deleted.
+/// Returns `None` for a deleted domain.
 fn domain(sight: &Sight, force: &Force, name: &overlay::name::DomainName) -> Option<DomainStatus> {
     let seen = sight.read(name);
     let view = seen.view?;
@@ -194,8 +194,8 @@ fn domain(sight: &Sight, force: &Force, name: &overlay::name::DomainName) -> Opt
     })
 }
 
-/// Conditions of all objects of a domain, each with the object it is about; ports that wait among them. That an
-/// endpoint is attached nowhere is its normal state before its workload starts and is shown with the endpoint only.
+/// The conditions of all objects of a domain, including waiting ports. `NotAttached` is shown only on the endpoint
+/// itself, because it is normal before the workload starts.
 fn conditions(in_force: &InForce) -> Vec<Condition> {
     let objects = in_force.conditions.iter().flat_map(|((kind, name), conditions)| {
         let notable = conditions.iter().filter(|condition| condition.reason != "NotAttached");
@@ -312,7 +312,7 @@ fn conntrack_pressure(quota: &QuotaUse) -> Option<Alarm> {
     })
 }
 
-/// A build that came to take over and does not.
+/// The alarm for a hitless upgrade whose cutover is overdue.
 fn succession(waits: Duration, force: &Force) -> Option<Alarm> {
     if waits < TAKE_OVER_MAX {
         return None;
@@ -336,9 +336,9 @@ fn succession(waits: Duration, force: &Force) -> Option<Alarm> {
     })
 }
 
-/// Hosts without a tunnel end, because another host has theirs.
+/// Alarms for hosts whose tunnel address belongs to another host.
 fn clashes(cluster: &Cluster) -> Vec<Alarm> {
-    // With the id: they may be one host, set up anew.
+    // Include the node ID: both may be the same host, reinstalled under the same name.
     let called = |node: &NodeId| match cluster.names.get(node) {
         Some(name) => format!("{name} ({node})"),
         None => node.to_string(),
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_are_the_others_by_name() {
+    fn peers_exclude_self_and_are_sorted_by_name() {
         let members = vec![
             member(1, "me", Liveness::Live, None),
             member(2, "z", Liveness::Dead, None),
@@ -418,7 +418,7 @@ mod tests {
         assert_eq!(
             seen,
             [("a", PeerState::Live, Some(1234)), ("z", PeerState::Dead, Some(77))],
-            "by the mesh where there are no probes"
+            "an unprobed peer shows the mesh RTT"
         );
         assert_eq!(
             (peers[0].path, peers[0].loss_percent, peers[0].path_mtu),
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_daemon_is_told_from_a_host_that_is_gone() {
+    fn lost_peers_distinguish_daemon_host_and_path_failures() {
         let here = NodeId::of_key(&[1; 32]);
         let what = |liveness, verdict| {
             let state = PathState {
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn two_hosts_with_one_tunnel_address_are_an_alarm() {
+    fn duplicate_tunnel_address_raises_an_alarm() {
         let (old, young) = (NodeId::of_key(&[1; 32]), NodeId::of_key(&[2; 32]));
         let mut cluster = Cluster::default();
         assert_eq!(clashes(&cluster), []);
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn a_build_that_does_not_take_over_is_an_alarm_that_says_why() {
+    fn overdue_cutover_raises_an_alarm_with_the_cause() {
         let mut force = Force::default();
         let said = |waits, force: &Force| succession(Duration::from_secs(waits), force).map(|alarm| alarm.message);
         assert_eq!(said(29, &force), None);

@@ -14,7 +14,7 @@ use crate::reconcile::paths::Paths;
 use crate::reconcile::quarantine::Quarantine;
 use crate::reconcile::views::Sight;
 
-/// The sources of the status report.
+/// Handles to the parts of the daemon that the report reads.
 #[derive(Debug)]
 pub(crate) struct StatusSources {
     pub(crate) membership: Membership,

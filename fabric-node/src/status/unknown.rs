@@ -1,6 +1,4 @@
 //! Counts records of later releases, which this node relays but cannot read.
-//!
-//! Owns finding and naming them.
 
 use std::collections::BTreeMap;
 
@@ -22,20 +20,20 @@ use crate::api::types::Alarm;
 pub(crate) const USER: &str = "User";
 pub(crate) const REVOKED: &str = "Revoked";
 
-/// Kinds that are counted apart, and that are named.
+/// Limits on the kinds that are counted separately, and on those named in the alarm.
 const KINDS_MAX: usize = 64;
 const NAMED_MAX: usize = 8;
-/// All further ones.
+/// The label for kinds beyond those limits.
 const OTHERS: &str = "others";
-/// Most characters of a kind's name.
+/// Length limit of a kind's name, in characters.
 const NAME_MAX: usize = 40;
 
-/// How many records of each kind are not understood.
+/// The number of unreadable records of each kind.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Unknown(BTreeMap<String, usize>);
 
 impl Unknown {
-    /// Looks at all records.
+    /// Scans all records of the replica.
     pub(crate) fn of(replica: &Replica) -> Self {
         let mut found = Self::default();
         for scope in replica.scopes() {
@@ -65,12 +63,12 @@ impl Unknown {
             .or_default() += 1;
     }
 
-    /// All of them.
+    /// The total over all kinds.
     pub(crate) fn count(&self) -> u64 {
         self.0.values().map(|count| *count as u64).sum()
     }
 
-    /// What an operator is told.
+    /// The `unknown-kinds` alarm, if there are any such records.
     pub(crate) fn alarm(&self) -> Option<Alarm> {
         if self.0.is_empty() {
             return None;
@@ -114,13 +112,13 @@ fn is_known_fact(scope: &Scope, key: &Key) -> bool {
     known.contains(&&*key.kind)
 }
 
-/// Whether a version of an object is of a kind and form that this release reads; a delete always is, of a known kind.
+/// Whether this release knows an object's kind and body version. A deletion needs only a known kind.
 fn is_readable(key: &Key, body: Option<&Body>) -> bool {
     let Some((kind, _)) = Kind::of_key(key) else {
         return false;
     };
     body.is_none_or(|body| {
-        // Which forms there are is told by the version alone: nothing is read.
+        // Decode an empty body: that checks the version without parsing the content.
         let form = Body {
             version: body.version,
             bytes: Bytes::new(),
@@ -146,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_release_wrote_is_named_and_nothing_else_is() {
+    fn only_unknown_kinds_and_versions_are_reported() {
         let (mut replica, key) = (Replica::default(), NodeKey::generate());
         let (red, stamp) = (
             Scope::Domain("red".parse().expect("a name")),
@@ -187,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn many_kinds_do_not_make_a_long_alarm() {
+    fn alarm_length_is_bounded() {
         let mut unknown = Unknown::default();
         for n in 0..1_000 {
             unknown.add(&format!("{n} {}", "x".repeat(100)));

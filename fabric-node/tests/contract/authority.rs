@@ -1,9 +1,9 @@
-//! `fabricctl ca export`.
+//! Tests `fabricctl ca export`.
 
 use super::{Daemon, PermissionsExt};
 
 #[tokio::test]
-async fn the_roots_are_exported_without_their_keys_and_over_nothing() {
+async fn ca_export_omits_keys_and_overwrites_only_with_force() {
     let daemon = Daemon::start().await;
     let file = daemon.dir.path().join("ca.pem");
     let line = format!("ca export {}", file.display());

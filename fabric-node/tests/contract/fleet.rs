@@ -1,4 +1,4 @@
-//! A daemon that is made up: it answers with fixed values and writes down what it was asked.
+//! A mock backend that returns fixed values and records the requests that it receives.
 
 use std::sync::{Arc, Mutex};
 
@@ -27,22 +27,22 @@ use self::samples::{
     anchors, audit, ca, datapath, domain, endpoint, function, network, node, policy, quarantined, router, upgrade,
 };
 
-/// The daemon.
+/// The mock backend.
 #[derive(Debug, Default)]
 pub(crate) struct Fleet {
-    /// What it was asked, in order.
+    /// The recorded requests, in order.
     pub(crate) asked: Arc<Mutex<Vec<String>>>,
-    /// The cluster's authority, if it holds it.
+    /// The cluster's CA, if this node holds its key.
     pub(crate) authority: Option<Arc<Authority>>,
-    /// What is applied waits while this is held.
+    /// Applies block while a test holds this lock.
     pub(crate) gate: tokio::sync::Mutex<()>,
-    /// Whether it dies in the midst of a backup.
+    /// Whether to truncate backups, as if the daemon died while sending one.
     pub(crate) breaks_off: bool,
 }
 
 impl Fleet {
     fn note(&self, line: String) {
-        self.asked.lock().expect("no panic before").push(line);
+        self.asked.lock().expect("lock is not poisoned").push(line);
     }
 }
 
@@ -50,17 +50,17 @@ fn text(text: &str) -> String {
     text.to_owned()
 }
 
-/// The version that everything has.
+/// The version of every mock object.
 pub(crate) fn version() -> Version {
     "v5f0e2c9a7b114d32".parse().expect("a version")
 }
 
-/// One other node has what is written.
+/// Reports one replica if any were requested.
 fn replicated(wanted: usize) -> Option<Replicated> {
     (wanted > 0).then_some(Replicated { wanted, have: 1 })
 }
 
-/// What is said to who asks for another version.
+/// Fails unless the precondition matches the mock version.
 fn refused(only_if: Option<&Precondition>) -> Result<(), ApiError> {
     match only_if {
         None | Some(Precondition::Present) => Ok(()),

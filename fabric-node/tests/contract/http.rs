@@ -1,9 +1,9 @@
-//! The routes as whoever speaks HTTP by hand sees them.
+//! Tests the routes with raw HTTP requests.
 
 use super::*;
 
 #[tokio::test]
-async fn the_routes_answer_whoever_speaks_http() {
+async fn raw_requests_get_expected_status_and_error_code() {
     let daemon = Daemon::start().await;
     let codes = [
         ("GET /v1/nothing HTTP/1.1", "", "404", "no_such_resource"),
@@ -73,7 +73,7 @@ async fn the_routes_answer_whoever_speaks_http() {
 }
 
 #[tokio::test]
-async fn a_body_beyond_the_limit_is_refused() {
+async fn oversized_body_is_refused() {
     let daemon = Daemon::start().await;
     let mut stream = UnixStream::connect(daemon.dir.path().join("api.sock"))
         .await
@@ -90,7 +90,7 @@ async fn a_body_beyond_the_limit_is_refused() {
 }
 
 #[tokio::test]
-async fn slow_clients_hold_up_only_themselves() {
+async fn slow_clients_do_not_block_others() {
     let daemon = Daemon::start().await;
     let mut slow = Vec::new();
     for _ in 0..100 {
@@ -106,7 +106,7 @@ async fn slow_clients_hold_up_only_themselves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn idle_and_half_asked_connections_end() {
+async fn idle_connections_and_partial_requests_time_out() {
     let daemon = Daemon::start().await;
     let mut idle = Vec::new();
     for number in 0..300 {
@@ -125,12 +125,12 @@ async fn idle_and_half_asked_connections_end() {
     assert_eq!(done.code, 0, "{done:?}");
     for mut stream in idle {
         let ended = timeout(DEADLINE, stream.read_to_end(&mut Vec::new())).await;
-        assert!(ended.is_ok(), "an idle connection is kept");
+        assert!(ended.is_ok(), "an idle connection was not closed");
     }
 }
 
 #[tokio::test]
-async fn the_openapi_document_declares_what_stands_in_each_path() {
+async fn openapi_parameters_match_served_paths() {
     let daemon = Daemon::start().await;
     let (_, document) = daemon.raw("GET /v1/openapi.json HTTP/1.1", "").await;
     for (path, methods) in document["paths"].as_object().expect("paths") {
@@ -158,7 +158,7 @@ async fn the_openapi_document_declares_what_stands_in_each_path() {
                 &[]
             };
             assert_eq!(required, expected, "{method} {path}");
-            // What is documented is served: a path that is not there has another answer than a wrong value in it.
+            // Each documented path must be routed: only an unknown path gives `no_such_resource`, not an invalid value.
             let asked = path.replace(['{', '}'], "");
             let (_, answer) = daemon
                 .raw(&format!("{} {asked} HTTP/1.1", method.to_uppercase()), "")
@@ -169,7 +169,7 @@ async fn the_openapi_document_declares_what_stands_in_each_path() {
 }
 
 #[tokio::test]
-async fn the_openapi_document_names_every_route() {
+async fn openapi_lists_main_routes_and_error_schema() {
     let daemon = Daemon::start().await;
     let (_, document) = daemon.raw("GET /v1/openapi.json HTTP/1.1", "").await;
     let paths: Vec<&String> = document["paths"].as_object().expect("paths").keys().collect();

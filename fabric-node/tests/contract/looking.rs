@@ -1,4 +1,4 @@
-//! What the made-up daemon says of the past and of conflicts.
+//! The mock backend's responses for history, diffs, rollbacks, conflicts and backups.
 
 use fabric_node::api::changes::*;
 use fabric_node::api::error::{ApiError, Code, Detail};
@@ -38,8 +38,8 @@ fn entry(digit: char, action: Written, state: VersionState, spec: Option<Value>)
     }
 }
 
-/// A network that was made, changed on two nodes at once, while this one was away from a change before, and another one
-/// that is gone.
+/// The history of two networks. `lan` was created, then changed concurrently on two nodes after a version that this
+/// node missed. `old` was deleted.
 pub(super) fn history() -> History {
     let shown = entry('4', Written::Configured, VersionState::Shown, Some(spec("10.0.2.0/24")));
     let sibling = entry(
@@ -131,7 +131,7 @@ pub(super) fn rolled_back(domain: &Label, dry_run: bool) -> Result<RolledBack, A
     })
 }
 
-/// None in other domains than red.
+/// Only domain red has conflicts.
 pub(super) fn conflicts(domain: Option<&Label>) -> Conflicts {
     if domain.is_some_and(|domain| domain.as_str() != "red") {
         return Conflicts::default();
@@ -189,11 +189,11 @@ fn void(digit: char, name: &str) -> VoidVersion {
     }
 }
 
-/// Two objects in three pieces, or the first two of them.
+/// The lines of a backup of two objects. With `breaks_off`, the last line is missing.
 pub(super) fn backup(breaks_off: bool) -> Vec<Vec<u8>> {
     let intent = |manifest: &str| {
         let object = overlay::manifest::parse("made up", manifest)
-            .expect("good")
+            .expect("valid manifest")
             .remove(0)
             .object;
         Intent {

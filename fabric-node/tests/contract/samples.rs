@@ -1,4 +1,4 @@
-//! The fixed values that the made-up daemon answers with.
+//! The fixed values that the mock backend returns.
 
 use fabric_node::api::anchors::{Anchor, Anchors};
 use fabric_node::api::ca::{Ca, CaRoot};
@@ -40,7 +40,7 @@ pub(crate) fn endpoint(name: &str, attached: bool) -> Object {
     }
 }
 
-/// A network of domain red whose number and MTU nobody set.
+/// A network of domain red whose spec sets neither VNI nor MTU.
 pub(super) fn network() -> Object {
     Object {
         kind: text("Network"),
@@ -87,7 +87,7 @@ pub(super) fn policy(name: &str) -> Object {
     }
 }
 
-/// An object of which nothing odd is known.
+/// An object without conditions, addresses or attachment.
 fn bare(name: &str) -> Object {
     let object = endpoint(name, true);
     let status = ObjectStatus {

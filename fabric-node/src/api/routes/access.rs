@@ -1,5 +1,5 @@
-//! Checks revocation and roles for every route. A route that is not named here needs an admin. What an editor writes is checked
-//! once more, object by object, in `objects::privilege`.
+//! Checks revocation and roles for every route. Routes not listed here need an admin. An editor's writes are also
+//! checked per object, in `objects::privilege`.
 
 use axum::RequestExt as _;
 use axum::body::{Body, to_bytes};

@@ -1,6 +1,6 @@
 //! The routes for anchors.
 //!
-//! Who changes the list is to be a user of an anchor's host: an anchor holds the cluster's CA key.
+//! Only local users of an anchor's host may change the list, because anchors hold the cluster's CA key.
 
 use axum::Json;
 use axum::extract::{ConnectInfo, State};
@@ -10,13 +10,13 @@ use crate::api::backend::Author;
 use crate::api::types::anchors::{AnchorRequest, Anchors};
 use crate::api::types::error::{ApiError, Code};
 
-/// The anchors as the node that answers has them.
+/// Lists the anchors, as known to this node.
 #[utoipa::path(get, path = "/v1/anchors", responses((status = 200, body = Anchors)))]
 pub(super) async fn list(State(daemon): Daemon) -> Answer<Anchors> {
     daemon.anchors().await.map(Json)
 }
 
-/// Makes a node an anchor as well. A majority of the anchors must agree.
+/// Makes a node an anchor. Needs a quorum of anchors.
 #[utoipa::path(post, path = "/v1/anchors", request_body = AnchorRequest,
     responses((status = 200, body = Anchors), (status = 403, body = ApiError), (status = 404, body = ApiError),
         (status = 409, body = ApiError), (status = 503, body = ApiError, description = "too few anchors agreed")))]
@@ -30,7 +30,7 @@ pub(super) async fn add(
     daemon.add_anchor(&author, &node).await.map(Json)
 }
 
-/// Makes an anchor an ordinary node; it deletes the cluster's CA key. A majority of the anchors must agree.
+/// Makes an anchor an ordinary node, which then deletes its copy of the CA key. Needs a quorum of anchors.
 #[utoipa::path(delete, path = "/v1/anchors/{node}", params(("node" = String, Path, description = "name or id")),
     responses((status = 200, body = Anchors), (status = 403, body = ApiError), (status = 404, body = ApiError),
         (status = 409, body = ApiError), (status = 503, body = ApiError, description = "too few anchors agreed")))]

@@ -11,8 +11,8 @@ use futures::stream;
 use super::Daemon;
 use crate::api::types::error::ApiError;
 
-/// The objects of all domains with their versions and authors, as JSON lines: what `fabric-node init --restore` reads.
-/// The last line has the digest of those before it; without it the answer was cut off.
+/// Exports the objects of all domains with their versions and authors, as JSON lines for `fabric-node init --restore`.
+/// The last line holds the digest of the preceding lines; if it is missing, the response was truncated.
 #[utoipa::path(get, path = "/v1/backup",
     responses((status = 200, body = String, content_type = "application/jsonl"), (status = 503, body = ApiError)))]
 pub(super) async fn backup(State(daemon): Daemon) -> Result<Response, ApiError> {

@@ -1,6 +1,6 @@
 //! The routes for the certificate authority.
 //!
-//! Who replaces them is to be a user of an anchor's host, as with all that decides who belongs to the cluster.
+//! Like all membership changes, a rotation is restricted to local users of an anchor's host.
 
 use axum::Json;
 use axum::extract::{ConnectInfo, State};
@@ -11,13 +11,13 @@ use crate::api::backend::Author;
 use crate::api::types::ca::{Ca, CaRotate};
 use crate::api::types::error::ApiError;
 
-/// The roots as the node that answers has them, and who has a certificate of which.
+/// Lists the root certificates that this node trusts, and how many nodes have a certificate from each.
 #[utoipa::path(get, path = "/v1/ca", responses((status = 200, body = Ca)))]
 pub(super) async fn show(State(daemon): Daemon) -> Answer<Ca> {
     daemon.ca().await.map(Json)
 }
 
-/// Begins, finishes or gives up a replacement of the root. A majority of the anchors must agree.
+/// Begins, finishes or cancels a rotation of the root certificate. Needs a quorum of anchors.
 #[utoipa::path(post, path = "/v1/ca/rotate", request_body = CaRotate,
     responses((status = 200, body = Ca), (status = 403, body = ApiError),
         (status = 409, body = ApiError, description = "nodes would be left behind; `message` names them"),

@@ -10,7 +10,7 @@ use crate::api::types::changes::{Conflicts, ConflictsQuery, Resolve, Resolved};
 use crate::api::types::error::ApiError;
 use crate::api::types::version::Precondition;
 
-/// Objects that were written on several nodes at once and are unresolved, and discarded writes of removed nodes.
+/// Lists unresolved conflicts between concurrent writes, and the discarded writes of removed nodes.
 #[utoipa::path(get, path = "/v1/conflicts", params(ConflictsQuery), responses((status = 200, body = Conflicts)))]
 pub(super) async fn list(State(daemon): Daemon, uri: Uri) -> Answer<Conflicts> {
     let ask: ConflictsQuery = query(&uri)?;

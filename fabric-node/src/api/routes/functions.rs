@@ -9,7 +9,7 @@ use crate::api::types::chain::Push;
 use crate::api::types::error::{ApiError, Code};
 use crate::api::types::{Applied, Function, FunctionLoad, FunctionRemoved};
 
-/// Distributes a signed package, and creates or replaces its Function. Answers when the reachable hosts have applied that.
+/// Distributes a signed package and creates or replaces its Function. Returns when the reachable hosts have applied it.
 #[utoipa::path(post, path = "/v1/packages", request_body = Push,
     responses((status = 200, body = Applied), (status = 409, body = ApiError, description = "the package is refused")))]
 pub(super) async fn push(
@@ -26,7 +26,7 @@ pub(super) async fn list(State(daemon): Daemon) -> Answer<Vec<Function>> {
     daemon.functions().await.map(Json)
 }
 
-/// Loads a function from an object file of this host, or swaps the one of its name. Provisional.
+/// Loads a function from an object file on this host, replacing any function of the same name. Provisional.
 #[utoipa::path(post, path = "/v1/functions", request_body = FunctionLoad,
     responses((status = 200, body = Function), (status = 403, body = ApiError),
         (status = 409, body = ApiError, description = "the file is no function, or the domain has no room for it")))]

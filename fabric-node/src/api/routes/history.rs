@@ -10,7 +10,7 @@ use crate::api::types::changes::{Diff, DiffQuery, HISTORY_LIMIT_MAX, History, Hi
 use crate::api::types::error::ApiError;
 use crate::api::types::moment::NotAMoment;
 
-/// The versions of a domain's objects that this node merged and still stores, newest first.
+/// Lists the versions of a domain's objects that this node has merged and still stores, newest first.
 #[utoipa::path(get, path = "/v1/domains/{domain}/history", params(("domain" = String, Path), HistoryQuery),
     responses((status = 200, body = History), (status = 404, body = ApiError)))]
 pub(super) async fn history(State(daemon): Daemon, Parts(domain): Parts<String>, uri: Uri) -> Answer<History> {
@@ -26,7 +26,7 @@ pub(super) async fn history(State(daemon): Daemon, Parts(domain): Parts<String>,
         .map(Json)
 }
 
-/// What a domain was at a moment, where that differs from what it is.
+/// Compares a domain at an earlier time with its current state.
 #[utoipa::path(get, path = "/v1/domains/{domain}/diff", params(("domain" = String, Path), DiffQuery),
     responses((status = 200, body = Diff), (status = 404, body = ApiError)))]
 pub(super) async fn diff(State(daemon): Daemon, Parts(domain): Parts<String>, uri: Uri) -> Answer<Diff> {
@@ -41,7 +41,7 @@ pub(super) async fn diff(State(daemon): Daemon, Parts(domain): Parts<String>, ur
         .map(Json)
 }
 
-/// Writes the objects of a domain as they were at a moment: all of them at once, as versions of the user who asks.
+/// Restores a domain's objects to an earlier time, atomically. The caller is the author of the new versions.
 #[utoipa::path(post, path = "/v1/domains/{domain}/rollback", request_body = Rollback, params(("domain" = String, Path)),
     responses((status = 200, body = RolledBack), (status = 404, body = ApiError),
         (status = 409, body = ApiError, description = "`details` lists what prevents it")))]

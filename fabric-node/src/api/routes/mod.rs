@@ -1,4 +1,4 @@
-//! From HTTP to [`Backend`] and back. Each handler parses, asks and answers; limits are applied around all of them.
+//! Maps HTTP requests to [`Backend`] calls. Middleware applies the size, time and concurrency limits to all handlers.
 
 pub(crate) mod access;
 pub(crate) mod anchors;
@@ -41,14 +41,14 @@ use super::types::{
     NodeIdentity, Object, Peer, Progress, Release, Status, Token, TokenRequest, UserCertificate, UserRequest,
 };
 
-/// Requests that are worked on at the same time: that change something, and that do not, so that who looks need not wait for
-/// changes that wait for other hosts.
+/// Maximum number of concurrent requests. Reads and writes are limited separately, so that reads never queue behind
+/// writes that wait for other hosts.
 const CONCURRENT_MAX: usize = 64;
-/// Longest time that a request waits for its turn to be worked on.
+/// How long a request may wait for a concurrency permit.
 const TURN_MAX: Duration = Duration::from_secs(10);
-/// Longest time for a body to arrive. It arrives before its request takes a turn: a slow client holds up itself only.
+/// Timeout for receiving a body. The body is read before a permit is taken, so a slow client delays only itself.
 const BODY_TIME_MAX: Duration = Duration::from_secs(10);
-/// Longest time for one request.
+/// Timeout for handling one request.
 const TIME_MAX: Duration = Duration::from_secs(60);
 
 /// utoipa takes the name `Object` for its own free-form schema.
@@ -56,17 +56,17 @@ type StoredObject = Object;
 pub(super) type Daemon = State<Arc<dyn Backend>>;
 pub(super) type Answer<T> = Result<Json<T>, ApiError>;
 
-/// What is worked on.
+/// The concurrency limits and the running writes.
 #[derive(Debug, Clone)]
 struct Work {
     looks: Arc<Semaphore>,
     changes: Arc<Semaphore>,
-    /// Changes that have begun.
+    /// Write requests in progress.
     begun: TaskTracker,
 }
 
-/// The whole API over a backend. Requests carry their [`Author`] as connection info. `changes` has those that have begun; who
-/// stops the node waits for them.
+/// Builds the API's router. Requests carry their [`Author`] as connection info. `changes` tracks the writes in
+/// progress, so that shutdown can wait for them.
 pub fn router(backend: Arc<dyn Backend>, changes: TaskTracker) -> Router {
     let work = Work {
         looks: Arc::new(Semaphore::new(CONCURRENT_MAX)),
@@ -121,13 +121,13 @@ pub fn router(backend: Arc<dyn Backend>, changes: TaskTracker) -> Router {
         .route_layer(middleware::from_fn_with_state(backend.clone(), access::check))
         .fallback(no_such_resource)
         .method_not_allowed_fallback(no_such_method)
-        // The whole body is there, within its limit, before any handler.
+        // `limited` buffers the body and enforces its size limit before any handler runs.
         .layer(DefaultBodyLimit::disable())
         .layer(middleware::from_fn_with_state(work, limited))
         .with_state(backend)
 }
 
-/// Of `/metrics`.
+/// The content type of `/metrics`.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 async fn limited(State(work): State<Work>, request: Request, next: Next) -> Response {
@@ -149,7 +149,7 @@ async fn limited(State(work): State<Work>, request: Request, next: Next) -> Resp
         drop(place);
         response
     };
-    // A change that has begun is finished, although its caller may have gone: half of it would be worse.
+    // A write runs to completion even if its client disconnects, so that it is never left half done.
     let response = async {
         match only_looks {
             true => Ok(answered.await),
@@ -165,7 +165,7 @@ async fn limited(State(work): State<Work>, request: Request, next: Next) -> Resp
     }
 }
 
-/// The request with all of its body, if that is not too large.
+/// Buffers a request's body, up to the size limit.
 async fn whole(request: Request) -> Result<Request, ApiError> {
     let too_large = || {
         let message = format!("the body is larger than {BODY_MAX} bytes; apply it in parts");
@@ -196,7 +196,7 @@ async fn no_such_method(uri: Uri) -> Response {
         .into_response()
 }
 
-/// This node, its cluster and its datapath.
+/// The status of this node, its cluster and its datapath.
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Status)))]
 pub(super) async fn status(State(daemon): Daemon) -> Answer<Status> {
     daemon.status().await.map(Json)
@@ -220,7 +220,7 @@ pub(super) async fn drops(State(daemon): Daemon) -> Answer<Vec<Drop>> {
     daemon.drops().await.map(Json)
 }
 
-/// Counters and measurements of this node for Prometheus, as OpenMetrics text.
+/// The metrics of this node for Prometheus, as OpenMetrics text.
 #[utoipa::path(get, path = "/metrics",
     responses((status = 200, body = String, content_type = "application/openmetrics-text")))]
 pub(super) async fn metrics(State(daemon): Daemon) -> Result<Response, ApiError> {
@@ -272,7 +272,7 @@ pub(super) async fn describe(
     Ok(([(header::ETAG, object.version.etag())], Json(object)).into_response())
 }
 
-/// Deletes an object; with `cascade`, what depends on it as well.
+/// Deletes an object and, with `cascade`, the objects that depend on it.
 #[utoipa::path(delete, path = "/v1/domains/{domain}/{kind}/{name}",
     params(("domain" = String, Path), ("kind" = String, Path), ("name" = String, Path), DeleteQuery,
         ("If-Match" = Option<String>, Header, description = "delete only this version of it",
@@ -295,9 +295,9 @@ pub(super) async fn delete(
         .map(Json)
 }
 
-/// Writes objects. Content type `application/yaml` is taken as one manifest; else the body is JSON. An object that has a
-/// `version` is written only if it has that version, or is already as given; a header asks the same of the one object of
-/// a request.
+/// Creates or updates objects. The body is JSON, or one manifest if the content type is `application/yaml`. An object
+/// that gives a `version` is accepted only if the stored object has that version or already has the same content. The
+/// precondition headers work likewise, for requests with exactly one object.
 #[utoipa::path(post, path = "/v1/apply", request_body = Apply,
     params(ApplyQuery, ("If-Match" = Option<String>, Header, description = "write only over this version",
             nullable = false, pattern = "^([*]|\"v[0-9a-f]{16}\")$"),
@@ -370,8 +370,8 @@ pub(super) async fn release_endpoint(
         .map(Json)
 }
 
-/// Makes a join token; only an anchor can, and only for users of its own host: a node outlives the certificate of who let
-/// it in.
+/// Creates a join token. Available only on an anchor's unix socket, because a joined node would outlive the certificate
+/// of the user who admitted it.
 #[utoipa::path(post, path = "/v1/tokens", request_body = TokenRequest,
     responses((status = 200, body = Token), (status = 403, body = ApiError), (status = 409, body = ApiError)))]
 pub(super) async fn token(
@@ -383,8 +383,8 @@ pub(super) async fn token(
     daemon.token(&author, body.json()?).await.map(Json)
 }
 
-/// Makes the certificate of an API user; only an anchor can, and only for users of its own host: whoever came with a
-/// certificate could otherwise outlive it.
+/// Issues a certificate to an API user. Available only on an anchor's unix socket, because certificate holders could
+/// otherwise extend their own access.
 #[utoipa::path(post, path = "/v1/users", request_body = UserRequest,
     responses((status = 200, body = UserCertificate), (status = 403, body = ApiError), (status = 409, body = ApiError)))]
 pub(super) async fn user(
@@ -425,7 +425,7 @@ pub(super) struct Content {
 }
 
 impl Content {
-    /// The value; an empty body is `{}`.
+    /// Parses the body as JSON. An empty body counts as `{}`.
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
         let bytes: &[u8] = if self.bytes.is_empty() { b"{}" } else { &self.bytes };
         // Serde would read a struct from an array too.
@@ -453,7 +453,7 @@ impl Content {
     }
 }
 
-/// Reads a small body again if a field is like `3600.0`, which JSON Schema counts as an integer.
+/// Parses a small body again with floats such as `3600.0` converted to integers, since JSON Schema allows them as such.
 fn with_integers<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let mut body: serde_json::Value = serde_json::from_slice(Some(bytes).filter(|it| it.len() <= 65_536)?).ok()?;
     let mut floats = body.as_object_mut()?.values_mut().filter(|it| it.is_f64()).peekable();
@@ -479,7 +479,7 @@ impl<S: Send + Sync> FromRequest<S> for Content {
     }
 }
 
-/// The variable parts of a path.
+/// Extracts path parameters, rejecting invalid ones with an API error.
 pub(super) struct Parts<T>(pub(super) T);
 
 impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Parts<T> {

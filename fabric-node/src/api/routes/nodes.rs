@@ -1,6 +1,6 @@
-//! The routes for node removal.
+//! The routes for removing and draining nodes.
 //!
-//! The same rule as for anchors: over the socket of a host only.
+//! Like anchor changes, removal is available only on the unix socket.
 
 use axum::Json;
 use axum::extract::{ConnectInfo, State};
@@ -13,8 +13,8 @@ use crate::api::types::RemoveQuery;
 use crate::api::types::error::ApiError;
 use crate::api::types::nodes::{NodeDrained, NodeRemoved};
 
-/// Removes a node for good: it is cut off, what it said of itself is forgotten, and what it wrote that no majority of the
-/// anchors had seen is discarded. A majority of the anchors must agree.
+/// Permanently removes a node. It is disconnected, its facts are deleted, and those of its writes that had not reached
+/// a quorum of anchors are discarded. Needs a quorum of anchors.
 #[utoipa::path(delete, path = "/v1/nodes/{node}", params(("node" = String, Path, description = "name or id"), RemoveQuery),
     responses((status = 200, body = NodeRemoved), (status = 403, body = ApiError), (status = 404, body = ApiError),
         (status = 409, body = ApiError), (status = 503, body = ApiError, description = "too few anchors agreed")))]
@@ -29,7 +29,7 @@ pub(super) async fn remove(
     daemon.remove_node(&author, &node, ask).await.map(Json)
 }
 
-/// Removes the node that answers, by itself. Its daemon goes on until it is stopped.
+/// Removes this node from the cluster. Its daemon keeps running until it is stopped.
 #[utoipa::path(post, path = "/v1/leave",
     responses((status = 200, body = NodeRemoved), (status = 403, body = ApiError), (status = 409, body = ApiError),
         (status = 503, body = ApiError, description = "too few anchors agreed, or none could be reached")))]

@@ -28,7 +28,8 @@ pub(super) async fn flows(State(daemon): Daemon, Parts(domain): Parts<String>, u
     daemon.flows(&label(&domain)?, query(&uri)?).await.map(Json)
 }
 
-/// Streams an endpoint's packets from its host. The last block has statistics, with a comment if the capture ended early.
+/// Streams an endpoint's packets from its host. The last block has statistics, with a comment if the capture ended
+/// early.
 #[utoipa::path(post, path = "/v1/domains/{domain}/capture", params(("domain" = String, Path)), request_body = CaptureRequest,
     responses((status = 200, content_type = "application/octet-stream", description = "A pcapng file")))]
 pub(super) async fn capture(

@@ -1,4 +1,4 @@
-//! The OpenAPI document, made from the handlers and types themselves.
+//! The OpenAPI document, generated from the handlers and types.
 
 use utoipa::openapi::path::Operation;
 use utoipa::openapi::security::{SecurityRequirement, SecurityScheme};
@@ -68,7 +68,7 @@ use crate::api::types::kinds;
 )]
 struct Document;
 
-/// The document.
+/// Builds the OpenAPI document.
 #[must_use]
 pub fn document() -> utoipa::openapi::OpenApi {
     let mut document = Document::openapi();
@@ -95,7 +95,7 @@ pub fn document() -> utoipa::openapi::OpenApi {
     document
 }
 
-/// Adds what all operations have in common.
+/// Adds a unique ID, the default error response, and parameter and body schemas to an operation.
 fn complete(path: &str, operation: &mut Operation) {
     // These handler names occur in several modules.
     if let Some(id) = operation

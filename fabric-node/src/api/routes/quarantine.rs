@@ -8,13 +8,13 @@ use crate::api::backend::Author;
 use crate::api::types::error::ApiError;
 use crate::api::types::quarantine::{Quarantined, Released};
 
-/// Domains that are left alone on the host that answers, by name.
+/// Lists the domains that are quarantined on this host, sorted by name.
 #[utoipa::path(get, path = "/v1/quarantine", responses((status = 200, body = Vec<Quarantined>)))]
 pub(super) async fn list(State(daemon): Daemon) -> Answer<Vec<Quarantined>> {
     daemon.quarantine().await.map(Json)
 }
 
-/// Has a domain handled again on the host that answers.
+/// Releases a domain from quarantine on this host.
 #[utoipa::path(delete, path = "/v1/quarantine/{domain}", params(("domain" = String, Path)),
     responses((status = 200, body = Released), (status = 404, body = ApiError, description = "it is not in quarantine")))]
 pub(super) async fn release(

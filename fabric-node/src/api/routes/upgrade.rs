@@ -1,6 +1,6 @@
 //! The routes for the cluster version.
 //!
-//! The same rule as for anchors: over the socket of a host only.
+//! Like anchor changes, raising it is available only on the unix socket.
 
 use axum::Json;
 use axum::extract::{ConnectInfo, State};
@@ -17,8 +17,8 @@ pub(super) async fn show(State(daemon): Daemon) -> Answer<Upgrade> {
     daemon.upgrade().await.map(Json)
 }
 
-/// Raises the cluster version to the newest one that every node supports. Needs all nodes online and a quorum of anchors.
-/// Cannot be undone.
+/// Raises the cluster version to the newest one that every node supports. Needs all nodes online and a quorum of
+/// anchors. Cannot be undone.
 #[utoipa::path(post, path = "/v1/cluster/upgrade/finish",
     responses((status = 200, body = Upgrade), (status = 403, body = ApiError),
         (status = 409, body = ApiError, description = "a node is offline or does not support it, or there is no newer version"),

@@ -18,18 +18,18 @@ use tokio_util::task::TaskTracker;
 use crate::api::backend::Author;
 use crate::api::routes::access::Certificate;
 
-/// Longest time for the head of a request to arrive, and for a connection to stay without one.
+/// Timeout for receiving request headers, which is also the idle timeout of a connection.
 const HEAD_TIME_MAX: Duration = Duration::from_secs(10);
-/// After this time a connection takes no further request.
+/// A connection older than this accepts no further requests.
 const LIFE_MAX: Duration = Duration::from_secs(300);
-/// Longest time for the last request of a connection: its body, its turn, its work, and the reading of its answer.
+/// Time allowed for a connection's last request: receiving the body, queueing, handling and sending the response.
 const END_MAX: Duration = Duration::from_secs(120);
-/// Longest head of a request, in bytes.
+/// Maximum size of the request headers, in bytes.
 const HEAD_MAX: usize = 64 * 1024;
-/// Between two tries after the system refused to accept, as for want of file descriptors.
+/// Delay after `accept` fails, for example for lack of file descriptors.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// A place of a connection; it is free again when this is dropped.
+/// A connection permit, released on drop.
 pub(crate) type Place = OwnedSemaphorePermit;
 
 /// The connections of one listener.
@@ -42,7 +42,7 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    /// Up to `most` at a time.
+    /// Allows up to `most` concurrent connections.
     pub(crate) fn new(router: Router, most: usize) -> Self {
         Self {
             router,
@@ -52,7 +52,7 @@ impl Connections {
         }
     }
 
-    /// Waits for a place.
+    /// Waits for a connection permit.
     pub(crate) async fn place(&self) -> Place {
         match self.places.clone().acquire_owned().await {
             Ok(place) => place,
@@ -61,7 +61,7 @@ impl Connections {
         }
     }
 
-    /// A place, if one is free.
+    /// Takes a connection permit if one is available.
     pub(crate) fn free_place(&self) -> Option<Place> {
         self.places.clone().try_acquire_owned().ok()
     }
@@ -83,7 +83,7 @@ impl Connections {
         });
     }
 
-    /// Lets requests in progress finish; whoever has not asked anything is sent away.
+    /// Closes idle connections and waits for requests in progress to finish.
     pub(crate) async fn end(&self) {
         self.ending.cancel();
         self.tasks.close();
@@ -121,7 +121,7 @@ where
     }
 }
 
-/// The next connection that can be had.
+/// Accepts the next connection, retrying after errors.
 pub(crate) async fn accepted<T, F: Future<Output = io::Result<T>>>(accept: impl Fn() -> F) -> T {
     loop {
         match accept().await {
@@ -144,7 +144,7 @@ mod tests {
 
     const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n";
 
-    /// One place, taken by a client.
+    /// A server limited to one connection, and the client that occupies it.
     async fn taken() -> (Connections, DuplexStream) {
         let router = Router::new().route("/", get(async || "x".repeat(4096)));
         let connections = Connections::new(router, 1);
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_asks_and_does_not_read_loses_its_place() {
+    async fn client_that_never_reads_is_disconnected() {
         let (connections, mut client) = taken().await;
         client.write_all(REQUEST).await.expect("sent");
         let freed = timeout(LIFE_MAX + END_MAX + HEAD_TIME_MAX, connections.place()).await;
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_asks_for_ever_loses_its_place() {
+    async fn busy_connection_is_closed_after_max_lifetime() {
         let (connections, mut client) = taken().await;
         let mut answer = [0; 512];
         let mut often = tokio::time::interval(HEAD_TIME_MAX / 2);
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_end_sends_idle_clients_away_at_once() {
+    async fn shutdown_closes_idle_connections_immediately() {
         let (connections, mut client) = taken().await;
         let mut answer = Vec::new();
         let (ended, read) = tokio::join!(

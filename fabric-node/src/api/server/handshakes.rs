@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// At a time.
+/// Maximum number of concurrent handshakes in total.
 const ALL_MAX: usize = 128;
-/// At a time of one sender.
+/// Maximum number of concurrent handshakes per client.
 const SENDER_MAX: usize = 16;
 
-/// The handshakes under way, by sender.
+/// The number of handshakes in progress, by client address.
 #[derive(Debug, Default)]
 pub(crate) struct HalfOpen(Mutex<BTreeMap<IpAddr, usize>>);
 
-/// One of them, until it is dropped.
+/// Counts as one handshake in progress until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Handshake {
     all: Arc<HalfOpen>,
@@ -21,7 +21,7 @@ pub(crate) struct Handshake {
 }
 
 impl HalfOpen {
-    /// One more, if there is room for it.
+    /// Registers a handshake, unless a limit is reached.
     pub(crate) fn enter(self: &Arc<Self>, from: IpAddr) -> Option<Handshake> {
         let sender = sender(from);
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -47,7 +47,7 @@ impl Drop for Handshake {
     }
 }
 
-/// Whoever has an IPv6 address has the /64 around it (RFC 4291 section 2.5.1).
+/// The key for the per-client limit. An IPv6 client can use its whole /64 (RFC 4291 section 2.5.1).
 fn sender(from: IpAddr) -> IpAddr {
     match from.to_canonical() {
         IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & !u128::from(u64::MAX)).into(),
@@ -60,26 +60,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_sender_leaves_room_for_others_and_all_together_are_bounded() {
+    fn handshakes_are_limited_per_client_and_in_total() {
         let open = Arc::new(HalfOpen::default());
         let from = |last: u8| IpAddr::from([192, 0, 2, last]);
         let mut held: Vec<_> = (0..SENDER_MAX).filter_map(|_| open.enter(from(1))).collect();
         assert_eq!(held.len(), SENDER_MAX);
         assert!(open.enter(from(1)).is_none());
-        assert!(open.enter(from(2)).is_some(), "and it is gone at once");
+        assert!(open.enter(from(2)).is_some(), "another client is accepted");
         held.pop();
         held.extend(open.enter(from(1)));
-        assert_eq!(held.len(), SENDER_MAX, "a place that was left is free");
+        assert_eq!(held.len(), SENDER_MAX, "a released slot is reusable");
         for last in 2..=u8::MAX {
             held.extend(open.enter(from(last)));
         }
         assert_eq!(held.len(), ALL_MAX);
         held.clear();
-        assert!(open.0.lock().expect("no panic before").is_empty());
+        assert!(open.0.lock().expect("lock is not poisoned").is_empty());
     }
 
     #[test]
-    fn addresses_of_one_network_are_one_sender() {
+    fn addresses_in_one_ipv6_subnet_count_as_one_client() {
         let of = |text: &str| sender(text.parse().expect("an address"));
         assert_eq!(of("2001:db8::1"), of("2001:db8::ffff:1"));
         assert_ne!(of("2001:db8::1"), of("2001:db8:0:1::1"));

@@ -1,7 +1,7 @@
 //! Serves the API over mutual TLS.
 //!
-//! Who shows a certificate that the cluster made for a user may use it. A node's certificate is none: a host can only
-//! speak for itself, and its own API it has on the socket.
+//! Clients need a user certificate issued by the cluster. Node certificates are refused: a node has authority only over
+//! its own host, where it can use the unix socket.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -29,21 +29,20 @@ use crate::api::routes::access::Certificate;
 use crate::api::types::error::{ApiError, Code};
 use crate::wallclock;
 
-/// Users that are served at the same time.
+/// Maximum number of concurrent user connections.
 const CONNECTIONS_MAX: usize = 256;
-/// Others that are told at the same time why they are not.
+/// Maximum number of concurrent connections without a user certificate, which only get an error response.
 const STRANGERS_MAX: usize = 16;
-/// Longest time for a handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-/// How long, and how many bytes, a refused client may go on: its alert (RFC 8446 section 6.2) would be lost if what it
-/// sent were left unread.
+/// How long, and for how many bytes, to keep reading from a refused client. Closing with unread data would make it lose
+/// the TLS alert (RFC 8446 section 6.2).
 const PARTING_MAX: Duration = Duration::from_secs(1);
 const PARTING_BYTES_MAX: u64 = 64 * 1024;
 
-/// How a node proves itself, and whom it trusts.
+/// A node's TLS configuration and trusted roots.
 #[derive(Debug, Clone)]
 pub struct Credentials {
-    /// Asks for a certificate and checks that a root of the cluster signed it.
+    /// Requires a client certificate signed by a root of the cluster.
     pub tls: Arc<ServerConfig>,
     /// The roots of the cluster.
     pub roots: Roots,
@@ -56,8 +55,8 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener, ServeError> {
         .map_err(|source| ServeError::Address { address, source })
 }
 
-/// Serves until `stop` resolves; requests in progress are finished. Each connection goes by the credentials of the moment
-/// at which it comes, and keeps them.
+/// Serves until `stop` resolves, then finishes the requests in progress. Each connection keeps the credentials that
+/// were current when it was accepted.
 pub async fn serve(
     listener: TcpListener,
     credentials: watch::Receiver<Credentials>,
@@ -88,7 +87,7 @@ pub async fn serve(
     tokio::join!(door.users.end(), door.strangers.end());
 }
 
-/// What every connection passes.
+/// Authenticates incoming connections and hands them to the matching connection pool.
 struct Door {
     credentials: watch::Receiver<Credentials>,
     users: Connections,
@@ -137,14 +136,14 @@ fn user(stream: &TlsStream<TcpStream>, roots: &Roots) -> Result<(Author, Certifi
     Ok((author, Certificate(shown.to_vec())))
 }
 
-/// The one answer to who is no user.
+/// The response to every request from a client without a user certificate.
 async fn not_a_user() -> impl IntoResponse {
     let message = "the certificate is not a user certificate, and node certificates give no API access; create one with `fabricctl \
      user create NAME --out FILE` on an anchor";
     ([(header::CONNECTION, "close")], ApiError::new(Code::Forbidden, message))
 }
 
-/// Lets a client read why it was refused.
+/// Closes a connection gracefully, so that the refused client receives the TLS alert.
 async fn part(mut stream: TcpStream) {
     let parting = async {
         stream.shutdown().await?;

@@ -7,19 +7,19 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Least time between two log lines of one reason.
+/// Minimum interval between log lines for the same reason.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
 /// Why a connection is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
-    /// No TLS, no certificate, or one that no root of the cluster signed or that has expired.
+    /// The client did not use TLS, or its certificate is missing, untrusted or expired.
     Handshake,
     /// The handshake took too long.
     Slow,
-    /// The certificate is of the cluster, but not of a user: a node's.
+    /// The certificate belongs to a node of the cluster, not to a user.
     NotUser,
-    /// More at once than are served.
+    /// Too many concurrent handshakes or connections.
     Busy,
 }
 
@@ -50,14 +50,14 @@ struct Count {
 pub struct Refusals(Mutex<BTreeMap<Reason, Count>>);
 
 impl Refusals {
-    /// Notes one.
+    /// Counts a refusal and logs it, subject to the rate limit.
     pub(crate) fn note(&self, reason: Reason, from: SocketAddr, why: &str) {
         if let Some(unlogged) = self.count(reason, Instant::now()) {
             tracing::warn!(reason = reason.name(), %from, unlogged, "refused by the API: {why}");
         }
     }
 
-    /// Counts it; if it is to be logged, says how many went unlogged before.
+    /// Counts a refusal. If it should be logged, returns the number suppressed since the last log line.
     fn count(&self, reason: Reason, now: Instant) -> Option<u64> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = all.entry(reason).or_default();
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn all_are_counted_and_few_are_logged() {
+    async fn refusals_are_counted_and_logging_is_rate_limited() {
         let (refusals, now) = (Refusals::default(), Instant::now());
         let logged: Vec<_> = [0, 1, 2, 10, 11, 20]
             .map(|second| refusals.count(Reason::NotUser, now + Duration::from_secs(second)))

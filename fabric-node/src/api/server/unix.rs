@@ -1,6 +1,6 @@
 //! Serves the API on a unix socket.
 //!
-//! Who may open the socket may use the API; the system says who it is.
+//! The socket's file permissions control access. The caller is identified by its peer credentials.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -15,16 +15,16 @@ use tokio::net::{UnixListener, UnixStream};
 use super::connections::{Connections, accepted};
 use crate::api::backend::Author;
 
-/// Connections that are served at the same time; more wait, and none keeps its place without asking something.
+/// Maximum number of concurrent connections. Further clients wait, and idle connections time out.
 const CONNECTIONS_MAX: usize = 256;
 
 /// Why the API cannot be served.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// Somebody serves there.
+    /// Another process listens on the socket.
     #[error("another daemon listens on {0}; stop it or choose another --api")]
     InUse(PathBuf),
-    /// Something else than a socket is there.
+    /// The path exists and is not a socket.
     #[error("{0} exists and is not a socket; choose another --api")]
     NotASocket(PathBuf),
     /// The group does not exist.
@@ -33,25 +33,25 @@ pub enum ServeError {
     /// The address cannot be listened on.
     #[error("the API cannot be served on {address} (api.https): {source}")]
     Address {
-        /// Which address.
+        /// The listen address.
         address: SocketAddr,
-        /// What the system said.
+        /// The underlying error.
         source: std::io::Error,
     },
     /// TLS cannot be set up.
     #[error("the API cannot be served over TLS (api.https): {0}")]
     Tls(#[from] membership::pki::PkiError),
-    /// The system refused.
+    /// A file or socket operation failed.
     #[error("{path}: {source}")]
     Io {
-        /// On which path.
+        /// The path of the socket.
         path: PathBuf,
-        /// What it said.
+        /// The underlying error.
         source: std::io::Error,
     },
 }
 
-/// Binds the socket: its directory is made, a stale socket replaced, a live one respected.
+/// Binds the socket, creating its directory and replacing a stale socket. Fails if the socket is in use.
 pub async fn bind(path: &Path, group: Option<&str>) -> Result<UnixListener, ServeError> {
     let io = |source| ServeError::Io {
         path: path.to_owned(),
@@ -74,7 +74,8 @@ pub async fn bind(path: &Path, group: Option<&str>) -> Result<UnixListener, Serv
     Ok(listener)
 }
 
-/// Linux gives the socket's file the mode of the socket itself, so that nobody else can connect before it has its group.
+/// Binds with mode 0600, so that other users cannot connect before the group is set. Linux copies the mode from the
+/// socket to its file.
 fn bind_private(path: &Path) -> std::io::Result<UnixListener> {
     use nix::sys::socket;
     let flags = socket::SockFlag::SOCK_CLOEXEC | socket::SockFlag::SOCK_NONBLOCK;
@@ -141,7 +142,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stale_socket_is_replaced_and_a_live_one_respected() {
+    async fn bind_replaces_stale_socket_but_not_live_one() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("run/fabric/api.sock");
         let first = bind(&path, None).await.expect("bound");
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_in_the_way_is_left_alone() {
+    async fn bind_does_not_replace_regular_file() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("api.sock");
         std::fs::write(&path, "mine").expect("written");
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unknown_group_is_named() {
+    async fn bind_reports_unknown_group() {
         let dir = tempfile::tempdir().expect("a directory");
         let error = bind(&dir.path().join("api.sock"), Some("no-such-group")).await;
         assert!(matches!(error, Err(ServeError::NoGroup(name)) if name == "no-such-group"));

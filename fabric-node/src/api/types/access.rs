@@ -1,4 +1,4 @@
-//! Who may join and who may call: tokens and users' certificates.
+//! The JSON types for join tokens and user certificates.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -10,7 +10,7 @@ pub struct TokenRequest {
     /// How many nodes can join with it.
     #[schema(minimum = 1, maximum = 800)]
     pub uses: u32,
-    /// Its life in seconds.
+    /// The token's lifetime in seconds.
     #[schema(minimum = 1, maximum = 2_592_000)]
     pub ttl_s: u64,
 }
@@ -25,12 +25,12 @@ impl Default for TokenRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UserRequest {
-    /// Who shall be recorded as the author of what is done with the certificate.
+    /// The user name, which is recorded as the author of changes made with the certificate.
     #[schema(pattern = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$")]
     pub name: String,
-    /// A certificate request for an Ed25519 key (PKCS #10 as PEM). Of what it says only the key counts.
+    /// A certificate signing request for an Ed25519 key (PKCS #10 as PEM). Only its public key is used.
     pub request: String,
-    /// The certificate's life in seconds; at most 90 days.
+    /// The certificate's lifetime in seconds; at most 90 days.
     #[schema(minimum = 1, maximum = 7_776_000, default = 86_400)]
     #[serde(default = "default_user_ttl")]
     pub ttl_s: u64,
@@ -62,17 +62,17 @@ impl Default for UserRequest {
 /// A certificate with which its holder may use the API of every node over TLS.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UserCertificate {
-    /// Whose it is.
+    /// The user name.
     pub name: String,
-    /// Until when it is good (RFC 3339).
+    /// The expiry time (RFC 3339).
     pub not_after: String,
     /// The certificate as PEM.
     pub certificate: String,
-    /// The roots of the cluster as PEM: nodes show certificates that chain to them.
+    /// The cluster's root certificates as PEM, for verifying the nodes.
     pub roots: String,
 }
 
-/// A join token. It is a secret: who has it can join.
+/// A join token. Keep it secret: anyone who has it can join the cluster.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Token {
     /// The text for `fabric-node join`.
@@ -115,6 +115,6 @@ pub struct UserInfo {
 pub struct UserRevoked {
     /// The user.
     pub name: String,
-    /// Nodes that do not know yet, or that the name had no listed certificate.
+    /// Reports nodes that have not yet received the revocation, or that the user had no listed certificate.
     pub warnings: Vec<String>,
 }

@@ -12,20 +12,20 @@ pub struct Anchors {
     pub version: u64,
     /// How many anchors must agree.
     pub majority: usize,
-    /// By id.
+    /// The anchors, sorted by ID.
     pub anchors: Vec<Anchor>,
 }
 
 /// An anchor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Anchor {
-    /// Its id.
+    /// The node ID.
     pub id: String,
-    /// For people.
+    /// The node name.
     pub name: String,
-    /// How it looks from the node that answers.
+    /// Its liveness, as seen by the responding node.
     pub state: PeerState,
-    /// The version of the cluster record that made it one.
+    /// The version of the cluster record in which it became an anchor.
     pub since: u64,
 }
 
@@ -33,6 +33,6 @@ pub struct Anchor {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AnchorRequest {
-    /// Name or id of a node.
+    /// The name or ID of a node.
     pub node: String,
 }

@@ -6,11 +6,11 @@ use utoipa::ToSchema;
 /// `GET /v1/ca`. It holds no secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Ca {
-    /// The roots that are trusted, the former one first: one, or two while one takes the place of the other.
+    /// The trusted roots, oldest first. There is one, or two during a rotation.
     pub roots: Vec<CaRoot>,
     /// How many nodes the cluster has.
     pub nodes: usize,
-    /// Names of the nodes that have no certificate of the root that issues.
+    /// The names of the nodes that have no certificate from the issuing root.
     pub pending: Vec<String>,
 }
 
@@ -19,29 +19,29 @@ pub struct Ca {
 pub struct CaRoot {
     /// SHA-256 of the certificate, as `openssl x509 -fingerprint -sha256` shows it.
     pub fingerprint: String,
-    /// From when it is good (RFC 3339).
+    /// The start of its validity (RFC 3339).
     pub not_before: String,
-    /// Until when it is good (RFC 3339).
+    /// The end of its validity (RFC 3339).
     pub not_after: String,
-    /// How many nodes have a certificate of it.
+    /// How many nodes have a certificate from this root.
     pub certificates: usize,
-    /// Whether certificates are made with it.
+    /// Whether this root issues new certificates.
     pub issues: bool,
-    /// Whether its key lies on the node that answers.
+    /// Whether the responding node holds its private key.
     pub key_here: bool,
-    /// The certificate.
+    /// The certificate as PEM.
     pub pem: String,
 }
 
-/// What is done about the roots.
+/// A step of a CA rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum CaStep {
-    /// Trust another one as well, and give all nodes certificates of it.
+    /// Trust a new root as well, and issue certificates from it to all nodes.
     Begin,
-    /// Trust the former one no more.
+    /// Stop trusting the old root.
     Finish,
-    /// Trust the latter one no more.
+    /// Stop trusting the new root.
     Cancel,
 }
 
@@ -49,9 +49,9 @@ pub enum CaStep {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CaRotate {
-    /// Which step.
+    /// The step to perform.
     pub step: CaStep,
-    /// Finish even if nodes have no certificate of the latter root.
+    /// Finish even if some nodes have no certificate from the new root.
     #[serde(default)]
     pub force: bool,
 }

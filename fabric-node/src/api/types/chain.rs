@@ -25,16 +25,16 @@ pub struct Push {
 pub struct StepStatus {
     /// The function's name, or `appliance`.
     pub name: String,
-    /// Packets that reached it.
+    /// Packets that reached the step.
     pub packets: u64,
-    /// Those that it dropped.
+    /// Packets that the step dropped.
     pub drops: u64,
-    /// Those that its fail mode decided.
+    /// Packets for which the step failed, so that its fail mode applied.
     pub failures: u64,
-    /// The mean time of the sampled packets.
+    /// The mean processing time of the sampled packets.
     pub nanoseconds: u64,
     /// The function's own counters.
     pub counters: BTreeMap<String, u64>,
-    /// Whether all hosts find an instance healthy, by its endpoint `in`.
+    /// For each appliance instance, keyed by its `in` endpoint: whether all hosts find it healthy.
     pub instances: BTreeMap<String, bool>,
 }

@@ -1,23 +1,23 @@
 //! The JSON types for history, diffs, rollbacks and conflicts.
 //!
-//! Field names and their order are the contract with scripts, as in [`super::types`].
+//! As in [`super::types`], scripts depend on the field names and their order.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::version::Version;
 
-/// Most entries of a history in one answer.
+/// Maximum number of history entries in one response.
 pub const HISTORY_LIMIT_MAX: usize = 1_000;
 
-/// `GET /v1/domains/{domain}/history`: the versions that the answering node merged and still stores.
+/// `GET /v1/domains/{domain}/history`: the versions that the responding node has merged and still stores.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct History {
     /// The domain.
     pub domain: String,
-    /// Newest first, by the stamps of their writers.
+    /// The versions, newest first by their writers' timestamps.
     pub entries: Vec<HistoryEntry>,
-    /// Whether older ones are stored; ask with a higher `limit`.
+    /// Whether older versions are stored. Raise `limit` to get them.
     pub more: bool,
 }
 
@@ -26,50 +26,50 @@ pub struct History {
 pub struct HistoryEntry {
     /// When it was written (RFC 3339).
     pub stamp: String,
-    /// Its name.
+    /// The version ID.
     pub version: Version,
-    /// Of which kind of object.
+    /// The object's kind.
     pub kind: String,
-    /// Of which object.
+    /// The object's name.
     pub name: String,
-    /// What it did.
+    /// The effect of the write.
     pub action: Written,
-    /// Who asked for it, as `user@node`.
+    /// The author, as `user@node`.
     pub author: String,
-    /// Id of the node that took it.
+    /// The ID of the node that accepted the write.
     pub node: String,
     /// Name of that node.
     pub node_name: String,
-    /// Whether it counts.
+    /// Whether this version is current, conflicting or superseded.
     pub state: VersionState,
-    /// It replaced a version that the answering node does not know: merged while it was away, or forgotten.
+    /// Whether it replaced a version that the responding node lacks, because the node was offline or has discarded it.
     pub gap: bool,
-    /// What the object says by it; null if it is deleted, or of a later release.
+    /// The object's spec in this version; null for a deletion, or if only a later release can decode it.
     #[schema(value_type = Option<std::collections::BTreeMap<String, serde_json::Value>>)]
     pub spec: Option<serde_json::Value>,
 }
 
-/// What a version did.
+/// The effect of a write on its object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Written {
-    /// The object was not there.
+    /// The object was created.
     Created,
-    /// It said something else.
+    /// The object was modified.
     Configured,
-    /// It is gone.
+    /// The object was deleted.
     Deleted,
 }
 
-/// Whether a version counts.
+/// Whether a version is current, conflicting or superseded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum VersionState {
-    /// It is the object's version.
+    /// The object's current version.
     Shown,
-    /// It stands beside the shown one: a conflict.
+    /// A version that is concurrent with the current one and conflicts with it.
     Sibling,
-    /// A later one saw it.
+    /// A later version superseded it.
     Replaced,
 }
 
@@ -82,7 +82,7 @@ pub struct HistoryQuery {
     pub kind: Option<String>,
     /// Only objects of this name.
     pub name: Option<String>,
-    /// How many entries at most; 100 unless given, 1000 at most.
+    /// The maximum number of entries; 100 by default, at most 1000.
     #[param(minimum = 1, maximum = 1000)]
     pub limit: usize,
 }
@@ -102,49 +102,48 @@ impl Default for HistoryQuery {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields, default)]
 pub struct DiffQuery {
-    /// A time (RFC 3339), an age (`15m`), or a version, which stands for the moment it was written; the present unless
-    /// given.
+    /// A time (RFC 3339), an age (`15m`), or a version, meaning the time it was written. Defaults to the present.
     pub at: String,
 }
 
-/// What a domain was at a moment and is at present, where that differs.
+/// The differences between a domain at an earlier time and its current state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Diff {
     /// The domain.
     pub domain: String,
-    /// The moment (RFC 3339).
+    /// The earlier time (RFC 3339).
     pub at: String,
-    /// Objects that differ, by kind and name.
+    /// The objects that differ, sorted by kind and name.
     pub objects: Vec<ObjectDiff>,
-    /// Objects of which the answering node does not know what they were, as `Network red/front`.
+    /// Objects whose earlier state the responding node does not know, such as `Network red/front`.
     pub unknown: Vec<String>,
-    /// Whether there are more than an answer holds.
+    /// Whether the response was truncated.
     pub more: bool,
 }
 
-/// An object then and at present.
+/// The earlier and the current state of an object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ObjectDiff {
     /// Its kind.
     pub kind: String,
     /// Its name.
     pub name: String,
-    /// What it was; null if it was not there.
+    /// The earlier state; null if the object did not exist.
     pub then: Option<Side>,
-    /// What it is; null if it is not there.
+    /// The current state; null if the object does not exist.
     pub now: Option<Side>,
 }
 
-/// An object at one moment.
+/// The state of an object at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Side {
-    /// Its shown version.
+    /// The version that was current at that time.
     pub version: Version,
     /// When that was written (RFC 3339).
     pub stamp: String,
-    /// Who asked for it.
+    /// The author of that version.
     pub author: String,
-    /// What it says; null if that is of a later release.
+    /// The spec; null if only a later release can decode it.
     #[schema(value_type = Option<std::collections::BTreeMap<String, serde_json::Value>>)]
     pub spec: Option<serde_json::Value>,
 }
@@ -153,37 +152,37 @@ pub struct Side {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Rollback {
-    /// A time (RFC 3339), an age (`15m`), or a version, which stands for the moment it was written.
+    /// A time (RFC 3339), an age (`15m`), or a version, meaning the time it was written.
     pub to: String,
-    /// Tell what would be done, and what stands in its way, and do nothing.
+    /// Report the changes and anything that prevents them, without writing.
     #[serde(default)]
     #[schema(default = false)]
     pub dry_run: bool,
 }
 
-/// What a rollback did.
+/// The result of a rollback.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RolledBack {
     /// The domain.
     pub domain: String,
-    /// To which moment (RFC 3339).
+    /// The time that was restored (RFC 3339).
     pub to: String,
-    /// Whether nothing was done.
+    /// Whether this was a dry run.
     pub dry_run: bool,
-    /// What was written, by kind and name.
+    /// The changed objects, sorted by kind and name.
     pub objects: Vec<RolledBackObject>,
 }
 
-/// What a rollback did to an object.
+/// A rollback's change to one object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RolledBackObject {
     /// Its kind.
     pub kind: String,
     /// Its name.
     pub name: String,
-    /// What was done.
+    /// The effect on the object.
     pub action: Written,
-    /// The version that it says the same as again; null if it is deleted.
+    /// The earlier version that this change restored; null if the object was deleted.
     pub as_of: Option<Version>,
 }
 
@@ -192,47 +191,47 @@ pub struct RolledBackObject {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConflictsQuery {
-    /// Only of this domain.
+    /// List only this domain.
     pub domain: Option<String>,
 }
 
 /// `GET /v1/conflicts`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 pub struct Conflicts {
-    /// Objects that were written on several nodes at once, by domain, kind and name.
+    /// Objects that were written concurrently on several nodes, sorted by domain, kind and name.
     pub conflicts: Vec<Conflict>,
-    /// Writes that count on no node: the node that took them was removed before a majority of the anchors saw them. Only
-    /// those that came to this node, at most 1,000, by domain, kind and name.
+    /// Writes that were discarded because the node that accepted them was removed before they reached a quorum of
+    /// anchors. Lists up to 1,000 that reached this node, sorted by domain, kind and name.
     pub void: Vec<VoidVersion>,
 }
 
-/// A write that counts on no node.
+/// A discarded write of a removed node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VoidVersion {
-    /// The domain it was to belong to.
+    /// The object's domain.
     pub domain: String,
     /// Kind of the object.
     pub kind: String,
     /// Name of the object.
     pub name: String,
-    /// Names what was written.
+    /// The version ID.
     pub version: Version,
     /// When it was written (RFC 3339).
     pub stamp: String,
-    /// Who asked for it, as `user@node`.
+    /// The author, as `user@node`.
     pub author: String,
-    /// Id of the removed node that took it.
+    /// The ID of the removed node that accepted the write.
     pub node: String,
-    /// What that node was called.
+    /// The name of that node.
     pub node_name: String,
-    /// Whether it was to delete the object.
+    /// Whether the write was a deletion.
     pub deleted: bool,
-    /// What the object was to be; null if it was to be deleted, or is of a later release.
+    /// The discarded spec; null for a deletion, or if only a later release can decode it.
     #[schema(value_type = Option<std::collections::BTreeMap<String, serde_json::Value>>)]
     pub spec: Option<serde_json::Value>,
 }
 
-/// An object whose versions disagree, until somebody who saw them all writes it again.
+/// An object with conflicting versions. A write on a node that has received all of them resolves the conflict.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Conflict {
     /// Its domain.
@@ -241,32 +240,32 @@ pub struct Conflict {
     pub kind: String,
     /// Its name.
     pub name: String,
-    /// The object's version, made from all of these: who gives it has seen them.
+    /// The object's version, derived from all conflicting versions. As a precondition, it matches exactly this set.
     pub version: Version,
-    /// What is applied meanwhile.
+    /// What is applied until the conflict is resolved.
     pub in_force: String,
-    /// The shown one first.
+    /// The conflicting versions, the current one first.
     pub versions: Vec<ConflictVersion>,
 }
 
-/// One of several versions.
+/// One of an object's conflicting versions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ConflictVersion {
-    /// Its name, to take it.
+    /// The version ID, to pass as `take` when resolving the conflict.
     pub version: Version,
     /// When it was written (RFC 3339).
     pub stamp: String,
-    /// Who asked for it, as `user@node`.
+    /// The author, as `user@node`.
     pub author: String,
-    /// Id of the node that took it.
+    /// The ID of the node that accepted the write.
     pub node: String,
     /// Name of that node.
     pub node_name: String,
     /// Whether it deletes the object.
     pub deleted: bool,
-    /// Fields in which it differs from the shown version, as `spec.subnets`.
+    /// The fields in which it differs from the current version, such as `spec.subnets`.
     pub differs: Vec<String>,
-    /// What it says; null if it deletes the object, or is of a later release.
+    /// The spec; null for a deletion, or if only a later release can decode it.
     #[schema(value_type = Option<std::collections::BTreeMap<String, serde_json::Value>>)]
     pub spec: Option<serde_json::Value>,
 }
@@ -275,11 +274,11 @@ pub struct ConflictVersion {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Resolve {
-    /// Which of the versions the object is to have.
+    /// The version to keep.
     pub take: Version,
 }
 
-/// What settling a conflict did.
+/// The result of resolving a conflict.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Resolved {
     /// The object's domain.
@@ -290,6 +289,6 @@ pub struct Resolved {
     pub name: String,
     /// Whether it was deleted.
     pub deleted: bool,
-    /// The version whose words it has.
+    /// The version whose content was kept.
     pub took: Version,
 }

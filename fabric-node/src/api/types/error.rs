@@ -9,20 +9,20 @@ use utoipa::ToSchema;
 use super::Object;
 use crate::exit::Exit;
 
-/// Why a request was not done. Nothing of it was done.
+/// Why a request failed. No part of it took effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema, thiserror::Error)]
 #[error("{message}")]
 pub struct ApiError {
-    /// For programs.
+    /// The machine-readable error category.
     pub code: Code,
-    /// For people: what is wrong and what to do.
+    /// A human-readable description of the problem and its remedy.
     pub message: String,
-    /// Every single thing that is wrong, if there can be many.
+    /// The individual problems, for errors that can have several.
     #[serde(default)]
     pub details: Vec<Detail>,
 }
 
-/// One thing that is wrong.
+/// One problem in a request.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 pub struct Detail {
     /// The file, as given by the client.
@@ -42,39 +42,39 @@ pub struct Detail {
     pub line: Option<usize>,
     /// What is wrong.
     pub message: String,
-    /// Where a write was to find another version: the object as it is there, if it is.
+    /// After a failed version precondition: the stored object, if it exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<Box<Object>>,
 }
 
-/// The kinds of refusal.
+/// The category of an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Code {
-    /// The request itself is ill-formed.
+    /// The request is malformed.
     BadRequest,
     /// A manifest is invalid.
     InvalidManifest,
-    /// What it is about does not exist.
+    /// The requested object, domain or node does not exist.
     NotFound,
     /// There is no such resource or method.
     NoSuchResource,
-    /// The state of things does not allow it.
+    /// The current state does not allow the request.
     Refused,
-    /// The object is not as the client asked it to be found; `details` tells how it is.
+    /// The object does not have the expected version; `details` has its current state.
     PreconditionFailed,
-    /// The user may not.
+    /// The user lacks permission.
     Forbidden,
     /// The body is larger than accepted.
     TooLarge,
-    /// It may work later, unchanged.
+    /// A temporary failure: the same request may succeed later.
     TryAgain,
-    /// A defect or a broken system.
+    /// A bug or a system failure.
     Internal,
 }
 
 impl Code {
-    /// The HTTP status (RFC 9110 section 15) that goes with it.
+    /// The corresponding HTTP status (RFC 9110 section 15).
     #[must_use]
     pub const fn status(self) -> StatusCode {
         match self {
@@ -90,7 +90,7 @@ impl Code {
         }
     }
 
-    /// How `fabricctl` ends with it.
+    /// The corresponding exit status of `fabricctl`.
     #[must_use]
     pub const fn exit(self) -> Exit {
         match self {
@@ -106,7 +106,7 @@ impl Code {
 }
 
 impl ApiError {
-    /// A refusal without details.
+    /// An error without details.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self {
             code,
@@ -115,27 +115,27 @@ impl ApiError {
         }
     }
 
-    /// The request is ill-formed.
+    /// The request is malformed.
     pub fn bad_request(message: impl Into<String>) -> Self {
         Self::new(Code::BadRequest, message)
     }
 
-    /// It does not exist.
+    /// The target of the request does not exist.
     pub fn not_found(message: impl Into<String>) -> Self {
         Self::new(Code::NotFound, message)
     }
 
-    /// The state of things does not allow it.
+    /// The current state does not allow the request.
     pub fn refused(message: impl Into<String>) -> Self {
         Self::new(Code::Refused, message)
     }
 
-    /// It may work later.
+    /// A temporary failure.
     pub fn try_again(message: impl Into<String>) -> Self {
         Self::new(Code::TryAgain, message)
     }
 
-    /// A defect or a broken system.
+    /// A bug or a system failure.
     pub fn internal(message: impl Into<String>) -> Self {
         Self::new(Code::Internal, message)
     }
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_has_its_status_and_exit() {
+    fn codes_map_to_http_status_and_exit_code() {
         let table = [
             (Code::BadRequest, 400, 2),
             (Code::InvalidManifest, 422, 65),

@@ -6,16 +6,16 @@ use utoipa::openapi::schema::{ArrayBuilder, ObjectBuilder, OneOfBuilder, Type};
 use utoipa::openapi::{Ref, RefOr, Schema};
 use utoipa::{PartialSchema as _, ToSchema};
 
-/// `GET /v1/kinds`: a kind and what it may be called in paths and on the command line.
+/// `GET /v1/kinds`: a kind and its names in URL paths and on the command line.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct KindInfo {
-    /// As in manifests.
+    /// The name used in manifests.
     pub kind: String,
-    /// As in paths.
+    /// The name used in URL paths.
     pub plural: String,
-    /// For the lazy.
+    /// The abbreviated name.
     pub short: String,
-    /// What it is.
+    /// A description of the kind.
     pub description: String,
 }
 
@@ -31,7 +31,7 @@ pub fn all() -> Vec<KindInfo> {
     Kind::ALL.into_iter().map(info).collect()
 }
 
-/// The kind that a person means: singular, plural or short, in any case. The error names the nearest one.
+/// Parses a kind's singular, plural or short name, ignoring case. The error suggests the closest match.
 pub fn parse(text: &str) -> Result<Kind, String> {
     let lower = text.to_ascii_lowercase();
     match Kind::ALL
@@ -105,14 +105,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kind_has_many_names() {
+    fn kind_parses_from_singular_plural_and_short_names() {
         for text in ["Network", "network", "networks", "NET"] {
             assert_eq!(parse(text), Ok(Kind::Network), "{text}");
         }
         for text in ["SecurityPolicy", "securitypolicies", "policy", "Policies"] {
             assert_eq!(parse(text), Ok(Kind::SecurityPolicy), "{text}");
         }
-        let error = parse("netwrk").expect_err("no kind");
+        let error = parse("netwrk").expect_err("unknown kind");
         assert!(error.contains("did you mean Network?"), "{error}");
         for info in all() {
             for name in [&info.kind, &info.plural, &info.short] {

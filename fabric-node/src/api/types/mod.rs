@@ -1,5 +1,5 @@
-//! The JSON that goes over the API. Field names and their order are the contract with scripts; golden files under
-//! `tests/golden/` hold them fast.
+//! The API's JSON types. Scripts depend on the field names and their order, which the golden files in `tests/golden/`
+//! check.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -30,39 +30,39 @@ pub mod version;
 /// `GET /v1/status`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Status {
-    /// The node that answers.
+    /// The responding node.
     pub node: NodeStatus,
     /// Its cluster.
     pub cluster: ClusterStatus,
-    /// How the other nodes look from it.
+    /// The number of other nodes in each liveness state.
     pub peers: PeerCounts,
-    /// Those of which something is gone.
+    /// The peers whose daemon or path is down.
     pub lost_peers: Vec<LostPeer>,
-    /// Those with the worst paths, worst first, ten at most; `GET /v1/peers` has all. Earlier releases do not tell.
+    /// Up to ten peers with the worst paths, worst first; `GET /v1/peers` lists all. Absent in earlier releases.
     #[serde(default)]
     pub paths: Vec<Peer>,
     /// Every domain of the cluster.
     pub domains: Vec<DomainStatus>,
-    /// Its kernel side.
+    /// The state of its eBPF datapath.
     pub datapath: DatapathStatus,
-    /// What audit rules counted here.
+    /// The counters of the audit rules on this node.
     pub audits: Vec<Audit>,
-    /// What an operator should know, until it is over.
+    /// The active alarms.
     pub alarms: Vec<Alarm>,
-    /// Counters since the start, by name.
+    /// Counters since the daemon started, by name.
     pub counters: BTreeMap<String, u64>,
 }
 
-/// The node that answers.
+/// The responding node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeStatus {
-    /// 12 base32 characters, made from its key.
+    /// The node ID: 12 base32 characters, derived from its key.
     pub id: String,
-    /// For people.
+    /// The node name.
     pub name: String,
     /// Version of the software.
     pub version: String,
-    /// Where its mesh endpoint is reached.
+    /// The addresses at which other nodes connect to its daemon.
     pub addresses: Vec<String>,
     /// Its tunnel addresses.
     pub tunnel: Vec<String>,
@@ -70,14 +70,14 @@ pub struct NodeStatus {
     pub tunnel_port: u16,
     /// Seconds since the daemon started.
     pub uptime_s: u64,
-    /// Seconds until its certificate ends; 0 if it has.
+    /// Seconds until its certificate expires; 0 if it has expired.
     pub certificate_left_s: u64,
 }
 
 /// `GET /v1/node`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeIdentity {
-    /// The ID of the node that answers.
+    /// The ID of the responding node.
     pub id: String,
     /// Its name.
     pub name: String,
@@ -89,59 +89,59 @@ pub struct NodeIdentity {
 /// The cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterStatus {
-    /// 32 hexadecimal digits.
+    /// The cluster ID: 32 hexadecimal digits.
     pub id: String,
-    /// For people.
+    /// The cluster name.
     pub name: String,
-    /// Ids of the nodes that witness exclusive things.
+    /// The IDs of the anchors, the nodes that vote on exclusive decisions.
     pub anchors: Vec<String>,
     /// Their names, in the same order.
     pub anchor_names: Vec<String>,
-    /// Digest over the cluster's own records: equal on two nodes exactly if they hold the same.
+    /// A digest of the cluster-wide records. It is equal on two nodes exactly if their records are.
     pub digest: String,
 }
 
 /// How many other nodes are in which state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 pub struct PeerCounts {
-    /// Heard in time.
+    /// Peers whose heartbeats arrive on time.
     pub live: usize,
-    /// Lost a moment ago.
+    /// Peers whose heartbeats stopped recently.
     pub suspect: usize,
-    /// Lost.
+    /// Peers that are considered down.
     pub dead: usize,
 }
 
-/// A node of which something is gone: its daemon, by gossip, or the path to it, by probes that its kernel answers.
+/// A peer whose daemon is down according to gossip, or whose path is down according to probes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LostPeer {
-    /// Its id.
+    /// The node ID.
     pub id: String,
-    /// For people.
+    /// The node name.
     pub name: String,
-    /// How its daemon looks from here.
+    /// The liveness of its daemon, as seen by this node.
     pub state: PeerState,
-    /// How the path to it looks from here.
+    /// The state of the path from this node.
     pub path: Path,
-    /// What that means.
+    /// The diagnosis.
     pub what: Loss,
 }
 
-/// What is gone of a node.
+/// The diagnosis for a lost peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Loss {
-    /// The daemon; the path is up and its workloads forward.
+    /// The daemon is down, but the path is up and its workloads have connectivity.
     DaemonGone,
-    /// Daemon and path.
+    /// Both the daemon and the path are down.
     HostGone,
-    /// The path; the daemon is heard.
+    /// The path is down, but the daemon is not considered dead.
     PathDown,
-    /// The daemon; the path is not probed, because no domain has endpoints both here and there.
+    /// The daemon is down. The path is not probed, because no domain has endpoints on both hosts.
     NotProbed,
 }
 
-/// Whether the path to a node is up, by probes that its kernel answers.
+/// The state of the path to a node, measured by probes that its eBPF programs answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Path {
@@ -149,11 +149,11 @@ pub enum Path {
     Up,
     /// The last five probes were lost.
     Down,
-    /// Not probed, or not long enough. Probed are nodes with endpoints of a domain that has endpoints here.
+    /// Not probed, or not yet for long enough. Only hosts that share a domain with this one are probed.
     Unknown,
 }
 
-/// A domain as this node has it.
+/// The state of a domain on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DomainStatus {
     /// Its name.
@@ -166,32 +166,32 @@ pub struct DomainStatus {
     pub attached: usize,
     /// How many of them are programmed on this node.
     pub here: usize,
-    /// Whether what this node holds of the domain is applied in its datapath.
+    /// Whether this node's copy of the domain is applied in its datapath.
     pub programmed: bool,
-    /// Digest over the domain's records: equal on two nodes exactly if they hold the same.
+    /// A digest of the domain's records. It is equal on two nodes exactly if their records are.
     pub digest: String,
-    /// What keeps ports or objects of it from working here.
+    /// Problems that keep its ports or objects from working on this node.
     pub conditions: Vec<Condition>,
 }
 
-/// The kernel side of a node.
+/// The state of a node's eBPF datapath.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DatapathStatus {
     /// Kernel release.
     pub kernel: String,
-    /// Programs on interfaces.
+    /// The eBPF programs attached to interfaces.
     pub hooks: Vec<Hook>,
-    /// What the kernel lacks and what is done instead.
+    /// Missing kernel features and the fallbacks in use.
     pub fallbacks: Vec<String>,
     /// Interfaces that carry the tunnels.
     pub underlay: Vec<Underlay>,
-    /// Tunnel devices of the kernel, which carry what the programs do not.
+    /// The kernel's tunnel devices, which carry the traffic that the eBPF programs do not tunnel themselves.
     pub devices: Vec<Device>,
-    /// Whether this host's ways into and out of tunnels work.
+    /// The result of this host's tunnel self-test.
     pub self_test: SelfTest,
-    /// How full the tables of traffic are.
+    /// The usage of the conntrack tables and the flow cache.
     pub connections: Connections,
-    /// VXLAN packets since the start of the datapath whose reserved bits were set and ignored; up to 10 s old.
+    /// VXLAN packets whose reserved bits were set and ignored, since the datapath started. Up to 10 s old.
     pub vxlan_reserved: u64,
 }
 
@@ -204,34 +204,35 @@ pub struct Device {
     pub encapsulation: String,
     /// Its UDP port.
     pub port: u16,
-    /// Why it is not in use and what to do; null if it is.
+    /// Why the device is not in use and how to fix that; null if it is in use.
     pub problem: Option<String>,
 }
 
-/// Whether this host's tunnel devices take out of tunnels what this host sends to itself, and other hosts get TCP whole.
+/// The tunnel self-test: whether the tunnel devices decapsulate packets that this host sends to itself, and whether TCP
+/// data reaches other hosts intact.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 pub struct SelfTest {
     /// Whether each tunnel device was tested, with each tunnel address.
     pub done: bool,
-    /// What does not work and what to do.
+    /// The failures and their remedies.
     pub problems: Vec<String>,
-    /// Tunnel addresses of other hosts that TCP reached whole: the last one by each uplink and IP version. Earlier releases
-    /// do not tell.
+    /// Tunnel addresses of other hosts that received TCP data intact: the latest for each uplink and IP version. Absent
+    /// in earlier releases.
     #[serde(default)]
     pub reached: Vec<String>,
 }
 
-/// How full the tables of traffic are; up to 10 s old.
+/// The usage of the conntrack tables and the flow cache. Up to 10 s old.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 pub struct Connections {
-    /// Connections in which both ends were heard.
+    /// Connections that have seen packets in both directions.
     pub established: usize,
     /// All other connections.
     pub half_open: usize,
     /// Flow cache entries.
     pub flows: usize,
-    /// Connections since the start of the datapath that found the table of established ones full, and went on without
-    /// being in it.
+    /// Connections that continued outside the table of established connections because it was full, since the datapath
+    /// started.
     pub full: u64,
     /// The configured number of established connections.
     #[serde(default)]
@@ -241,34 +242,34 @@ pub struct Connections {
     pub quota_percent: u8,
 }
 
-/// What an audit rule counted.
+/// The counters of an audit rule.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub struct Audit {
     /// The domain.
     pub domain: String,
     /// The SecurityPolicy.
     pub policy: String,
-    /// Which of its lists the rule is in.
+    /// Whether it is an ingress or an egress rule.
     pub direction: Direction,
-    /// Where the rule stands in that list, from 0.
+    /// The rule's index in the policy's list for that direction, from 0.
     pub rule: u16,
-    /// Packets that opened a connection and matched, since the rules of this direction were changed last.
+    /// Matching packets that opened a connection, since the rules of this direction last changed.
     pub packets: u64,
     /// Their bytes.
     pub bytes: u64,
 }
 
-/// Which list of a SecurityPolicy.
+/// The direction of a SecurityPolicy rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Direction {
-    /// Of connections that endpoints receive.
+    /// Connections that an endpoint accepts.
     Ingress,
-    /// Of connections that they open.
+    /// Connections that an endpoint opens.
     Egress,
 }
 
-/// A program on an interface.
+/// An eBPF program attached to an interface.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Hook {
     /// The interface.
@@ -288,7 +289,7 @@ pub struct Underlay {
     pub mtu: u32,
 }
 
-/// Something an operator should know.
+/// A problem with a node that needs an operator's attention.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Alarm {
     /// Stable name, as `peer-refused`.
@@ -297,43 +298,43 @@ pub struct Alarm {
     pub message: String,
 }
 
-/// `GET /v1/peers`: a node other than the one that answers.
+/// `GET /v1/peers`: another node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Peer {
-    /// Its id.
+    /// The node ID.
     pub id: String,
-    /// For people.
+    /// The node name.
     pub name: String,
-    /// How it looks from here.
+    /// Its liveness, as seen by this node.
     pub state: PeerState,
-    /// Where its mesh endpoint is reached, best first.
+    /// The addresses at which other nodes connect to its daemon, best first.
     pub addresses: Vec<String>,
-    /// Smoothed round-trip time in microseconds: of the path, if it is probed and up, else of the mesh connection; null
-    /// without either.
+    /// The smoothed round-trip time in microseconds, from probes if the path is up and otherwise from the connection
+    /// between the daemons. Null if neither is available.
     pub rtt_us: Option<u64>,
     /// Whether the path between the tunnel ends is up.
     pub path: Path,
     /// Percent of the last 64 probes that were lost, rounded up; null if none were sent.
     pub loss_percent: Option<u8>,
-    /// Bytes of the largest IP packet that the path carries both ways; null while it is not known.
+    /// The size in bytes of the largest IP packet that the path carries in both directions; null if unknown.
     pub path_mtu: Option<u16>,
-    /// Seconds until its certificate ends, as far as it is known here; 0 if it has, null if it cannot be read.
+    /// Seconds until its last known certificate expires; 0 if it has expired, null if it cannot be read.
     pub certificate_left_s: Option<u64>,
 }
 
-/// How a node looks from another one.
+/// A node's liveness, as seen by another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum PeerState {
-    /// Heard in time.
+    /// Its heartbeats arrive on time.
     Live,
-    /// Lost a moment ago.
+    /// Its heartbeats stopped recently.
     Suspect,
-    /// Lost.
+    /// It is considered down.
     Dead,
 }
 
-/// `GET /v1/drops`: a line of the drop counters.
+/// `GET /v1/drops`: one drop counter.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub struct Drop {
     /// Stable name of the reason.
@@ -348,18 +349,18 @@ pub struct Drop {
     pub bytes: u64,
 }
 
-/// `GET /v1/functions` and the answer to `POST /v1/functions`: a third-party function on this host. Provisional.
+/// A third-party function on this host, as returned by `GET` and `POST /v1/functions`. Provisional.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Function {
-    /// Whose packets it is asked about.
+    /// The domain whose packets it processes.
     pub domain: String,
-    /// What it is called.
+    /// The function's name.
     pub name: String,
-    /// When it is asked.
+    /// When it runs.
     pub hook: FunctionHook,
-    /// How many functions of the hook are asked before it.
+    /// How many functions run before it on this hook.
     pub position: u32,
-    /// What becomes of a packet when it fails.
+    /// What happens to a packet if the function fails.
     pub fail: FailMode,
     /// How often it failed since it was loaded.
     pub failures: u64,
@@ -391,13 +392,13 @@ pub enum FailMode {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FunctionLoad {
-    /// Whose packets it is asked about.
+    /// The domain whose packets it processes.
     pub domain: String,
-    /// What it is called: one that has this name already is replaced.
+    /// The function's name. An existing function of this name is replaced.
     pub name: String,
-    /// When it is asked.
+    /// When it runs.
     pub hook: FunctionHook,
-    /// What becomes of a packet when it fails.
+    /// What happens to a packet if the function fails.
     pub fail: FailMode,
     /// Its object file on this host, as an absolute path.
     #[schema(value_type = String)]
@@ -407,8 +408,8 @@ pub struct FunctionLoad {
 /// The answer to `DELETE /v1/functions/{domain}/{name}`. Provisional.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FunctionRemoved {
-    /// Whose it was.
+    /// The function's domain.
     pub domain: String,
-    /// What it was called.
+    /// The function's name.
     pub name: String,
 }

@@ -10,18 +10,18 @@ use time::format_description::well_known::Rfc3339;
 
 use super::version::Version;
 
-/// A moment of the past.
+/// A point in time in the past.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Moment {
-    /// All that was written up to this time, to the millisecond.
+    /// A time since the Unix epoch. It includes all writes up to the end of its millisecond.
     Time(Duration),
-    /// So long ago.
+    /// An age, relative to the present.
     Ago(Duration),
-    /// All that was written up to this version, and together with it.
+    /// The time of this version. It includes all earlier writes and those made together with it.
     Version(Version),
 }
 
-/// A text is no moment.
+/// The error for a string that is not a valid point in time.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not a point in time: write a time as 2026-01-31T14:00:00Z (UTC), an age as 15m or 2h, or a version as \
@@ -49,7 +49,7 @@ impl FromStr for Moment {
     }
 }
 
-/// As it is parsed, without spaces.
+/// Writes a form that parses back and contains no spaces.
 impl fmt::Display for Moment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -63,7 +63,7 @@ impl fmt::Display for Moment {
     }
 }
 
-/// The last stamp of the millisecond that begins this long after 1970.
+/// The latest possible stamp within the millisecond of `since_epoch`.
 #[must_use]
 pub fn end_of(since_epoch: Duration) -> Stamp {
     Stamp {
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moment_is_a_time_an_age_or_a_version() {
+    fn moment_parses_time_age_or_version() {
         let time = |seconds, millis| Moment::Time(Duration::from_secs(seconds) + Duration::from_millis(millis));
         for (text, moment) in [
             ("2023-11-14T22:13:20.25Z", time(1_700_000_000, 250)),
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_takes_in_all_of_its_millisecond() {
+    fn end_of_covers_the_whole_millisecond() {
         let stamp = end_of(Duration::from_micros(1_500));
         assert_eq!((stamp.millis, stamp.logical), (1, u32::MAX));
         assert_eq!(end_of(Duration::MAX).millis, u64::MAX);

@@ -1,16 +1,16 @@
-//! The JSON types for node removal.
+//! The JSON types for removing and draining nodes.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A node that is out of the cluster.
+/// The result of removing a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeRemoved {
-    /// Its id, which does not return.
+    /// The node ID, which cannot be reused.
     pub id: String,
-    /// What it was called; the name is free.
+    /// The node name, which can be reused.
     pub name: String,
-    /// What to look after; earlier releases do not tell.
+    /// Consequences that need attention. Absent in earlier releases.
     #[serde(default)]
     pub warnings: Vec<String>,
 }

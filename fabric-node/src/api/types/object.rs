@@ -1,4 +1,4 @@
-//! Objects, and what is done with them: applied, deleted, attached.
+//! The JSON types for objects, and for applying, deleting and attaching them.
 
 use std::net::IpAddr;
 
@@ -11,7 +11,7 @@ use super::edge::{BackendStatus, EndpointPorts, GatewayNode};
 use super::observe::Flows;
 use super::version::Version;
 
-/// An object with what is known of it. Without `status` it is a manifest.
+/// A stored object with its status. Without `status` it is a valid manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = StoredObject)]
 pub struct Object {
@@ -21,23 +21,23 @@ pub struct Object {
     pub domain: String,
     /// Its name.
     pub name: String,
-    /// What was written last; also its `ETag`. A manifest that has it changes the object only if it is still so.
+    /// The current version, also sent as the `ETag`. A manifest that includes it changes only this version.
     pub version: Version,
-    /// What it says.
+    /// The desired state.
     #[schema(value_type = BTreeMap<String, serde_json::Value>)]
     pub spec: serde_json::Value,
-    /// What is known of it.
+    /// The observed state.
     pub status: ObjectStatus,
 }
 
-/// What is known of an object.
+/// The observed state of an object.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 pub struct ObjectStatus {
-    /// When its shown version was written (RFC 3339).
+    /// When its current version was written (RFC 3339).
     pub stamp: String,
-    /// Who asked for it, as `user@node`.
+    /// The author of that version, as `user@node`.
     pub author: String,
-    /// Versions that were written at the same time and disagree; 1 unless there is a conflict.
+    /// The number of concurrent versions that differ; 1 unless there is a conflict.
     pub versions: usize,
     /// Why it is not fully applied.
     pub conditions: Vec<Condition>,
@@ -47,16 +47,16 @@ pub struct ObjectStatus {
     /// Where an endpoint is attached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attachment: Option<Attachment>,
-    /// A network's effective VNI; none where a condition says why.
+    /// A network's effective VNI. If it has none, a condition gives the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vni: Option<u32>,
-    /// A network's effective MTU, in bytes: the interfaces of its workloads have it.
+    /// A network's effective MTU in bytes, as set on its workloads' interfaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mtu: Option<u16>,
-    /// A network's IPv4 subnets that have no free address; only in the answer about one object.
+    /// A network's IPv4 subnets that have no free address. Returned only when a single object is requested.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub full_subnets: Vec<String>,
-    /// Which hosts have it programmed; only in the answer about one object.
+    /// Which hosts have applied the object. Returned only when a single object is requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub programmed: Option<Programmed>,
     /// A gateway's active node.
@@ -82,7 +82,7 @@ pub struct ObjectStatus {
 /// Why an object is not fully applied.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub struct Condition {
-    /// Stable, as `VniConflict`.
+    /// A stable identifier, such as `VniConflict`.
     pub reason: String,
     /// What is wrong and what to do.
     pub message: String,
@@ -91,11 +91,11 @@ pub struct Condition {
 /// Where an endpoint is attached.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Attachment {
-    /// Id of the node.
+    /// The node ID.
     pub node: String,
     /// Name of the node.
     pub name: String,
-    /// How that node looks from here; `live` for itself.
+    /// The node's liveness, as seen by the responding node; `live` if they are the same.
     pub state: PeerState,
     /// How often the endpoint was attached.
     pub counter: u64,
@@ -106,11 +106,11 @@ pub struct Attachment {
 /// Which hosts have applied something, by name.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 pub struct Programmed {
-    /// They have.
+    /// Hosts that have applied it.
     pub hosts: Vec<String>,
-    /// They were reached and have not yet.
+    /// Reachable hosts that have not yet applied it.
     pub pending: Vec<String>,
-    /// They could not be reached.
+    /// Hosts that could not be reached.
     pub unreachable: Vec<String>,
 }
 
@@ -120,7 +120,7 @@ pub struct Programmed {
 pub struct Apply {
     /// YAML or JSON texts with any number of documents each.
     pub manifests: Vec<Manifest>,
-    /// Objects: `{kind, domain, name, spec}`, and `version` if it must be that.
+    /// Objects as `{kind, domain, name, spec}`, optionally with the expected `version`.
     #[schema(schema_with = super::kinds::manifests_schema)]
     pub objects: Vec<serde_json::Value>,
     /// Return when all reachable hosts have programmed it, after 30 s at most.
@@ -137,7 +137,7 @@ pub struct Apply {
     pub progress_id: Option<u32>,
 }
 
-/// How far an apply is. Both numbers are 0 while it is being validated, and after it.
+/// The progress of an apply. Both numbers are 0 during validation and after the apply has finished.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Progress {
     /// Objects written.
@@ -146,22 +146,22 @@ pub struct Progress {
     pub total: usize,
 }
 
-/// A text with objects.
+/// The text of a manifest file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
-    /// Where it came from, for messages.
+    /// The file name or other origin, for error messages.
     pub source: String,
     /// YAML or JSON.
     pub text: String,
 }
 
-/// What `apply` did.
+/// The result of an apply.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 pub struct Applied {
     /// Every object, in the order of the manifests.
     pub objects: Vec<AppliedObject>,
-    /// What did not go as it should.
+    /// Problems that did not prevent the apply.
     pub warnings: Vec<String>,
     /// With `wait`: which hosts have applied it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -177,12 +177,12 @@ pub struct Applied {
     pub cut: Option<Flows>,
 }
 
-/// How many other nodes have a change on their disks. Fewer than wanted: the others get it when they can be reached.
+/// How many other nodes have a change on disk. The remaining nodes receive it when they become reachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Replicated {
-    /// So many were asked for.
+    /// The number of replicas requested.
     pub wanted: usize,
-    /// So many said in time that they have it.
+    /// The number of nodes that confirmed before the timeout.
     pub have: usize,
 }
 
@@ -195,9 +195,9 @@ pub struct AppliedObject {
     pub domain: String,
     /// Its name.
     pub name: String,
-    /// What was done.
+    /// The effect on the object.
     pub action: Action,
-    /// Its version behind that; null if that cannot be told.
+    /// Its version after the apply; null if unknown.
     pub version: Option<Version>,
     /// In a dry run: the current spec, if the object exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -211,23 +211,23 @@ pub struct AppliedObject {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Action {
-    /// It was not there.
+    /// The object did not exist and was created.
     Created,
-    /// It was there and said something else.
+    /// The object existed and was modified.
     Configured,
-    /// It was there as it is.
+    /// The object already had this content.
     Unchanged,
 }
 
-/// What `delete` removed.
+/// The result of a deletion.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 pub struct Deleted {
-    /// Every object that is gone, as `Kind domain/name`, in the order of removal.
+    /// The deleted objects, as `Kind domain/name`, in the order of deletion.
     pub deleted: Vec<String>,
-    /// Which of them workloads were attached to.
+    /// Warnings about deleted endpoints that had workloads attached.
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// With `replicas`: how many other nodes have that on their disks.
+    /// With `replicas`: how many other nodes have the deletion on disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicated: Option<Replicated>,
     /// With `dry_run` and `connections`: the open connections that the deletion would cut.
@@ -240,7 +240,7 @@ pub struct Deleted {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields, default)]
 pub struct DescribeQuery {
-    /// Ask the hosts which of them have applied it; true unless given.
+    /// Query which hosts have applied the object; true by default.
     pub programmed: bool,
 }
 
@@ -255,7 +255,7 @@ impl Default for DescribeQuery {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields, default)]
 pub struct ApplyQuery {
-    /// Answer when so many other nodes have it on their disks, too, or after 20 s; `replicated` tells.
+    /// Wait up to 20 s until this many other nodes have the change on disk. `replicated` reports the result.
     pub replicas: usize,
 }
 
@@ -264,13 +264,13 @@ pub struct ApplyQuery {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields, default)]
 pub struct DeleteQuery {
-    /// Delete what depends on it as well.
+    /// Also delete the objects that depend on it.
     pub cascade: bool,
     /// Report what would be deleted, without deleting anything.
     pub dry_run: bool,
     /// With `dry_run`: also list the open connections that would be cut.
     pub connections: bool,
-    /// Answer when so many other nodes have that on their disks, too, or after 20 s; `replicated` tells.
+    /// Wait up to 20 s until this many other nodes have the deletion on disk. `replicated` reports the result.
     pub replicas: usize,
 }
 
@@ -279,7 +279,7 @@ pub struct DeleteQuery {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields, default)]
 pub struct RemoveQuery {
-    /// All objects that it ever wrote are discarded as well: for a compromised node.
+    /// Also discard every write that the node ever made. Use this for a compromised node.
     pub disown: bool,
 }
 
@@ -289,16 +289,16 @@ pub struct RemoveQuery {
 pub struct Attach {
     /// A network namespace, by name (under /run/netns) or absolute path.
     pub netns: Option<String>,
-    /// Name of the interface made inside the namespace; eth0 unless given.
+    /// The name of the interface to create inside the namespace; eth0 by default.
     pub ifname: Option<String>,
-    /// An interface of the host that exists.
+    /// An existing interface of the host.
     pub interface: Option<String>,
     /// Prepare the interface for a live migration: the endpoint moves here with its first frame.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub standby: bool,
 }
 
-/// What `attach` made.
+/// The result of attaching an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 pub struct Attached {
     /// The domain.
@@ -313,7 +313,7 @@ pub struct Attached {
     pub mac: String,
     /// Its addresses with prefix lengths.
     pub addresses: Vec<String>,
-    /// What is not as it should be yet, as hosts that did not confirm in time.
+    /// Steps that are still incomplete, such as hosts that did not confirm in time.
     pub warnings: Vec<String>,
     /// The MTU of its network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -326,7 +326,7 @@ pub struct Attached {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub resolvers: Vec<IpAddr>,
-    /// The gateways lead to their router's prefixes only.
+    /// Whether to route only the router's prefixes through `gateways`, instead of adding a default route.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_default_route: bool,
     /// The port waits for the endpoint to move here.
@@ -342,7 +342,7 @@ pub struct Release {
     pub interface: Option<String>,
 }
 
-/// What `detach` did.
+/// The result of detaching an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 pub struct Detached {
     /// The domain.

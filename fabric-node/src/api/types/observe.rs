@@ -102,7 +102,7 @@ pub struct Trace {
     pub protocol: String,
     /// The initiator.
     pub source: FlowEnd,
-    /// What it connects to.
+    /// The responder.
     pub destination: FlowEnd,
     /// Whether real packets were observed.
     pub live: bool,
@@ -122,7 +122,8 @@ pub struct Trace {
 pub struct TracePath {
     /// In the order of processing. The last one has the stage `verdict`.
     pub steps: Vec<TraceStep>,
-    /// The drop reason, `lost` if the next host never saw the packets, or `unobserved` if it was not watching. Null if they arrive.
+    /// The drop reason, `lost` if the next host never saw the packets, or `unobserved` if it was not watching. Null if
+    /// they arrive.
     pub reason: Option<String>,
     /// The latest change that reversed the policy's verdict, such as a deleted rule or a changed label.
     pub since: Option<ObjectChange>,
@@ -252,7 +253,7 @@ pub struct CaptureRequest {
 pub struct PathMatrix {
     /// The nodes that answered, by name.
     pub nodes: Vec<NodePaths>,
-    /// The others.
+    /// The nodes that did not answer.
     #[serde(flatten)]
     pub coverage: Coverage,
 }

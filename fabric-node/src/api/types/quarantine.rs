@@ -3,24 +3,24 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A domain that is left alone on this host: its forwarding stays as it was before.
+/// A domain that is quarantined on this host: its installed forwarding state is kept, and no changes are applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Quarantined {
     /// The domain.
     pub domain: String,
-    /// How often handling it ended in a crash, in a row.
+    /// The number of consecutive crashes while processing the domain.
     pub crashes: u32,
-    /// When the last time was (RFC 3339).
+    /// The time of the last crash (RFC 3339).
     pub since: String,
-    /// What is known of it.
+    /// What is known about the cause.
     pub why: String,
-    /// State of the domain then; another one is tried once.
+    /// The domain's digest at the last crash. If the digest changes, the host retries once.
     pub digest: String,
-    /// What was written last in the domain, the latest first, at most five: it is likely to be among these.
+    /// Up to five of the domain's latest writes, newest first. The cause is probably among them.
     pub written_last: Vec<Suspect>,
 }
 
-/// A version of an object.
+/// A recent write that may have caused the crash.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Suspect {
     /// Its kind.
@@ -29,15 +29,15 @@ pub struct Suspect {
     pub name: String,
     /// When it was written (RFC 3339).
     pub stamp: String,
-    /// Who asked for it, as `user@node`.
+    /// The author, as `user@node`.
     pub author: String,
-    /// Name of the node that took it.
+    /// The name of the node that accepted the write.
     pub node_name: String,
 }
 
-/// What a release did.
+/// The result of releasing a domain from quarantine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Released {
-    /// The domain, which is handled again at once.
+    /// The domain, which is retried immediately.
     pub domain: String,
 }

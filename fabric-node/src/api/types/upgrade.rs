@@ -10,18 +10,18 @@ use super::PeerState;
 pub struct Upgrade {
     /// The wire version that the cluster agreed on: a node that supports only older ones is refused.
     pub agreed: u16,
-    /// The next one, if the node that answers supports it.
+    /// The next wire version, if the responding node supports it.
     pub next: Option<u16>,
-    /// All nodes, by name and id.
+    /// All nodes, sorted by name and ID.
     pub nodes: Vec<UpgradeNode>,
 }
 
 /// The wire versions of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UpgradeNode {
-    /// Its id.
+    /// The node ID.
     pub id: String,
-    /// For people.
+    /// The node name.
     pub name: String,
     /// Version of its software.
     pub software: String,
@@ -29,8 +29,8 @@ pub struct UpgradeNode {
     pub oldest: u16,
     /// Newest wire version that it supports.
     pub newest: u16,
-    /// How it looks from the node that answers.
+    /// Its liveness, as seen by the responding node.
     pub state: PeerState,
-    /// Why the next version cannot be agreed on because of it; null if it can.
+    /// Why this node blocks the next version; null if it does not.
     pub obstacle: Option<String>,
 }

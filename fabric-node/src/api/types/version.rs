@@ -11,19 +11,19 @@ use utoipa::ToSchema;
 
 use super::error::ApiError;
 
-/// Hexadecimal digits of a version behind its `v`.
+/// Number of hexadecimal digits after the `v`.
 const DIGITS: usize = 16;
-/// Most versions in one header.
+/// Maximum number of versions in one header.
 const LISTED_MAX: usize = 16;
 
-/// Names what was written: `v` and 16 hexadecimal digits. An object whose versions disagree has one of its own, made from
-/// all of them, so that who names it has seen all of them.
+/// A version ID: `v` and 16 hexadecimal digits. An object in conflict has an ID derived from all its conflicting
+/// versions, so a client that passes it has seen all of them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(try_from = "String", into = "String")]
 #[schema(value_type = String, pattern = "^v[0-9a-f]{16}$", example = "v5f0e2c9a7b114d32")]
 pub struct Version(String);
 
-/// A text is no version.
+/// The error for a string that is not a valid version ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not a version: expected v and 16 hexadecimal digits, as `fabricctl get … -o yaml` and `fabricctl \
@@ -32,14 +32,14 @@ pub struct Version(String);
 pub struct NotAVersion(String);
 
 impl Version {
-    /// The version that this digest stands for.
+    /// Derives the version ID from a digest.
     #[must_use]
     pub fn of(digest: Digest) -> Self {
         let text = digest.to_string();
         Self(format!("v{}", text.get(..DIGITS).unwrap_or(&text)))
     }
 
-    /// As it stands in `ETag`.
+    /// The quoted form for the `ETag` header.
     #[must_use]
     pub fn etag(&self) -> String {
         format!("\"{}\"", self.0)
@@ -79,19 +79,19 @@ impl From<Version> for String {
     }
 }
 
-/// What must hold of an object for a write of it to be done.
+/// A condition that an object must meet for a write to proceed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Precondition {
-    /// It has one of these versions.
+    /// The object has one of these versions.
     Version(Vec<Version>),
-    /// It is there, whatever it says.
+    /// The object exists, in any version.
     Present,
-    /// It is not there, on no node that this one has heard of.
+    /// The object does not exist, as far as this node knows.
     Absent,
 }
 
 impl Precondition {
-    /// What the headers of a request ask. Weak tags never match a write, and are refused.
+    /// Parses `If-Match` and `If-None-Match`. Weak tags are refused, because they never match a write.
     pub fn of(headers: &HeaderMap) -> Result<Option<Self>, ApiError> {
         let (matching, none) = (all(headers, &IF_MATCH)?, all(headers, &IF_NONE_MATCH)?);
         match (matching.as_deref(), none.as_deref()) {
@@ -105,7 +105,7 @@ impl Precondition {
         }
     }
 
-    /// As headers of a request.
+    /// The equivalent request header.
     #[must_use]
     pub fn header(&self) -> (HeaderName, String) {
         match self {
@@ -119,14 +119,14 @@ impl Precondition {
     }
 }
 
-/// What `--if-version` takes.
+/// Parsers for `--if-version`.
 impl Precondition {
-    /// A version.
+    /// Parses a version ID.
     pub fn version(text: &str) -> Result<Self, NotAVersion> {
         text.parse().map(|version| Self::Version(vec![version]))
     }
 
-    /// A version, or `none` for an object that must not be there.
+    /// Parses a version ID, or `none` for an object that must not exist.
     pub fn version_or_none(text: &str) -> Result<Self, String> {
         match text {
             "none" => Ok(Self::Absent),
@@ -136,7 +136,7 @@ impl Precondition {
     }
 }
 
-/// The tags of `If-Match`.
+/// Parses the tag list of `If-Match`.
 impl FromStr for Precondition {
     type Err = ApiError;
 
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_say_what_must_hold() {
+    fn preconditions_parse_from_headers() {
         let (a, b): (Version, Version) = (A.parse().expect("good"), B.parse().expect("good"));
         let [a_tag, b_tag] = [a.etag(), b.etag()];
         assert_eq!(of(&[]), Ok(None));
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_is_typed_as_it_is_shown() {
+    fn version_argument_parses_displayed_form() {
         assert_eq!(Precondition::version_or_none("none"), Ok(Precondition::Absent));
         let version: Version = A.parse().expect("good");
         assert_eq!(

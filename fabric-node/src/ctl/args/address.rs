@@ -8,7 +8,7 @@ use hyper::Uri;
 
 use crate::config;
 
-/// Where the API is.
+/// The address of the API.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Api {
     /// A unix socket of this host.
@@ -52,7 +52,7 @@ impl FromStr for Api {
     }
 }
 
-/// Nothing but host and port.
+/// Parses `https://HOST[:PORT]`, refusing credentials, paths and queries.
 fn https(text: &str) -> Option<Api> {
     let uri: Uri = text.parse().ok()?;
     let (authority, bare) = (uri.authority()?, uri.path_and_query().is_none_or(|path| path == "/"));
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_read_and_shown() {
+    fn api_address_parses_and_displays() {
         for (text, shown) in [
             ("unix:/a", "unix:/a"),
             ("https://h1:1", "https://h1:1"),

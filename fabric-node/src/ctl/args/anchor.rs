@@ -1,8 +1,8 @@
-//! `anchor …`.
+//! The arguments of `fabricctl anchor`.
 
 use clap::Subcommand;
 
-/// `anchor …`.
+/// The subcommands of `anchor`.
 #[derive(Debug, Subcommand)]
 pub enum AnchorCommand {
     /// List the anchors, their state as seen from this node, and the quorum size

@@ -1,10 +1,10 @@
-//! `ca …`.
+//! The arguments of `fabricctl ca`.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-/// `ca …`.
+/// The subcommands of `ca`.
 #[derive(Debug, Subcommand)]
 pub enum CaCommand {
     /// Show the trusted roots and how many nodes have a certificate from each

@@ -70,7 +70,7 @@ pub struct ConflictsArgs {
     pub command: Option<ConflictsCommand>,
 }
 
-/// `conflicts …`.
+/// The subcommands of `conflicts`.
 #[derive(Debug, Subcommand)]
 pub enum ConflictsCommand {
     /// Resolve a conflict by choosing one of its versions

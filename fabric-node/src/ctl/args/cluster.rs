@@ -1,8 +1,8 @@
-//! `cluster …`.
+//! The arguments of `fabricctl cluster`.
 
 use clap::Subcommand;
 
-/// `cluster …`.
+/// The subcommands of `cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
     /// Show the wire versions that the nodes support, or raise the cluster version

@@ -59,12 +59,12 @@ pub struct Cli {
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value_t = Output::Table)]
     pub output: Output,
 
-    /// What to do
+    /// The command to run
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What to do.
+/// The commands of `fabricctl`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Show the state of this node, its cluster and its datapath, and any alarms
@@ -286,7 +286,8 @@ pub struct ApplyArgs {
     #[arg(short = 'R', long)]
     pub recursive: bool,
 
-    /// Delete objects that are not in the manifests, in the domains that they define, except Functions and the endpoints of containers
+    /// Delete objects that are not in the manifests, in the domains that they define, except Functions and the
+    /// endpoints of containers
     #[arg(long)]
     pub prune: bool,
 
@@ -340,7 +341,7 @@ pub struct NamedArgs {
 /// Arguments of `delete`.
 #[derive(Debug, Args)]
 pub struct DeleteArgs {
-    /// Which object
+    /// The object to delete
     #[command(flatten)]
     pub object: NamedArgs,
 
@@ -361,7 +362,7 @@ pub struct DeleteArgs {
     pub only_if: Option<Precondition>,
 }
 
-/// `endpoint …`.
+/// The subcommands of `endpoint`.
 #[derive(Debug, Subcommand)]
 pub enum EndpointCommand {
     /// Attach an endpoint to a network namespace or an interface of this host
@@ -422,7 +423,7 @@ pub struct DropsArgs {
     pub watch: bool,
 }
 
-/// `function …`.
+/// The subcommands of `function`.
 #[derive(Debug, Subcommand)]
 pub enum FunctionCommand {
     /// The commands that need no daemon

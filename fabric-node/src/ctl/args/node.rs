@@ -1,8 +1,8 @@
-//! `node …`.
+//! The arguments of `fabricctl node`.
 
 use clap::Subcommand;
 
-/// `node …`.
+/// The subcommands of `node`.
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
     /// List all nodes, including this one

@@ -1,4 +1,4 @@
-//! `DOMAIN/NAME` wherever a command takes `NAME --domain DOMAIN`, and `KIND/NAME` for `KIND NAME`.
+//! Accepts `DOMAIN/NAME` in place of `NAME --domain DOMAIN`, and `KIND/NAME` in place of `KIND NAME`.
 
 use std::ffi::OsString;
 
@@ -8,7 +8,7 @@ use clap::{Error, Parser as _};
 use super::Cli;
 
 impl Cli {
-    /// Parses a command line, splitting each KIND or NAME that is refused for its slash.
+    /// Parses a command line. If a KIND or NAME is rejected because it contains a slash, splits it and tries again.
     pub fn parse_qualified(mut arguments: Vec<OsString>) -> Result<Self, Error> {
         Self::try_parse_from(&arguments).or_else(|error| match split(&error, &mut arguments) {
             Some(()) => Self::parse_qualified(arguments),

@@ -1,9 +1,9 @@
-//! `quarantine …`.
+//! The arguments of `fabricctl quarantine`.
 
 use clap::Subcommand;
 use membership::id::Label;
 
-/// `quarantine …`.
+/// The subcommands of `quarantine`.
 #[derive(Debug, Subcommand)]
 pub enum QuarantineCommand {
     /// List the domains quarantined on this host and their latest changes

@@ -1,4 +1,4 @@
-//! What command lines mean.
+//! Tests of command-line parsing.
 
 use clap::CommandFactory;
 
@@ -9,12 +9,12 @@ fn parse(line: &str) -> Result<Cli, clap::Error> {
 }
 
 #[test]
-fn the_command_line_is_consistent() {
+fn cli_definition_is_valid() {
     Cli::command().debug_assert();
 }
 
 #[test]
-fn global_options_stand_before_or_after_the_command() {
+fn global_options_work_before_and_after_command() {
     for line in [
         "fabricctl --api unix:/x -o json status",
         "fabricctl status --api unix:/x -o json",
@@ -25,7 +25,7 @@ fn global_options_stand_before_or_after_the_command() {
 }
 
 #[test]
-fn every_line_of_the_contract_is_understood() {
+fn documented_command_lines_parse() {
     for line in [
         "fabricctl peers -o yaml",
         "fabricctl apply -f a.yaml --wait",
@@ -76,7 +76,7 @@ fn every_line_of_the_contract_is_understood() {
 }
 
 #[test]
-fn wrong_usage_is_refused_with_code_2() {
+fn invalid_usage_exits_with_2() {
     for line in [
         "fabricctl frobnicate",
         "fabricctl apply",

@@ -1,7 +1,7 @@
-//! Usage errors.
+//! Reports usage errors.
 //!
-//! Owns one exception: where the command is missing, help is more use than an error, also when an option or a variable
-//! of the environment is there, which clap takes for a wish.
+//! A missing subcommand prints the help instead of an error. Clap does so itself only if no option is set, whether by a
+//! flag or an environment variable.
 
 use std::io::Write;
 
@@ -11,15 +11,15 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use super::Cli;
 use crate::exit::Exit;
 
-/// Says it and ends the process.
+/// Prints the error or the help, and exits.
 pub fn end(error: &clap::Error) -> ! {
     let Some(help) = help(error) else { error.exit() };
-    // Nobody is left to be told if standard error is closed.
+    // If standard error is closed, there is nowhere to report that.
     let _closed = std::io::stderr().write_all(help.as_bytes());
     std::process::exit(Exit::Usage.code().into())
 }
 
-/// The help of the command of which a subcommand is missing.
+/// If the error is a missing subcommand, the help of its parent command.
 fn help(error: &clap::Error) -> Option<String> {
     let (ErrorKind::MissingSubcommand, Some(ContextValue::String(path))) =
         (error.kind(), error.get(ContextKind::InvalidSubcommand))
@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_command_there_is_help() {
+    fn missing_subcommand_prints_help() {
         let all = said("fabricctl -o json").expect("help");
         assert!(all.contains("completions") && all.contains("Exit codes"), "{all}");
         assert!(!all.lines().any(|line| line.trim_start().starts_with("man ")), "{all}");

@@ -1,4 +1,4 @@
-//! `token …` and `user …`.
+//! The arguments of `fabricctl token` and `fabricctl user`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use membership::id::Label;
 
 use crate::api::types::UserRole;
 
-/// `token …`.
+/// The subcommands of `token`.
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
     /// Create a secret token that lets nodes join the cluster
@@ -24,7 +24,7 @@ pub enum TokenCommand {
     },
 }
 
-/// `user …`.
+/// The subcommands of `user`.
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
     /// Create a user's key and certificate for API access over TLS

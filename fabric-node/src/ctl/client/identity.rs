@@ -14,12 +14,12 @@ use rustls::pki_types::pem::PemObject as _;
 use crate::ctl::error::Problem;
 use crate::wallclock;
 
-/// Longest file that is read, in bytes.
+/// Maximum number of bytes read from the file.
 const FILE_MAX: u64 = 64 * 1024;
 const KEY_BEGIN: &str = "-----BEGIN PRIVATE KEY-----";
 const KEY_END: &str = "-----END PRIVATE KEY-----";
 
-/// Who asks, and which cluster.
+/// A user's credentials, and the roots for verifying the cluster's nodes.
 #[derive(Debug)]
 pub(crate) struct Identity {
     pub(crate) key: NodeKey,
@@ -29,7 +29,7 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// Reads the file; refuses a certificate that is not good at this time.
+    /// Reads the file. Refuses a certificate that is not currently valid.
     pub(crate) fn read(path: &Path) -> Result<Self, Problem> {
         let text = text(path).map_err(|error| unusable(path, error))?;
         Self::parse(&text).map_err(|wrong| match wrong {
@@ -65,7 +65,7 @@ impl Identity {
     }
 }
 
-/// Why a text is no identity.
+/// Why the contents of a file are not a valid identity.
 enum Wrong {
     Form(&'static str),
     Certificate(PkiError),
@@ -89,7 +89,7 @@ fn text(path: &Path) -> io::Result<String> {
     Ok(text)
 }
 
-/// What stands against reading or writing such a file.
+/// Converts an I/O error on an identity file to a command error.
 pub(crate) fn unusable(path: &Path, error: io::Error) -> Problem {
     let why = error.to_string();
     let path = path.to_owned();
@@ -103,16 +103,16 @@ pub(crate) fn unusable(path: &Path, error: io::Error) -> Problem {
     }
 }
 
-/// Writes the parts into a file that only its owner reads: all of them, or none.
+/// Atomically writes the concatenated parts to a file with mode 0600. Overwrites only with `force`.
 pub(crate) fn write(path: &Path, parts: &[&str], force: bool) -> io::Result<()> {
     let draft = draft(path);
     let written = write_draft(&draft, parts).and_then(|()| match force {
         true => std::fs::rename(&draft, path),
-        // Unlike a rename, this fails if the file is there.
+        // Unlike a rename, this fails if the file exists.
         false => std::fs::hard_link(&draft, path).and_then(|()| std::fs::remove_file(&draft)),
     });
     if written.is_err() {
-        // Best effort: the first error is the one to tell.
+        // Best effort: report the original error.
         let _gone = std::fs::remove_file(&draft);
     }
     written
@@ -130,7 +130,7 @@ fn write_draft(draft: &Path, parts: &[&str]) -> io::Result<()> {
     file.sync_all()
 }
 
-/// A name beside the file that nobody else uses.
+/// A temporary name in the file's directory, unique to this process.
 fn draft(path: &Path) -> PathBuf {
     let mut name = std::ffi::OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
@@ -145,13 +145,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_its_owners_and_is_replaced_only_by_force() {
+    fn file_is_private_and_overwritten_only_with_force() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("alice.pem");
         write(&path, &["one\n", "two\n"], false).expect("written");
         let mode = std::fs::metadata(&path).expect("a file").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        let again = write(&path, &["three"], false).expect_err("it is there");
+        let again = write(&path, &["three"], false).expect_err("the file exists");
         assert_eq!(again.kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(std::fs::read_to_string(&path).expect("readable"), "one\ntwo\n");
         write(&path, &["three"], true).expect("replaced");
@@ -159,13 +159,13 @@ mod tests {
         assert_eq!(
             std::fs::read_dir(dir.path()).expect("readable").count(),
             1,
-            "no draft is left"
+            "no temporary file is left"
         );
         assert!(write(&dir.path().join("none/alice.pem"), &["x"], false).is_err());
     }
 
     #[test]
-    fn what_is_no_identity_is_refused() {
+    fn invalid_identity_file_is_refused() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("x.pem");
         assert!(matches!(Identity::read(&path), Err(Problem::File { .. })));

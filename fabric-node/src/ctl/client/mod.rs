@@ -1,4 +1,4 @@
-//! One request to a daemon, one answer: HTTP/1.1 over a connection of its own. Time and size are bounded.
+//! The API client. Each request uses its own HTTP/1.1 connection, with a timeout and a limit on the response size.
 
 pub(crate) mod identity;
 pub(crate) mod stream;
@@ -26,25 +26,25 @@ use super::error::Problem;
 use crate::api::types::error::{ApiError, Code};
 use crate::api::types::version::Precondition;
 
-/// Longer than the daemon allows itself.
+/// The request timeout. It exceeds the daemon's own, so that the daemon's error arrives first.
 const TIME_MAX: Duration = Duration::from_secs(70);
-/// Enough for a list of a million objects.
+/// Maximum response size in bytes, enough for a list of a million objects.
 const ANSWER_MAX: usize = 1 << 30;
 
-/// The way to a daemon.
+/// A client for one daemon's API.
 #[derive(Debug)]
 pub(crate) enum Client {
-    /// That of this host.
+    /// The local daemon, over its unix socket.
     Unix(PathBuf),
-    /// That of another one.
+    /// A remote daemon, over TLS.
     Https {
-        /// As messages call it.
+        /// The URL, for error messages.
         api: String,
         /// Name or address.
         host: String,
         /// TCP port.
         port: u16,
-        /// As whom.
+        /// The client's credentials.
         identity: Box<Identity>,
     },
 }
@@ -76,7 +76,7 @@ impl Client {
         }
     }
 
-    /// A connection that broke off; a node that refuses a certificate says so by that (RFC 8446 section 4.4.2.4).
+    /// Classifies a broken connection, which is also how a node rejects a certificate (RFC 8446 section 4.4.2.4).
     fn silent(&self, error: &(dyn Error + 'static)) -> Problem {
         let refused = match self {
             Self::Unix(_) => None,
@@ -93,7 +93,7 @@ impl Client {
         self.delete_if(path, None).await
     }
 
-    /// The same, if what it is about is as asked.
+    /// Sends a DELETE request with an optional version precondition.
     pub(crate) async fn delete_if<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -106,7 +106,7 @@ impl Client {
         self.post_if(path, body, None).await
     }
 
-    /// The same, if what it is about is as asked.
+    /// Sends a POST request with an optional version precondition.
     pub(crate) async fn post_if<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -117,12 +117,12 @@ impl Client {
         self.ask(Method::POST, path, body.into(), only_if).await
     }
 
-    /// Writes a long answer into a file as it comes.
+    /// Streams the response of a GET request into `into`.
     pub(crate) async fn download(&self, path: &str, into: &mut impl io::Write) -> Result<(), Problem> {
         self.stream(Method::GET, path, Bytes::new(), TIME_MAX, into).await
     }
 
-    /// The same for any request, whose answer may pause for so long.
+    /// Streams the response of any request into `into`. `pause` is the longest allowed gap between chunks.
     pub(crate) async fn stream(
         &self,
         method: Method,
@@ -185,7 +185,7 @@ impl Client {
         Ok((status, answer.to_bytes()))
     }
 
-    /// The head of the answer; its body comes as long as the connection is kept.
+    /// Sends a request and returns the response headers. The body can be read while the returned handle is alive.
     async fn send(
         &self,
         method: Method,
@@ -197,7 +197,7 @@ impl Client {
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|error| self.silent(&error))?;
-        // What is wrong with the connection, its request is told.
+        // Connection errors also surface through the request, so ignore them here.
         let driver = AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) }));
         let mut request = Request::builder()
             .method(method)

@@ -18,15 +18,15 @@ use super::identity::Identity;
 use crate::ctl::error::Problem;
 use crate::wallclock;
 
-/// Longest time to reach a node, and the same for the handshake.
+/// Timeout for the TCP connection, and separately for the TLS handshake.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 
-/// Either.
+/// A unix or TLS connection.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
-/// To the daemon of this host.
+/// Connects to the local daemon.
 pub(crate) async fn unix(socket: &Path) -> Result<Box<dyn Stream>, Problem> {
     match UnixStream::connect(socket).await {
         Ok(stream) => Ok(Box::new(stream)),
@@ -38,7 +38,7 @@ pub(crate) async fn unix(socket: &Path) -> Result<Box<dyn Stream>, Problem> {
     }
 }
 
-/// To a node; `api` is what messages call it.
+/// Connects to a node over TLS. `api` is its URL, for error messages.
 pub(crate) async fn https(api: &str, host: &str, port: u16, identity: &Identity) -> Result<Box<dyn Stream>, Problem> {
     let unreachable = |why: String| Problem::NoNode {
         api: api.to_owned(),
@@ -67,14 +67,14 @@ pub(crate) async fn https(api: &str, host: &str, port: u16, identity: &Identity)
     Ok(Box::new(tls))
 }
 
-/// TLS has checked who signed the certificate; what it says is looked at as the mesh does.
+/// Checks the node certificate's contents as the mesh does. TLS has already verified its signature.
 fn check(tls: &TlsStream<TcpStream>, identity: &Identity) -> Result<(), PkiError> {
     let shown = tls.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let shown = shown.ok_or(PkiError::Malformed("there is none"))?;
     identity.roots.check(shown, wallclock::since_epoch()).map(drop)
 }
 
-/// What an error of a connection says about certificates: about theirs, or, as an alert, what they think of ours.
+/// Interprets a TLS error: either the node's certificate is invalid, or the node rejected ours with an alert.
 pub(crate) fn by_tls(api: &str, error: &(dyn Error + 'static)) -> Option<Problem> {
     let api = api.to_owned();
     match of_tls(error)? {
@@ -101,7 +101,7 @@ pub(crate) fn by_tls(api: &str, error: &(dyn Error + 'static)) -> Option<Problem
     }
 }
 
-/// The TLS library's error among the causes; those of I/O errors hide in them.
+/// Finds a rustls error among the causes. It also looks inside I/O errors, whose `source` skips the wrapped error.
 fn of_tls<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     let mut next = Some(error);
     while let Some(error) = next {

@@ -6,7 +6,7 @@ use crate::ctl::client::Client;
 use crate::ctl::error::Problem;
 use crate::ctl::output::tables::{grid, state};
 
-/// Does it; the list as it is then.
+/// Runs the command and returns the resulting list of anchors.
 pub(super) async fn ask(client: &Client, command: AnchorCommand) -> Result<Anchors, Problem> {
     match command {
         AnchorCommand::List => client.get("/v1/anchors").await,
@@ -15,7 +15,7 @@ pub(super) async fn ask(client: &Client, command: AnchorCommand) -> Result<Ancho
     }
 }
 
-/// For people.
+/// Formats the anchors as a table.
 pub(super) fn table(anchors: &Anchors) -> String {
     let rows = anchors.anchors.iter().map(|anchor| {
         vec![
@@ -33,8 +33,8 @@ pub(super) fn table(anchors: &Anchors) -> String {
     )
 }
 
-/// What stands in a path (RFC 3986 section 3.3): neither names nor ids have anything else, and what is wrong is for the
-/// node to say.
+/// Makes a node name or ID safe as a URL path segment (RFC 3986 section 3.3). Valid ones are unchanged, and the daemon
+/// reports invalid ones.
 pub(super) fn segment(text: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || c == '-';
     text.chars().map(|c| if plain(c) { c } else { '_' }).collect()

@@ -12,7 +12,7 @@ use crate::ctl::args::BackupArgs;
 use crate::ctl::client::Client;
 use crate::ctl::error::Problem;
 
-/// What was made.
+/// The summary of a written backup.
 #[derive(Debug, Serialize)]
 pub(crate) struct Made {
     file: String,
@@ -24,7 +24,7 @@ pub(crate) struct Made {
 }
 
 impl Made {
-    /// For people.
+    /// The human-readable form.
     pub(crate) fn told(&self) -> String {
         let Self {
             file,
@@ -41,7 +41,7 @@ impl Made {
     }
 }
 
-/// Makes a backup.
+/// Downloads a backup, verifies it and moves it into place.
 pub(super) async fn make(client: &Client, args: &BackupArgs) -> Result<Made, Problem> {
     let wrong = |message: String| Problem::File {
         path: args.file.clone(),
@@ -79,7 +79,7 @@ pub(super) async fn make(client: &Client, args: &BackupArgs) -> Result<Made, Pro
     })
 }
 
-/// A file that is not finished; it goes with this value.
+/// The temporary file of an unfinished backup, deleted on drop.
 struct Draft(PathBuf);
 
 impl Draft {
@@ -91,7 +91,7 @@ impl Draft {
         Ok(Self(file.with_file_name(draft)))
     }
 
-    /// Only its owner may read it.
+    /// Creates the file with mode 0600.
     fn create(&self) -> io::Result<File> {
         let mut options = OpenOptions::new();
         options.write(true).create_new(true).mode(0o600).open(&self.0)
@@ -110,7 +110,7 @@ impl Draft {
 
 impl Drop for Draft {
     fn drop(&mut self) {
-        // Gone already where it was finished; else what is left of it is of no use.
+        // Removes a partial download. After `finish`, the file has already been renamed.
         let _gone = fs::remove_file(&self.0);
     }
 }

@@ -12,12 +12,12 @@ use crate::ctl::client::identity::{unusable, write};
 use crate::ctl::error::Problem;
 use crate::ctl::output::tables::grid;
 
-/// The roots as the node has them.
+/// Fetches the state of the CA.
 pub(super) async fn show(client: &Client) -> Result<Ca, Problem> {
     client.get("/v1/ca").await
 }
 
-/// Begins, finishes or gives up a rotation; the roots as they are then.
+/// Begins, finishes or cancels a rotation, and returns the resulting state.
 pub(super) async fn rotate(client: &Client, args: &RotateArgs) -> Result<Ca, Problem> {
     let step = match (args.finish, args.cancel) {
         (true, _) => CaStep::Finish,
@@ -28,7 +28,7 @@ pub(super) async fn rotate(client: &Client, args: &RotateArgs) -> Result<Ca, Pro
     client.post("/v1/ca/rotate", &CaRotate { step, force }).await
 }
 
-/// What was written.
+/// The summary of an export.
 #[derive(Debug, Serialize)]
 pub(crate) struct Exported {
     file: String,
@@ -36,7 +36,7 @@ pub(crate) struct Exported {
 }
 
 impl Exported {
-    /// For people.
+    /// The human-readable form.
     pub(crate) fn told(&self) -> String {
         let roots: Vec<String> = self.fingerprints.iter().map(|root| format!("  {root}\n")).collect();
         format!(
@@ -47,7 +47,7 @@ impl Exported {
     }
 }
 
-/// Writes the roots to a file that everybody may read.
+/// Writes the root certificates to a world-readable file.
 pub(super) async fn export(client: &Client, args: &ExportArgs) -> Result<Exported, Problem> {
     let ca = show(client).await?;
     let parts: Vec<&str> = ca.roots.iter().map(|root| &*root.pem).collect();
@@ -60,7 +60,7 @@ pub(super) async fn export(client: &Client, args: &ExportArgs) -> Result<Exporte
     })
 }
 
-/// For people.
+/// Formats the roots as a table, followed by the progress of certificate renewal.
 pub(super) fn table(ca: &Ca) -> String {
     let rows = ca.roots.iter().map(|root| {
         let key = if root.key_here { "here" } else { "-" };

@@ -6,7 +6,7 @@ use crate::ctl::client::Client;
 use crate::ctl::error::Problem;
 use crate::ctl::output::tables::{grid, state};
 
-/// Does it; how it is then.
+/// Runs the command and returns the resulting upgrade state.
 pub(super) async fn ask(client: &Client, command: ClusterCommand) -> Result<Upgrade, Problem> {
     let ClusterCommand::Upgrade { finish } = command;
     match finish {
@@ -15,7 +15,7 @@ pub(super) async fn ask(client: &Client, command: ClusterCommand) -> Result<Upgr
     }
 }
 
-/// For people.
+/// Formats the nodes' versions as a table, followed by the next step.
 pub(super) fn table(upgrade: &Upgrade) -> String {
     let rows = upgrade.nodes.iter().map(|node| {
         vec![

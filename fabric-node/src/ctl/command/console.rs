@@ -34,7 +34,7 @@ const HEADERS: [(&str, &str); 4] = [
 
 struct Console {
     client: Client,
-    /// It is part of the path, because a cookie would also go to other servers on loopback.
+    /// The access secret. It is part of the URL path, because a cookie would also go to other servers on loopback.
     secret: String,
 }
 

@@ -9,7 +9,7 @@ use overlay::manifest::TEXT_MAX;
 use crate::api::types::Manifest;
 use crate::ctl::error::Problem;
 
-/// All manifests, those of a directory by name.
+/// Reads all manifests. The files of a directory are sorted by name.
 pub(crate) fn read(paths: &[PathBuf], recursive: bool) -> Result<Vec<Manifest>, Problem> {
     let mut manifests = Vec::new();
     for path in paths {
@@ -36,7 +36,7 @@ pub(crate) fn read(paths: &[PathBuf], recursive: bool) -> Result<Vec<Manifest>, 
     Ok(manifests)
 }
 
-/// The same, but refuses input that looks incomplete if `--prune` would delete what it lacks.
+/// Like `read`, but with `prune` it refuses input that looks incomplete, because the missing objects would be deleted.
 pub(crate) fn read_for_apply(paths: &[PathBuf], recursive: bool, prune: bool) -> Result<Vec<Manifest>, Problem> {
     let manifests = read(paths, recursive)?;
     if let Some(empty) = manifests.iter().find(|it| prune && it.text.trim().is_empty()) {
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_gives_its_manifests_by_name() {
+    fn directory_manifests_are_read_in_name_order() {
         let dir = tempfile::tempdir().expect("a directory");
         for name in ["b.yaml", "a.json", "notes.txt", ".hidden.yaml", ".#lock.json"] {
             std::fs::write(dir.path().join(name), name).expect("written");
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_named() {
+    fn missing_file_and_empty_directory_are_reported() {
         let dir = tempfile::tempdir().expect("a directory");
         let missing = dir.path().join("missing.yaml");
         let error = read(&[missing], false).expect_err("missing").to_string();
@@ -149,7 +149,7 @@ mod tests {
         assert!(error.contains("no .yaml"), "{error}");
     }
     #[test]
-    fn what_is_no_text_is_an_invalid_manifest_with_its_line() {
+    fn non_utf8_or_oversized_input_is_invalid_manifest() {
         let bad = text("red.yaml".as_ref(), &b"kind: Domain\nname: \xff\n"[..]).expect_err("not UTF-8");
         assert_eq!(bad.exit(), crate::exit::Exit::InvalidManifest);
         assert!(bad.text().contains("red.yaml: line 2: not UTF-8"), "{}", bad.text());

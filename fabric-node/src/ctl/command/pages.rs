@@ -9,14 +9,14 @@ use crate::config::args;
 use crate::ctl::args::Cli;
 use crate::ctl::error::Problem;
 
-/// A completion script of `fabricctl`.
+/// Writes the shell completion script of `fabricctl`.
 pub(crate) fn completions(shell: clap_complete::Shell, out: &mut impl Write) -> Result<(), Problem> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "fabricctl", &mut script);
     Ok(out.write_all(&script)?)
 }
 
-/// A page per command of both programs.
+/// Writes a man page for each command of both programs.
 pub(crate) fn man(directory: &Path) -> Result<(), Problem> {
     let wrong = |error: std::io::Error| Problem::File {
         path: directory.to_owned(),
@@ -24,7 +24,7 @@ pub(crate) fn man(directory: &Path) -> Result<(), Problem> {
     };
     std::fs::create_dir_all(directory).map_err(wrong)?;
     for (command, section) in [(args::Cli::command(), "8"), (Cli::command(), "1")] {
-        // Built, every command knows its full name, its version and the options that stand after it as well.
+        // `build` propagates the full name, the version and the global options to each subcommand.
         let mut command = command.disable_help_subcommand(true);
         command.build();
         let name = command.get_name().to_owned();
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_programs_have_pages() {
+    fn both_programs_have_man_pages() {
         let dir = tempfile::tempdir().expect("a directory");
         man(dir.path()).expect("written");
         for name in [
@@ -69,12 +69,12 @@ mod tests {
         }
         for name in ["fabricctl.1", "fabricctl-status.1", "fabricctl-endpoint-attach.1"] {
             let text = std::fs::read_to_string(dir.path().join(name)).expect(name);
-            assert!(text.contains("\\-\\-api"), "{name} has the options of all commands");
+            assert!(text.contains("\\-\\-api"), "{name} lists the global options");
         }
     }
 
     #[test]
-    fn completions_know_the_commands() {
+    fn completions_include_subcommands() {
         let mut out = Vec::new();
         completions(clap_complete::Shell::Bash, &mut out).expect("written");
         assert!(String::from_utf8_lossy(&out).contains("describe"));

@@ -32,7 +32,7 @@ use crate::ctl::error::Problem;
 use crate::ctl::output::show::show;
 use crate::ctl::output::{changes, quarantine, tables};
 
-/// Does what the command line says. Answers go to `out`, warnings to `err`.
+/// Runs the command. Results go to `out`, warnings to `err`.
 pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result<(), Problem> {
     match cli.command {
         Command::Completions { shell } => return pages::completions(shell, out),
@@ -221,7 +221,7 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
             session.show(&created, Created::told)?;
             session.warn(&user::warnings(&session.client, &args).await)
         }
-        // Done above, without a daemon.
+        // Handled above, because they need no daemon.
         Command::Completions { .. }
         | Command::Man { .. }
         | Command::Explain { .. }
@@ -229,14 +229,14 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
     }
 }
 
-/// The id of the node whose daemon is behind a socket.
+/// The node ID of the daemon that listens on a socket.
 pub async fn node_behind(socket: &Path) -> Result<String, Problem> {
     let client = Client::new(Api::Unix(socket.to_owned()), None)?;
     let status: Status = client.get("/v1/status").await?;
     Ok(status.node.id)
 }
 
-/// Asks the daemon behind a socket to have its node removed from the cluster.
+/// Asks the daemon on a socket to remove its node from the cluster.
 pub async fn leave(socket: &Path) -> Result<NodeRemoved, Problem> {
     let client = Client::new(Api::Unix(socket.to_owned()), None)?;
     client.post("/v1/leave", &serde_json::json!({})).await
@@ -340,7 +340,7 @@ impl<O: Write, E: Write> Session<'_, O, E> {
             name: args.function.name.to_string(),
             hook: args.hook,
             fail: args.fail,
-            // The daemon stands in another directory.
+            // The daemon has a different working directory.
             path: std::path::absolute(args.file)?,
         };
         let answer: Function = self.client.post("/v1/functions", &load).await?;
@@ -370,7 +370,7 @@ fn list_path(kind: Kind, domain: Option<&Label>) -> String {
     }
 }
 
-/// Asked for only where it is wanted: a daemon of an earlier release does not know it.
+/// The `replicas` query parameter. It is omitted if 0, because daemons of earlier releases reject it.
 fn replicas(before: char, wanted: usize) -> String {
     match wanted {
         0 => String::new(),
@@ -378,8 +378,8 @@ fn replicas(before: char, wanted: usize) -> String {
     }
 }
 
-/// Whether as many other nodes as were asked for have a change on their disks. A daemon of an earlier release waits for none
-/// and does not say so.
+/// Fails if fewer than `wanted` other nodes have the change on disk. A daemon of an earlier release does not wait for
+/// replicas and omits `replicated`, which counts as 0.
 fn enough(wanted: usize, replicated: Option<Replicated>) -> Result<(), Problem> {
     let have = replicated.map_or(0, |replicated| replicated.have);
     match have < wanted {
@@ -388,7 +388,7 @@ fn enough(wanted: usize, replicated: Option<Replicated>) -> Result<(), Problem> 
     }
 }
 
-/// A Domain is in itself.
+/// The API path of an object. A Domain object is its own domain.
 fn object_path(object: &NamedArgs) -> Result<String, Problem> {
     let domain = match (&object.domain, object.kind) {
         (Some(domain), Kind::Domain) if *domain != object.name => return Err(Problem::OtherDomain),
@@ -413,7 +413,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_domain_is_in_itself_and_all_else_in_one_that_is_said() {
+    fn object_path_needs_domain_except_for_domain_objects() {
         let label = |text: &str| text.parse::<Label>().expect("a label");
         for (kind, domain, expected) in [
             (Kind::Domain, None, Ok("/v1/domains/red/domain/red")),

@@ -1,4 +1,4 @@
-//! The `user create` command; the private key stays on this host.
+//! The `user` commands. `user create` generates the private key locally and never sends it.
 
 use std::io;
 use std::path::Path;
@@ -14,7 +14,7 @@ use crate::ctl::client::identity::{unusable, write};
 use crate::ctl::error::Problem;
 use crate::ctl::output::tables::grid;
 
-/// What was made.
+/// The summary of a created identity file.
 #[derive(Debug, Serialize)]
 pub(crate) struct Created {
     name: String,
@@ -23,7 +23,7 @@ pub(crate) struct Created {
 }
 
 impl Created {
-    /// For people.
+    /// The human-readable form.
     pub(crate) fn told(&self) -> String {
         let Self { name, not_after, file } = self;
         format!(
@@ -72,7 +72,7 @@ pub(super) async fn warnings(client: &Client, args: &UserArgs) -> Vec<String> {
     warnings
 }
 
-/// Makes an identity.
+/// Generates a key, requests its certificate and writes the identity file.
 pub(super) async fn create(client: &Client, args: &UserArgs) -> Result<Created, Problem> {
     if !args.force && args.out.symlink_metadata().is_ok() {
         return Err(unusable(&args.out, io::ErrorKind::AlreadyExists.into()));

@@ -15,12 +15,11 @@ use crate::ctl::error::Problem;
 use crate::ctl::output::show::show;
 use crate::ctl::output::tables;
 
-/// Between two looks.
 const EVERY: Duration = Duration::from_secs(1);
 
-/// Shows the counters, then each second what was added, until interrupted or until nobody reads on.
+/// Shows the counters, then their increase each second, until interrupted or until the output pipe is closed.
 pub(super) async fn drops(client: &Client, output: Output, out: &mut impl Write) -> Result<(), Problem> {
-    // Made once, before the first look: an interrupt during a look counts as well.
+    // Register before the first poll, so that an interrupt during a poll is not missed.
     let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
         _ = interrupt.recv() => Ok(()),
@@ -48,7 +47,7 @@ async fn watch(client: &Client, output: Output, out: &mut impl Write) -> Result<
     }
 }
 
-/// Whether a pipe has no reader left: without something to write, no write would tell.
+/// Whether a pipe's reader has closed it. This works even when there is nothing to write.
 pub(super) fn reader_is_gone(pipe: impl AsFd) -> bool {
     let mut asked = [PollFd::new(pipe.as_fd(), PollFlags::empty())];
     let found = poll(&mut asked, PollTimeout::ZERO).is_ok();
@@ -58,8 +57,7 @@ pub(super) fn reader_is_gone(pipe: impl AsFd) -> bool {
             .is_some_and(|events| events.contains(PollFlags::POLLERR))
 }
 
-/// The lines of `after` that count more than in `before`, with the difference. A counter that went back was made
-/// anew: all of it is added.
+/// The counters that increased, with their differences. A counter that decreased was reset, so it counts in full.
 fn added(before: &[Drop], after: &[Drop]) -> Vec<Drop> {
     let place = |drop: &Drop| (drop.reason.clone(), drop.domain.clone(), drop.endpoint.clone());
     let known: BTreeMap<_, _> = before
@@ -96,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pipe_tells_that_its_reader_went_away() {
+    fn closed_pipe_is_detected() {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         assert!(!reader_is_gone(&writer));
         std::mem::drop(reader);
@@ -104,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_added_is_shown() {
+    fn only_counter_increases_are_shown() {
         let before = [drop("mtu", 5, 500), drop("policy", 2, 20), drop("kernel", 9, 90)];
         let after = [
             drop("mtu", 7, 700),

@@ -13,7 +13,7 @@ use crate::api::types::changes::{
     VersionState, VoidVersion, Written,
 };
 
-/// What stands where nothing is known.
+/// The placeholder for an empty cell.
 const NONE: &str = "-";
 
 fn written(action: Written) -> &'static str {
@@ -76,7 +76,7 @@ pub(crate) fn diff(diff: &Diff) -> String {
     }
 }
 
-/// One object as `diff -u` would show its manifests.
+/// The differences of one object's manifest, in the format of `diff -u`.
 fn unified(diff: &Diff, object: &ObjectDiff) -> String {
     let ObjectDiff { kind, name, then, now } = object;
     let title = called(kind, &diff.domain, name);
@@ -118,12 +118,12 @@ fn lines(old: &str, new: &str, old_label: &str, new_label: &str) -> String {
     text.lines().map(|line| plain(line) + "\n").collect()
 }
 
-/// As `printable`, but for the tabs in labels.
+/// Like `printable`, but keeps the tabs that diff headers contain.
 fn plain(line: &str) -> String {
     line.split('\t').map(printable).collect::<Vec<_>>().join("\t")
 }
 
-/// The form in which objects are written.
+/// An object in manifest form, for diffs.
 #[derive(Serialize)]
 struct Manifest<'a> {
     kind: &'a str,
@@ -181,7 +181,7 @@ pub(crate) fn conflicts(conflicts: &Conflicts) -> String {
     }
 }
 
-/// What removed nodes wrote that counts nowhere.
+/// Formats the discarded writes of removed nodes.
 fn void(void: &[VoidVersion]) -> String {
     if void.is_empty() {
         return String::new();

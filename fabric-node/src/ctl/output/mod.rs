@@ -1,4 +1,4 @@
-//! Formatting of answers.
+//! Formats API responses for the terminal.
 
 pub(crate) mod changes;
 pub(crate) mod expiry;

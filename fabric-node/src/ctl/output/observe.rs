@@ -107,7 +107,7 @@ pub(crate) fn cut(cut: &Flows) -> String {
     }
 }
 
-/// Warnings about what a result lacks.
+/// Warnings that a result is incomplete, because hosts did not answer or the limit was reached.
 pub(crate) fn gaps(coverage: &Coverage, more: bool) -> Vec<String> {
     let hosts = Vec::from_iter(coverage.unreachable.iter().cloned()).join(", ");
     let partial = coverage

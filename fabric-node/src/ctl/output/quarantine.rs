@@ -3,7 +3,7 @@
 use super::tables::{grid, section};
 use crate::api::types::quarantine::{Quarantined, Released, Suspect};
 
-/// For people.
+/// Formats each quarantined domain with its latest writes.
 pub(crate) fn table(held: &[Quarantined]) -> String {
     match held.is_empty() {
         true => "none\n".to_owned(),
@@ -35,7 +35,7 @@ fn one(held: &Quarantined) -> String {
     section(&format!("Domain {domain}"), &body)
 }
 
-/// For people.
+/// Formats the confirmation of a release.
 pub(crate) fn released(released: &Released) -> String {
     format!("domain {} is handled again\n", released.domain)
 }

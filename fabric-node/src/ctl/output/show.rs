@@ -1,4 +1,4 @@
-//! Writes an answer as table, JSON or YAML.
+//! Writes a response as a table, JSON or YAML.
 
 use std::io::{self, Write};
 
@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::ctl::args::Output;
 use crate::ctl::error::Problem;
 
-/// Writes `value`; `table` makes the form for people.
+/// Writes `value` in the output format; `table` produces the human-readable form.
 pub(crate) fn show<T: Serialize>(
     out: &mut impl Write,
     output: Output,
@@ -27,7 +27,7 @@ pub(crate) fn show<T: Serialize>(
     Ok(())
 }
 
-/// Writes objects as YAML documents, the form in which `apply` reads many.
+/// Writes objects as a stream of YAML documents, which `apply` can read.
 pub(crate) fn documents<T: Serialize>(out: &mut impl Write, values: &[T]) -> Result<(), Problem> {
     for value in values {
         write!(

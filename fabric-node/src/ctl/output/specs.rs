@@ -1,6 +1,6 @@
 //! Formats routes and policy rules.
 //!
-//! What this release does not know stays in the form of a manifest.
+//! A spec that this release cannot decode is shown as YAML instead.
 
 use overlay::object::endpoint::Labels;
 use overlay::object::policy::{Action, Peer, Rule, Selector, Test, Traffic, Values};
@@ -99,7 +99,7 @@ fn traffic(traffic: &Traffic) -> String {
     }
 }
 
-/// In the short form that `kubectl` uses.
+/// Formats a selector in the short form that `kubectl` uses.
 pub(crate) fn selector(selector: &Selector) -> String {
     if selector.is_empty() {
         return "all endpoints".to_owned();
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_form_of_a_rule_has_words() {
+    fn all_rule_forms_are_formatted() {
         let spec = serde_json::json!({
             "appliesTo": {"matchLabels": {"app": "web"}, "matchExpressions": [
                 {"key": "a", "operator": "In", "values": ["x", "y"]}, {"key": "b", "operator": "NotIn", "values": ["z"]},

@@ -1,4 +1,4 @@
-//! Parses, admits and writes manifests. Whatever is wrong is found before anything is written.
+//! Parses, admits and writes manifests. All validation happens before the first write.
 
 mod plan;
 mod request;
@@ -27,9 +27,9 @@ use crate::api::types::version::{Precondition, Version};
 use crate::api::types::{Action, Applied, AppliedObject, Apply, Programmed};
 use crate::display::title;
 
-/// How long `wait` waits.
+/// Timeout for all nodes to apply the change, if the request sets `wait`.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// Manifests of so many bytes take long enough to delay other tasks.
+/// Above this size in bytes, parsing the manifests takes long enough to delay other tasks.
 const LARGE: usize = 64 * 1024;
 
 /// What a dry run would have written to domains that have endpoints.
@@ -38,7 +38,7 @@ type Unwritten = Vec<(Label, BTreeMap<Key, Option<Body>>)>;
 /// The locks that keep a plan valid.
 type Locks<'a> = Vec<Box<dyn Send + 'a>>;
 
-/// Answers when `replicas` other nodes have the objects on disk.
+/// Applies manifests, and returns once `replicas` other nodes have the objects on disk.
 pub(crate) async fn apply(
     store: &ObjectStore,
     author: &Author,
@@ -46,7 +46,7 @@ pub(crate) async fn apply(
     only_if: Option<Precondition>,
     replicas: usize,
 ) -> Result<(Applied, Unwritten), ApiError> {
-    // Also what changes nothing: this node does not know what the others have.
+    // A removed node refuses even a no-op, because its copy of the objects may be out of date.
     store.membership.check_member()?;
     let large = request.objects.len() > BATCH_RECORDS_MAX
         || request.manifests.iter().map(|it| it.text.len()).sum::<usize>() > LARGE;
@@ -155,7 +155,8 @@ async fn plan<'a>(
     Ok((plan::plans(store, verdicts, Pruned::new(), documents)?, locks))
 }
 
-/// Another domain may take a VNI or an external address meanwhile. That is settled as for writes on two nodes.
+/// Plans on a copy of the catalogue. If another domain takes a VNI or an external address meanwhile, the conflict is
+/// resolved like concurrent writes on two nodes.
 fn plan_on_snapshot(
     store: &ObjectStore,
     author: &Author,
@@ -236,7 +237,7 @@ fn shown(change: &Change, version: Option<Version>) -> AppliedObject {
     }
 }
 
-/// Waits for every node: each holds every domain and may attach an endpoint of it next.
+/// Waits for all nodes, because each stores every domain and may be the next to attach one of its endpoints.
 async fn wait(store: &ObjectStore, marks: &[Mark]) -> Programmed {
     let nodes: BTreeSet<NodeId> = store.membership.members().into_iter().map(|member| member.id).collect();
     store.waiter.everywhere(marks, &nodes, Instant::now() + WAIT_MAX).await

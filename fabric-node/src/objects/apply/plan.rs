@@ -1,4 +1,4 @@
-//! What an apply would write.
+//! Plans the writes of an apply, and collects its warnings.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub(super) struct Plan {
     pub(super) order: Batches,
 }
 
-/// Finds the objects that the manifests lack, and removes them from the catalogue.
+/// Finds the stored objects that are missing from the manifests, and removes them from the catalogue.
 pub(super) fn prune(catalogue: &mut Catalogue, objects: &[Object]) -> Result<Pruned, ApiError> {
     let (mut parts, mut pruned) = (BTreeMap::<_, Vec<_>>::new(), Pruned::new());
     objects
@@ -82,7 +82,7 @@ pub(super) fn plans(
     Ok(plans.collect())
 }
 
-/// Applying an object as it is shown settles a conflict about it, and so is a change then.
+/// Treats an unchanged object as changed if it has conflicting versions, because writing it resolves the conflict.
 fn settle(store: &ObjectStore, change: &mut Change) {
     let (scope, key) = (change.object.scope(), change.object.key());
     if change.outcome == Outcome::Unchanged

@@ -1,4 +1,4 @@
-//! Parses the manifests of a request, and words what is wrong with them.
+//! Parses the manifests of a request, and turns their errors into API errors.
 
 use std::borrow::Cow;
 
@@ -14,7 +14,7 @@ use crate::api::types::{Apply, Manifest};
 use crate::display;
 use crate::objects::store::ObjectStore;
 
-/// All documents of a request.
+/// Parses all documents of a request.
 pub(super) fn read(request: &Apply) -> Result<Vec<Document>, ApiError> {
     let objects = request.objects.iter().enumerate();
     let objects = objects.map(|(index, object)| (format!("objects[{index}]"), Cow::from(object.to_string())));
@@ -45,7 +45,7 @@ pub(super) fn read(request: &Apply) -> Result<Vec<Document>, ApiError> {
     Ok(documents)
 }
 
-/// What must hold of each document's object for it to be written; `only_if` is asked of the only one.
+/// The write preconditions, by document index. `only_if` requires a request with exactly one document.
 pub(super) fn asked(
     documents: &[Document],
     only_if: Option<Precondition>,
@@ -79,7 +79,8 @@ pub(super) fn asked(
     Ok(asked)
 }
 
-/// Refuses kinds and fields that are newer than the agreed cluster version, because some node may be unable to read them.
+/// Refuses kinds and fields that are newer than the agreed cluster version, because some node may be unable to read
+/// them.
 pub(super) fn check_cluster_version(store: &ObjectStore, documents: &[Document]) -> Result<(), ApiError> {
     let cluster = store.membership.upgrade();
     let too_new = |document: &Document| {
@@ -117,7 +118,7 @@ pub(super) fn check_cluster_version(store: &ObjectStore, documents: &[Document])
     }
 }
 
-/// The changes by domain, or everything that stands against them.
+/// The admitted changes by domain, or an error that lists every refusal.
 pub(super) fn admitted(verdicts: Verdicts, documents: &[Document]) -> Result<Vec<(DomainName, Vec<Change>)>, ApiError> {
     let (mut good, mut wrong) = (Vec::new(), Vec::new());
     for (domain, verdict) in verdicts {
@@ -135,7 +136,7 @@ pub(super) fn admitted(verdicts: Verdicts, documents: &[Document]) -> Result<Vec
     ))
 }
 
-/// Points each of an error's details to its field's line instead of its document's first.
+/// Replaces the line number in each error detail, which is that of the document, with that of the field.
 pub(super) fn with_field_lines(mut error: ApiError, manifests: &[Manifest]) -> ApiError {
     for manifest in manifests {
         let own = error
@@ -182,7 +183,7 @@ fn refused(refusal: &Refusal, documents: &[Document]) -> Detail {
     }
 }
 
-/// Which object of which document.
+/// An error detail that locates a document and its object.
 pub(super) fn place(document: &Document) -> Detail {
     Detail {
         source: Some(document.place.file.to_string()),
@@ -230,7 +231,7 @@ mod tests {
     const RED: &str = "kind: Domain\nname: red\n";
 
     #[test]
-    fn a_wrong_field_is_told_with_file_document_field_and_line() {
+    fn field_error_names_file_document_field_and_line() {
         let text = format!("{RED}---\nkind: Network\ndomain: red\nname: lan\nspec:\n  subnets: [10.0.0.1/24]\n");
         let error = verdict(&Catalogue::default(), &text).expect_err("host bits");
         assert_eq!(error.code, Code::InvalidManifest);
@@ -246,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_between_objects_names_document_line_and_object() {
+    fn admission_error_names_document_line_and_object() {
         let text = "# nothing\n---\nkind: Network\ndomain: red\nname: lan\nspec:\n  subnets: [10.0.0.0/24]\n";
         let error = verdict(&Catalogue::default(), text).expect_err("no domain");
         let [detail] = &error.details[..] else {
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_good_is_admitted_and_what_is_there_is_unchanged() {
+    fn valid_object_is_admitted_and_reapply_is_unchanged() {
         let mut catalogue = Catalogue::default();
         assert_eq!(verdict(&catalogue, RED), Ok(1));
         let object = read(&request(RED)).expect("read").remove(0).object;
@@ -272,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_may_come_as_json_and_nothing_is_an_error() {
+    fn json_objects_are_accepted_and_empty_input_is_rejected() {
         let object = serde_json::json!({"kind": "Domain", "name": "red", "spec": {"defaultPolicy": "allow"}});
         let read_ = read(&Apply {
             objects: vec![object],

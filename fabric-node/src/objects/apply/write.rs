@@ -16,8 +16,8 @@ use crate::api::types::version::Precondition;
 use crate::objects::store::ObjectStore;
 use crate::objects::version::{self, Guarded};
 
-/// The objects that must be as asked: all but those that are already as they are to be (RFC 9110 section 13.1.1 lets a
-/// repeated request succeed).
+/// The objects whose preconditions must hold. Those already in the requested state are exempt, as RFC 9110 section
+/// 13.1.1 lets a repeated request succeed.
 pub(super) fn guarded(plans: &[Plan], documents: &[Document], asked: Vec<(usize, Precondition)>) -> Vec<Guarded> {
     let changes = plans
         .iter()
@@ -38,7 +38,7 @@ pub(super) fn guarded(plans: &[Plan], documents: &[Document], asked: Vec<(usize,
         .collect()
 }
 
-/// Returns what other nodes must hold to have it all.
+/// Writes all batches, and returns marks with which to wait for their replication.
 pub(super) async fn write(
     store: &ObjectStore,
     author: &str,
@@ -58,7 +58,8 @@ pub(super) async fn write(
     } in plans
     {
         let (scope, before) = (Scope::Domain(domain.clone()), progress.written);
-        // Unchanged objects may have been written a moment ago. Of a batch, one record stands for all.
+        // Unchanged objects need marks too: they may have just been written and not yet replicated. One record stands
+        // for its whole batch, so a sample is enough.
         let mut keys: BTreeSet<_> = changes
             .iter()
             .rev()

@@ -1,4 +1,4 @@
-//! What went wrong with each domain, and what follows from it. Pure.
+//! Counts each domain's crashes and decides whether it is quarantined. Does no I/O.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,37 +6,36 @@ use std::time::Duration;
 use overlay::name::DomainName;
 use serde::{Deserialize, Serialize};
 
-/// Form of the file.
+/// Version of the file format.
 pub(super) const FORMAT: u32 = 2;
-/// After so many crashes a domain is held. One may be chance.
+/// The number of crashes that quarantines a domain. A single one may be a coincidence.
 const CRASHES_MAX: u32 = 2;
-/// How long what changed since is held as well, after one end: twice as long with each further one.
+/// Base of the backoff before changed records are tried. It doubles with every crash.
 const HOLD: Duration = Duration::from_secs(10);
-/// The longest of that.
 const HOLD_MAX: Duration = Duration::from_secs(60 * 60);
-/// Most characters of what is said about it.
+/// Length limit of the stored crash reason, in characters.
 const WORDS_MAX: usize = 300;
 
-/// What is known of a domain since it was handled well.
+/// A domain's crashes since it was last applied successfully.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
-    /// The state of the domain at the last end, in hexadecimal.
+    /// Digest of the domain's records at the last crash, in hexadecimal.
     pub(crate) root: String,
-    /// How often handling it crashed: it panicked, or the process was gone (killed, out of memory or stack, or without power).
+    /// The number of panics and process deaths (kill, out of memory, stack overflow, power loss) while processing it.
     pub(crate) crashes: u32,
-    /// What is known of the last end.
+    /// The reason for the last crash.
     pub(crate) why: String,
-    /// When it was, in milliseconds since 1970-01-01 UTC.
+    /// The time of the last crash, in milliseconds since the Unix epoch.
     pub(crate) at_ms: u64,
 }
 
 impl Entry {
-    /// Whether it is left alone in that state.
+    /// Whether the domain is quarantined.
     pub(crate) fn is_held(&self) -> bool {
         self.crashes >= CRASHES_MAX
     }
 
-    /// Whether the last end was so short ago that no change counts. A clock that went back far does not hold it.
+    /// Whether the backoff after the last crash is still running. A large backward clock step ends it.
     fn is_fresh(&self, now: Duration) -> bool {
         let doubled = 1_u32.checked_shl(self.crashes).unwrap_or(u32::MAX);
         let hold = HOLD.saturating_mul(doubled).min(HOLD_MAX);
@@ -44,7 +43,7 @@ impl Entry {
     }
 }
 
-/// All domains that were not handled well since.
+/// The domains that have crashed and have not been applied successfully since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ledger {
     pub(super) format: u32,
@@ -61,14 +60,14 @@ impl Default for Ledger {
 }
 
 impl Ledger {
-    /// Why a domain in this state is left alone, if it is. Another state is tried once, what was wrong may be gone; but ever
-    /// later, for most changes mend nothing and each try may cost the process.
+    /// Returns the entry if the domain must not be processed. Changed records get one attempt, as they may fix the
+    /// crash, but only after the backoff: most changes fix nothing, and each attempt may kill the process.
     pub(super) fn held(&self, domain: &DomainName, root: &str, now: Duration) -> Option<&Entry> {
         let entry = self.entries.get(domain)?;
         (entry.is_held() && (entry.root == root || entry.is_fresh(now))).then_some(entry)
     }
 
-    /// Handling a domain in this state crashed.
+    /// Records a crash while processing the records with digest `root`.
     pub(super) fn crashed(&mut self, domain: &DomainName, root: String, why: String, now: Duration) {
         let entry = self.entries.entry(domain.clone()).or_insert_with(|| Entry {
             root: String::new(),

@@ -1,17 +1,16 @@
 //! Quarantines domains whose records crash the daemon.
 //!
-//! Before a domain is handed over, a note on disk says so, and goes when it was handled; whoever finds the note at a
-//! start knows what the last end was about. After two crashes in a row, panics or ends of the process, the domain is
-//! left alone: its forwarding stays as it was. A change of its records is handed over once more, but not at once: after
-//! two crashes 40 s after the last, then twice as long each time, up to an hour. Owns the notes; refuses to know what
-//! handling is.
+//! A marker file names the domain that is being processed, so a marker found at startup identifies the domain on which
+//! the last run died. After two consecutive crashes (panics or process deaths) the domain is quarantined: it is not
+//! processed, and its forwarding state stays as it was. If its records change, it gets another attempt after a backoff
+//! that starts at 40 s and doubles with each crash, up to an hour.
 //!
-//! | file in the data directory | what |
+//! | file in the data directory | content |
 //! |---|---|
-//! | `handling.json` | the domain that is being handled; empty when none is |
-//! | `quarantine.json` | what went wrong: [`ledger`] |
+//! | `handling.json` | the marker; empty while no domain is being processed |
+//! | `quarantine.json` | the crash history: [`ledger`] |
 //!
-//! Neither is synced: they need to outlive the process, not the machine.
+//! Neither file is fsynced: they must survive a crash of the process, not of the machine.
 
 mod ledger;
 #[cfg(test)]
@@ -36,10 +35,10 @@ use crate::wallclock;
 
 const HANDLING: &str = "handling.json";
 const LEDGER: &str = "quarantine.json";
-/// Largest file that is read.
+/// Larger files are ignored.
 const FILE_MAX: u64 = 4 * 1024 * 1024;
 
-/// A domain is not handed over.
+/// The error for an attempt to process a quarantined domain.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("it is in quarantine: handling it ended in a crash {crashes} times ({why}); `fabricctl quarantine list`")]
 pub(crate) struct Held {
@@ -47,26 +46,26 @@ pub(crate) struct Held {
     why: String,
 }
 
-/// What was caught.
+/// The message of a caught panic.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("handling it panicked: {0}")]
 pub(crate) struct Panicked(pub(crate) String);
 
-/// The notes of one node. Clones share them.
+/// A node's crash marker and crash history. Clones share their state.
 #[derive(Debug, Clone)]
 pub(crate) struct Quarantine(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
     directory: PathBuf,
-    /// None where it could not be opened: then ends of the process are not noticed.
+    /// The marker file. `None` if it could not be opened, in which case process deaths go undetected.
     handling: Option<File>,
     ledger: Mutex<Ledger>,
     released: Mutex<Vec<DomainName>>,
     changed: Notify,
 }
 
-/// The domain that is being handled.
+/// The content of the marker file.
 #[derive(Debug, Serialize, Deserialize)]
 struct Handling {
     domain: DomainName,
@@ -74,8 +73,8 @@ struct Handling {
 }
 
 impl Quarantine {
-    /// Reads what the last run of this node left in its data directory. What cannot be read is left out and logged: a node
-    /// forwards without these notes.
+    /// Loads the files that the last run left in the data directory. Unreadable files are logged and ignored, since the
+    /// node can forward without them.
     pub(crate) fn open(directory: &Path) -> Self {
         let mut ledger: Ledger = read(&directory.join(LEDGER)).unwrap_or_default();
         if ledger.format != FORMAT {
@@ -106,7 +105,7 @@ impl Quarantine {
         quarantine
     }
 
-    /// Notes that a domain in this state is about to be handled, unless it is held.
+    /// Writes the marker before a domain is processed. Fails if the domain is quarantined.
     pub(crate) fn begin(&self, domain: &DomainName, root: Digest) -> Result<UnderWay, Held> {
         let root = root.to_string();
         if let Some(entry) = self.0.ledger().held(domain, &root, wallclock::since_epoch()) {
@@ -125,14 +124,14 @@ impl Quarantine {
         Ok(under_way)
     }
 
-    /// All domains that are held.
+    /// The quarantined domains.
     pub(crate) fn held(&self) -> Vec<(DomainName, Entry)> {
         let ledger = self.0.ledger();
         let held = ledger.entries.iter().filter(|(_, entry)| entry.is_held());
         held.map(|(domain, entry)| (domain.clone(), entry.clone())).collect()
     }
 
-    /// Has a domain handed over again. Whether it was held.
+    /// Clears a domain's crash history so that it is processed again. Returns whether it was quarantined.
     pub(crate) fn release(&self, domain: &DomainName) -> bool {
         let was_held = {
             let mut ledger = self.0.ledger();
@@ -148,7 +147,7 @@ impl Quarantine {
         was_held
     }
 
-    /// Waits until domains are released, and tells which. May be cancelled.
+    /// Waits until domains are released, and returns them. Cancel-safe.
     pub(crate) async fn released(&self) -> Vec<DomainName> {
         loop {
             let released = std::mem::take(&mut *lock(&self.0.released));
@@ -160,7 +159,8 @@ impl Quarantine {
     }
 }
 
-/// A domain that is being handled. Dropped without a word it was interrupted, which is nobody's fault, or it panicked.
+/// A guard that is held while a domain is processed. Dropping it during a panic counts as a crash; dropping it because
+/// the task was cancelled does not.
 #[derive(Debug)]
 pub(crate) struct UnderWay {
     shared: Arc<Shared>,
@@ -170,7 +170,8 @@ pub(crate) struct UnderWay {
 }
 
 impl UnderWay {
-    /// Does a pure part of the work: a panic ends in here. Nothing that the work changes may be used after one.
+    /// Runs a pure computation, and catches and records a panic. After a panic, the caller must discard any state that
+    /// `work` modified.
     pub(crate) fn contain<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, Panicked> {
         catch_unwind(AssertUnwindSafe(work)).map_err(|payload| {
             let why = words(payload.as_ref());
@@ -181,7 +182,7 @@ impl UnderWay {
         })
     }
 
-    /// It was handled, well or with an error, and nothing crashed.
+    /// Ends an attempt that did not crash. Success also clears the domain's crash history.
     pub(crate) fn over(mut self, is_done: bool) {
         if self.is_open && is_done {
             let mut ledger = self.shared.ledger();
@@ -223,7 +224,7 @@ impl Shared {
         }
     }
 
-    /// One write, so that the end of the process leaves all of it or nothing.
+    /// Writes the marker in a single call, so that a dying process cannot leave a partial one.
     fn note(&self, domain: &DomainName, root: &str) {
         let row = Handling {
             domain: domain.clone(),
@@ -243,7 +244,7 @@ impl Shared {
         }
     }
 
-    /// The ledger takes the place of the one on disk.
+    /// Atomically replaces the ledger on disk.
     fn keep(&self, ledger: &Ledger) {
         let (path, draft) = (self.directory.join(LEDGER), self.directory.join("quarantine.json.new"));
         let written = serde_json::to_vec_pretty(ledger).map_err(io::Error::other);
@@ -263,7 +264,7 @@ impl Shared {
     }
 }
 
-/// Removes the notes of a node that is no more.
+/// Deletes the quarantine files of a node that has left its cluster.
 pub(crate) fn forget(directory: &Path) -> io::Result<()> {
     for name in [HANDLING, LEDGER, "quarantine.json.new"] {
         match std::fs::remove_file(directory.join(name)) {
@@ -274,7 +275,7 @@ pub(crate) fn forget(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// What a file says, if it is there, not empty and can be read.
+/// Parses a JSON file. Returns `None` if it is missing, empty, too large or malformed.
 fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
     let is_fit = std::fs::metadata(path).is_ok_and(|file| (1..=FILE_MAX).contains(&file.len()));
     let bytes = is_fit.then(|| std::fs::read(path)).and_then(Result::ok)?;
@@ -283,7 +284,7 @@ fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
         .ok()
 }
 
-/// Reads notes of any bytes, and asks them, for fuzzers.
+/// Fuzz target: parses arbitrary bytes as a marker and as a ledger, and queries the ledger.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn read_notes(bytes: &[u8]) {
     let _handling = serde_json::from_slice::<Handling>(bytes);
@@ -298,10 +299,10 @@ pub(crate) fn read_notes(bytes: &[u8]) {
     assert_eq!(serde_json::from_slice(&again).ok(), Some(ledger));
 }
 
-/// Both kinds of notes.
+/// Fuzz seeds: a ledger and a marker.
 #[cfg(test)]
 pub(crate) fn some_notes() -> Vec<Vec<u8>> {
-    let domain: DomainName = "red".parse().expect("a name");
+    let domain: DomainName = "red".parse().expect("a valid name");
     let mut ledger = Ledger::default();
     let at = std::time::Duration::from_millis(1_000);
     ledger.crashed(&domain, "ab12".to_owned(), "it panicked".to_owned(), at);
@@ -310,8 +311,8 @@ pub(crate) fn some_notes() -> Vec<Vec<u8>> {
         root: "ab12".to_owned(),
     };
     vec![
-        serde_json::to_vec(&ledger).expect("it has a JSON form"),
-        serde_json::to_vec(&handling).expect("it has a JSON form"),
+        serde_json::to_vec(&ledger).expect("serializable"),
+        serde_json::to_vec(&handling).expect("serializable"),
     ]
 }
 
@@ -319,7 +320,7 @@ fn unwritten(path: &Path, error: &io::Error) {
     tracing::warn!(path = %path.display(), %error, "cannot record crashes");
 }
 
-/// What a panic said.
+/// Extracts the message from a panic payload.
 fn words(payload: &(dyn Any + Send)) -> String {
     let text = payload.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| payload.downcast_ref::<String>().cloned())

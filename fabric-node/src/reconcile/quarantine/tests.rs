@@ -1,4 +1,4 @@
-//! A consumer that crashes on one domain, in one process and over several, with the files that stay between them.
+//! Tests the quarantine with a consumer that crashes on one domain, within a process and across simulated restarts.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ fn root(of: &str) -> Digest {
     Digest::of(&[of.as_bytes()])
 }
 
-/// Hands a domain to a consumer that panics at what says `poison`, as the daemon does.
+/// Processes a domain as the daemon does, with a consumer that panics if the content contains `poison`.
 fn hand_over(quarantine: &Quarantine, domain: &DomainName, says: &str) -> Result<usize, String> {
     let mut under_way = quarantine.begin(domain, root(says)).map_err(|held| held.to_string())?;
     let consumed = under_way.contain(|| match says.contains("poison") {
@@ -23,18 +23,18 @@ fn hand_over(quarantine: &Quarantine, domain: &DomainName, says: &str) -> Result
     consumed.map_err(|panicked| panicked.to_string())
 }
 
-/// A process that ends in the midst of it.
+/// Simulates a process that dies while it processes a domain.
 fn dies_with(directory: &Path, domain: &DomainName, says: &str) -> Result<(), Held> {
     let under_way = Quarantine::open(directory).begin(domain, root(says))?;
     std::mem::forget(under_way);
     Ok(())
 }
 
-/// Time passes: the last ends were so much longer ago.
+/// Simulates the passage of time by backdating all crashes.
 fn later(quarantine: &Quarantine, by: Duration) {
     let mut ledger = quarantine.0.ledger();
     for entry in ledger.entries.values_mut() {
-        entry.at_ms -= u64::try_from(by.as_millis()).expect("not so long");
+        entry.at_ms -= u64::try_from(by.as_millis()).expect("the duration fits in 64 bits");
     }
     quarantine.0.keep(&ledger);
 }
@@ -42,7 +42,7 @@ fn later(quarantine: &Quarantine, by: Duration) {
 const HOUR: Duration = Duration::from_secs(60 * 60);
 
 #[test]
-fn a_change_is_tried_ever_later() {
+fn retry_backoff_doubles_up_to_an_hour() {
     let mut ledger = Ledger::default();
     let start = Duration::from_secs(1_000_000_000);
     let held = |ledger: &Ledger, root: &str, after: u64| {
@@ -55,34 +55,40 @@ fn a_change_is_tried_ever_later() {
             assert!(!held(&ledger, "a", 0));
             continue;
         }
-        assert!(held(&ledger, "a", u64::from(u32::MAX)), "the same is not tried again");
+        assert!(
+            held(&ledger, "a", u64::from(u32::MAX)),
+            "unchanged records are never retried"
+        );
         let wait = (0..=360)
             .map(|tens| tens * 10)
             .find(|after| !held(&ledger, "b", *after));
-        waits.push(wait.expect("after an hour at most"));
+        waits.push(wait.expect("the backoff is at most an hour"));
     }
     assert_eq!(waits[..8], [40, 80, 160, 320, 640, 1280, 2560, 3600]);
     assert!(waits[8..].iter().all(|wait| *wait == 3600));
     let before = start - HOUR;
-    assert!(ledger.held(&red(), "b", before).is_none(), "the clock went back");
+    assert!(
+        ledger.held(&red(), "b", before).is_none(),
+        "a backward clock step ends the backoff"
+    );
 }
 
 #[test]
-fn a_record_that_panics_is_held_after_two_and_the_others_go_on() {
+fn two_panics_quarantine_only_that_domain() {
     let directory = tempfile::tempdir().expect("a directory");
     let quarantine = Quarantine::open(directory.path());
     let blue: DomainName = "blue".parse().expect("a name");
     let panicked = Err("handling it panicked: a rule without a port: 6".to_owned());
     assert_eq!(hand_over(&quarantine, &red(), "poison"), panicked);
-    assert_eq!(quarantine.held(), [], "once may be chance");
+    assert_eq!(quarantine.held(), [], "one crash does not quarantine");
     assert_eq!(hand_over(&quarantine, &red(), "poison"), panicked);
-    let held = hand_over(&quarantine, &red(), "poison").expect_err("held");
+    let held = hand_over(&quarantine, &red(), "poison").expect_err("quarantined");
     assert!(
         held.contains("in quarantine") && held.contains("2 times") && held.contains("without a port"),
         "{held}"
     );
     assert_eq!(hand_over(&quarantine, &blue, "fine"), Ok(4));
-    // The next process knows.
+    // The quarantine survives a restart.
     drop(quarantine);
     let quarantine = Quarantine::open(directory.path());
     assert!(hand_over(&quarantine, &red(), "poison").is_err_and(|why| why.contains("in quarantine")));
@@ -90,7 +96,7 @@ fn a_record_that_panics_is_held_after_two_and_the_others_go_on() {
     assert_eq!(entries.len(), 1);
     assert_eq!((&entries[0].0, entries[0].1.crashes), (&red(), 2));
 
-    // A change is tried once, after a while, and what it comes to counts.
+    // Changed records get one attempt after the backoff, and another crash is counted.
     assert!(hand_over(&quarantine, &red(), "still poison").is_err_and(|why| why.contains("2 times")));
     later(&quarantine, HOUR);
     assert_eq!(hand_over(&quarantine, &red(), "still poison").map_err(|_| ()), Err(()));
@@ -101,16 +107,16 @@ fn a_record_that_panics_is_held_after_two_and_the_others_go_on() {
     assert_eq!(
         hand_over(&quarantine, &red(), "poison"),
         panicked,
-        "and all begins again"
+        "the count starts over"
     );
     assert_eq!(quarantine.held(), []);
 }
 
 #[test]
-fn who_releases_it_has_it_tried_again() {
+fn release_allows_another_attempt() {
     let directory = tempfile::tempdir().expect("a directory");
     let quarantine = Quarantine::open(directory.path());
-    assert!(!quarantine.release(&red()), "it is not held");
+    assert!(!quarantine.release(&red()), "not quarantined yet");
     for _ in 0..2 {
         drop(hand_over(&quarantine, &red(), "poison"));
     }
@@ -121,19 +127,19 @@ fn who_releases_it_has_it_tried_again() {
     assert_eq!(
         Quarantine::open(directory.path()).0.ledger().entries[&red()].crashes,
         1,
-        "on disk as well"
+        "the count is reset on disk too"
     );
 }
 
 #[test]
-fn ends_of_the_process_count_and_a_good_pass_ends_the_count() {
+fn process_deaths_count_and_success_resets_the_count() {
     let directory = tempfile::tempdir().expect("a directory");
     let at = directory.path();
     assert_eq!(dies_with(at, &red(), "a"), Ok(()));
     assert_eq!(
         hand_over(&Quarantine::open(at), &red(), "a"),
         Ok(1),
-        "one kill may be chance"
+        "one death does not quarantine"
     );
     for says in ["a", "b"] {
         assert_eq!(dies_with(at, &red(), says), Ok(()), "{says}");
@@ -141,7 +147,7 @@ fn ends_of_the_process_count_and_a_good_pass_ends_the_count() {
     let quarantine = Quarantine::open(at);
     let held = quarantine
         .begin(&red(), root("b"))
-        .expect_err("two in a row")
+        .expect_err("quarantined after two deaths in a row")
         .to_string();
     assert!(
         held.contains("2 times") && held.contains("the daemon ended while it handled the domain"),
@@ -149,7 +155,7 @@ fn ends_of_the_process_count_and_a_good_pass_ends_the_count() {
     );
     assert!(
         quarantine.begin(&red(), root("c")).is_err(),
-        "a change does not end the process again at once"
+        "changed records wait for the backoff"
     );
     later(&quarantine, HOUR);
     assert_eq!(hand_over(&quarantine, &red(), "c"), Ok(1));
@@ -157,7 +163,7 @@ fn ends_of_the_process_count_and_a_good_pass_ends_the_count() {
 }
 
 #[test]
-fn a_panic_and_an_end_of_the_process_are_two_crashes() {
+fn panic_and_process_death_add_up() {
     for panics_first in [true, false] {
         let directory = tempfile::tempdir().expect("a directory");
         let at = directory.path();
@@ -178,13 +184,13 @@ fn a_panic_and_an_end_of_the_process_are_two_crashes() {
 }
 
 #[tokio::test]
-async fn a_task_that_panics_is_told_from_one_that_is_stopped() {
+async fn task_panic_counts_but_cancellation_does_not() {
     let directory = tempfile::tempdir().expect("a directory");
     let quarantine = Quarantine::open(directory.path());
     let within = |quarantine: Quarantine, panics: bool| async move {
-        let _under_way = quarantine.begin(&red(), root("a")).expect("not held");
+        let _under_way = quarantine.begin(&red(), root("a")).expect("not quarantined");
         tokio::task::yield_now().await;
-        assert!(!panics, "on purpose");
+        assert!(!panics, "deliberate panic");
         std::future::pending::<()>().await;
     };
     let stopped = tokio::spawn(within(quarantine.clone(), false));
@@ -197,12 +203,12 @@ async fn a_task_that_panics_is_told_from_one_that_is_stopped() {
         assert!(panicked.is_err_and(|error| error.is_panic()));
     }
     assert_eq!(quarantine.held().len(), 1);
-    // What is noted is over with it: the next start does not count it once more.
+    // The marker was cleared, so the next start does not count the panic again.
     assert_eq!(Quarantine::open(directory.path()).held()[0].1.crashes, 2);
 }
 
 #[test]
-fn damaged_notes_and_none_at_all_hold_nothing_up() {
+fn corrupt_or_missing_files_do_not_block_domains() {
     let directory = tempfile::tempdir().expect("a directory");
     for (name, text) in [
         (HANDLING, "{\"domain\":\"red\""),
@@ -217,8 +223,8 @@ fn damaged_notes_and_none_at_all_hold_nothing_up() {
     for _ in 0..2 {
         drop(hand_over(&nowhere, &red(), "poison"));
     }
-    assert_eq!(nowhere.held().len(), 1, "this process remembers");
-    forget(directory.path()).expect("forgotten");
+    assert_eq!(nowhere.held().len(), 1, "the in-memory ledger still works");
+    forget(directory.path()).expect("the files are removed");
     assert_eq!(std::fs::read_dir(directory.path()).expect("readable").count(), 0);
-    forget(directory.path()).expect("nothing is left to forget");
+    forget(directory.path()).expect("removing missing files succeeds");
 }

@@ -1,4 +1,5 @@
-//! Asks a network's forwarders, from the host's own address. Only the question is passed on, never the client's bytes.
+//! Queries a network's forwarders from the host's own address. The query is rebuilt, so the client's bytes are never
+//! relayed.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
@@ -18,18 +19,18 @@ use super::zone::PAYLOAD_MAX;
 
 /// Stub resolvers try twice for five seconds, and accept a late answer to their first query.
 const TIMEOUT: Duration = Duration::from_secs(9);
-/// The head start of each forwarder over the next.
+/// The delay before the next forwarder is queried in parallel.
 const STAGGER: Duration = Duration::from_millis(400);
 const RETRANSMIT: Duration = Duration::from_secs(1);
 /// After this, a truncated reply is better than none.
 const TCP_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a forwarder that was overtaken is asked last.
+/// How long a forwarder is queried last after another one has answered before it.
 const DEMOTION: Duration = Duration::from_secs(20);
 
-/// When each forwarder was last overtaken by a later one.
+/// When each forwarder last lost the race to one that was started later.
 static SLOW: Mutex<BTreeMap<SocketAddr, Instant>> = Mutex::new(BTreeMap::new());
 
-/// Appends the first usable answer to the response. Without forwarders, asks the host's name servers.
+/// Appends the first usable answer to the response. Without forwarders, queries the host's name servers.
 pub(super) async fn resolve(query: Query, forwarders: &[Forwarder], response: &mut Message) {
     let servers = match forwarders {
         [] => name_servers(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default()),
@@ -51,7 +52,8 @@ pub(super) async fn resolve(query: Query, forwarders: &[Forwarder], response: &m
     }
 }
 
-/// Starts the next forwarder whenever one fails or has used its head start.
+/// Queries the forwarders in turn, starting the next whenever one fails or the stagger delay passes. Returns the first
+/// usable reply.
 async fn race(request: &Message, mut servers: Vec<SocketAddr>) -> Option<Message> {
     servers.sort_by_cached_key(|server| slow_servers().get(server).copied());
     let (mut waiting, mut running, mut silent) = (servers.into_iter(), FuturesUnordered::new(), Vec::new());
@@ -102,7 +104,7 @@ async fn ask(request: &Message, server: SocketAddr) -> Option<Message> {
         reply.metadata.response_code,
         ResponseCode::FormErr | ResponseCode::NotImp
     ) {
-        // It may not know EDNS (RFC 6891 section 7).
+        // The server may not support EDNS (RFC 6891 section 7).
         request.edns = None;
         reply = over_udp(&request, server).await?;
     }
@@ -120,7 +122,7 @@ async fn ask(request: &Message, server: SocketAddr) -> Option<Message> {
     .then_some(reply)
 }
 
-/// Asks from a fresh port (RFC 5452), until a reply or an ICMP error arrives.
+/// Queries from a fresh port (RFC 5452), and retransmits until a reply or an ICMP error arrives.
 async fn over_udp(request: &Message, server: SocketAddr) -> Option<Message> {
     let (bytes, mut buffer) = (request.to_vec().ok()?, vec![0; 4096]);
     let any: IpAddr = if server.is_ipv4() {

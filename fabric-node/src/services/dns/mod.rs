@@ -20,12 +20,12 @@ use super::frame::{Envelope, Payload, Request};
 use super::tcp::Connection;
 use crate::reconcile::directory::{Directory, Workload};
 
-/// Per endpoint.
+/// TCP connections per endpoint.
 const CONNECTIONS_MAX: usize = 32;
 const FORWARDS_MAX: usize = 128;
 /// Each forwarded query has a socket, and the daemon must not run out of file descriptors.
 static HOST_FORWARDS: Semaphore = Semaphore::const_new(8192);
-/// Per connection: queries in progress, and packets waiting.
+/// Limits per connection on queries in progress and on queued packets.
 const PIPELINE: usize = 16;
 const PACKETS: usize = 64;
 /// A connection without a query or an answer for this long is closed (RFC 7766 section 6.2.3).
@@ -43,7 +43,7 @@ struct Client {
     connections: HashMap<Envelope, mpsc::Sender<Vec<u8>>>,
 }
 
-/// What a task needs to answer one workload.
+/// The context for answering one workload's queries.
 struct Session {
     directory: Directory,
     sender: Arc<ServiceSender>,
@@ -161,7 +161,7 @@ impl Session {
             zone::answer(domain, domain.networks.get(&workload.port.network)?, query)
         };
         let mut answer = answer_for(&self.workload)?;
-        // A container in several domains asks its first resolver for the names of all.
+        // A container attached to several domains sends all queries to its first resolver.
         if let Some(asked) = answer.asked_domain().filter(|it| *it != self.workload.domain)
             && let Some(other) = directory
                 .workloads
@@ -177,7 +177,7 @@ impl Session {
         Some(answer)
     }
 
-    /// Adds the forwarders' part. Without it the answer stays a SERVFAIL.
+    /// Resolves the rest of the query through the forwarders. If that fails, the answer stays a SERVFAIL.
     async fn complete(&self, mut answer: Answer) -> Answer {
         if let Some((query, forwarders)) = answer.remaining.take() {
             match (self.forwards.try_acquire(), HOST_FORWARDS.try_acquire()) {
@@ -189,7 +189,7 @@ impl Session {
     }
 }
 
-/// Reads on until `input` holds a whole message.
+/// Reads until `input` holds a complete message, and returns that.
 fn next_message(socket: &mut smoltcp::socket::tcp::Socket<'_>, input: &mut Vec<u8>) -> Option<Vec<u8>> {
     loop {
         let end = 2 + input

@@ -1,16 +1,18 @@
-//! Parses a forwarder's reply. Record data stays opaque, so that records which `hickory-proto` would reject pass unchanged.
+//! Parses a forwarder's reply. Record data stays opaque, so that records which `hickory-proto` would reject pass
+//! unchanged.
 
 use hickory_proto::op::{Header, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::NULL;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder, BinEncodable as _, Restrict};
 
-/// None if the bytes are no reply to the request. A damaged reply becomes a SERVFAIL, and a truncated one keeps its whole records.
+/// Returns `None` unless the bytes are a reply to this request. A corrupt reply becomes a SERVFAIL, and a truncated one
+/// keeps its complete records.
 pub(crate) fn parse(request: &Message, bytes: &[u8]) -> Option<Message> {
     let mut decoder = BinDecoder::new(bytes);
     let Header { metadata, counts } = Header::read(&mut decoder).ok()?;
     let has_question = match counts.queries {
-        // Errors and truncated replies may omit it.
+        // Errors and truncated replies may omit the question.
         0 => metadata.truncation || !matches!(metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain),
         1 => Query::read(&mut decoder).is_ok_and(|query| request.queries == [query]),
         _ => false,
@@ -48,7 +50,7 @@ fn record(decoder: &mut BinDecoder<'_>) -> Option<Record> {
     );
     let length = decoder.read_u16().ok()?.unverified();
     let (end, mut data) = (decoder.index() + usize::from(length), Vec::new());
-    // Compressed names point into the original message, so they are written out (RFC 3597 section 4).
+    // Compressed names point into the original message, so they are expanded (RFC 3597 section 4).
     let (prefix, names) = match u16::from(code) {
         3 | 4 | 7..=9 | 39 => (0, 1), // MD, MF, MB, MG, MR, DNAME
         14 | 17 => (0, 2),            // MINFO, RP

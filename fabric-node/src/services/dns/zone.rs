@@ -21,13 +21,13 @@ const ALIASES_MAX: usize = 8;
 
 pub(crate) struct Answer {
     pub(crate) response: Message,
-    /// What forwarders must still resolve. There is at least one.
+    /// The query that still has to be forwarded, and its forwarders. An empty list means the host's name servers.
     pub(crate) remaining: Option<(Query, Vec<Forwarder>)>,
     /// The largest datagram that the client accepts.
     payload: u16,
 }
 
-/// None if the bytes do not even start like a query.
+/// Returns `None` if the bytes do not start with a query header.
 pub(crate) fn answer(domain: &Domain, network: &Network, bytes: &[u8]) -> Option<Answer> {
     let header = Header::from_bytes(bytes)
         .ok()
@@ -67,7 +67,8 @@ impl Answer {
         self.encode(self.payload)
     }
 
-    /// The response with as many records as fit. Clients that never retry over TCP, such as musl before 1.2.4, use those.
+    /// Encodes the response with as many records as fit. Clients that never retry over TCP, such as musl before 1.2.4,
+    /// use the partial answer.
     pub(crate) fn encode(&self, limit: u16) -> Vec<u8> {
         if let Some(whole) = self.response.to_vec().ok().filter(|bytes| bytes.len() <= limit.into()) {
             return whole;
@@ -216,7 +217,8 @@ impl Zone<'_> {
             .or_else(|| self.domain.resolve_alias(name).map(|all| addresses(self.nearest(all))))
     }
 
-    /// Those in the client's network, if there are any: it may have no route to a container's other networks.
+    /// Prefers the addresses in the client's network, because the client may have no route to a container's other
+    /// networks.
     fn nearest(&self, addresses: Box<[IpAddr]>) -> Box<[IpAddr]> {
         let local: Box<_> = addresses
             .iter()
@@ -268,7 +270,7 @@ impl Zone<'_> {
         Some(Record::from_rdata(apex, NEGATIVE_TTL, self.soa()?))
     }
 
-    /// There are no secondary servers, so the serial number and their timers mean nothing.
+    /// There are no secondary servers, so the serial number and the transfer timers are arbitrary.
     fn soa(&self) -> Option<RData> {
         Some(RData::SOA(SOA::new(
             name(&self.network.zone)?,
@@ -291,7 +293,8 @@ fn name(text: &str) -> Option<Name> {
     Name::from_labels(text.split('.').map(str::as_bytes)).ok()
 }
 
-/// In lower case and without the final dot. A dot within a label becomes a character that no known name has.
+/// Formats a name in lower case, without the final dot. A dot within a label becomes `?`, so that it matches no known
+/// name.
 fn text(name: &Name) -> String {
     let mut text = String::with_capacity(name.len());
     for label in name {

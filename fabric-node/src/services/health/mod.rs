@@ -24,7 +24,7 @@ use crate::api::types::error::ApiError;
 use crate::endpoint::local::LocalEndpoints;
 use crate::reconcile::directory::Content;
 
-/// Limits the rate of writes.
+/// Delay that batches results, to limit the rate of fact writes.
 const GATHER: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_secs(10);
 
@@ -34,7 +34,7 @@ type Running = HashMap<Target, (AbortOnDropHandle<()>, Option<bool>)>;
 pub(super) async fn run(local: Arc<LocalEndpoints>, sender: Arc<ServiceSender>, replies: Replies) {
     let (mut force, mut running) = (local.waiter.reconcile.force(), Running::new());
     let (report, mut results) = mpsc::unbounded_channel();
-    // The first pass also withdraws what an earlier run published.
+    // The first pass covers all domains, to withdraw the results of an earlier run of the daemon.
     let mut published = local.sight.domains();
     loop {
         let (wanted, mut before) = (

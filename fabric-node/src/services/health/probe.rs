@@ -39,7 +39,7 @@ pub(crate) struct Replies(Arc<Mutex<Open>>);
 struct Registered<'a>(&'a Replies, (PortId, Envelope));
 
 impl Replies {
-    /// Resets what remains of a check that a restart or a migration has interrupted.
+    /// Passes a segment to its check. A segment of no current check, as after a restart or a migration, gets a RST.
     pub(in crate::services) fn deliver(
         &self,
         sender: &Arc<ServiceSender>,

@@ -1,4 +1,4 @@
-//! The `function` commands for authors.
+//! The `function` commands for developing functions, which need no daemon.
 
 mod project;
 mod replay;

@@ -12,7 +12,7 @@ use crate::ctl::command::files;
 use crate::ctl::error::Problem;
 use crate::ctl::output::{changes, observe, tables};
 
-/// Manifests of so many bytes get a progress bar.
+/// Manifests larger than this many bytes get a progress bar.
 const LARGE: usize = 256 * 1024;
 const BAR: usize = 40;
 
@@ -84,7 +84,7 @@ async fn progress(client: &Client, id: u32, err: &mut impl Write) -> Infallible 
         {
             line = format!("[{:BAR$}] {written}/{total}", "#".repeat(BAR * written / total));
         }
-        // The apply goes on without its progress bar.
+        // Failing to draw the progress bar must not abort the apply.
         let _ = write!(err, "\r{line}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }

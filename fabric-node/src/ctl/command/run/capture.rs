@@ -1,4 +1,4 @@
-//! `capture`.
+//! The `capture` command, which streams a pcapng file from the daemon.
 
 use std::fs::OpenOptions;
 use std::io::{self, IsTerminal as _, Write};
@@ -72,7 +72,7 @@ impl<O: Write, E: Write> Session<'_, O, E> {
 }
 
 impl Sink<'_> {
-    /// A refused request leaves an existing file untouched.
+    /// Opens the output. It is called only once data arrives, so a refused request leaves an existing file untouched.
     fn open(&mut self) -> io::Result<()> {
         let CaptureArgs {
             write,

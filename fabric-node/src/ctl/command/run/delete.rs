@@ -1,4 +1,4 @@
-//! `delete` of several objects. Each is one request, so a dry run of all comes first.
+//! The `delete` command. Each object needs its own request, so several objects are first checked in a dry run.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -15,7 +15,7 @@ use crate::ctl::command::files;
 use crate::ctl::error::Problem;
 use crate::ctl::output::{observe, tables};
 
-/// A dry run lists cut connections for up to so many objects, since each costs a scan on every host.
+/// A dry run lists cut connections for at most this many objects, since each costs a scan on every host.
 const PREVIEWED_MAX: usize = 32;
 
 /// An object, and the version that it must have.
@@ -134,7 +134,7 @@ fn merge(all: &mut Flows, mut more: Flows) {
     all.coverage.unreachable.append(&mut more.coverage.unreachable);
 }
 
-/// In deletion order.
+/// The objects named in the arguments and manifests, in deletion order.
 fn objects(args: &DeleteManyArgs) -> Result<Vec<Target>, Problem> {
     let named = args.names.iter().filter_map(|name| {
         let object = NamedArgs {

@@ -7,7 +7,7 @@ use serde::Deserialize as _;
 use super::{grid, joined, section};
 use crate::api::types::{Object, ObjectStatus};
 
-/// Such as `80:8080/tcp`.
+/// A load balancer's ports, such as `80:8080/tcp`.
 pub(super) fn ports(object: &Object) -> Option<String> {
     let ports = Vec::<ServicePort>::deserialize(&object.spec["ports"])
         .ok()?

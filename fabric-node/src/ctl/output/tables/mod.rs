@@ -1,4 +1,4 @@
-//! Formats answers as tables.
+//! Formats API responses as tables.
 //!
 //! Pure functions from the API's values to text.
 
@@ -18,10 +18,10 @@ mod chain;
 mod edge;
 mod status;
 
-/// What stands where nothing is known.
+/// The placeholder for an empty cell.
 const NONE: &str = "-";
 
-/// Columns with a header; what is empty says so.
+/// Formats aligned columns under a header, or `none` if there are no rows.
 pub(crate) fn grid(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
@@ -38,7 +38,7 @@ pub(crate) fn grid(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>)
     table.lines().map(|line| line.trim_end().to_owned() + "\n").collect()
 }
 
-/// Text from objects cannot steer the terminal.
+/// Replaces unprintable characters, so that text from objects cannot inject terminal escape sequences.
 pub(crate) fn printable(text: &str) -> String {
     text.chars()
         .map(|c| if overlay::text::is_unprintable(c) { ' ' } else { c })
@@ -116,7 +116,7 @@ pub(crate) fn peers(peers: &[Peer]) -> String {
     grid(&header, peers.iter().map(row))
 }
 
-/// Whether the path is up, round-trip time, loss, MTU.
+/// The cells for a peer's path state, round-trip time, loss and MTU.
 fn path_cells(peer: &Peer) -> [String; 4] {
     [
         path(peer.path).to_owned(),
@@ -283,12 +283,12 @@ fn cell(object: &Object, content: Cell) -> String {
     or_none(text.as_deref())
 }
 
-/// A number that is in force; what the spec asks for is not shown for it.
+/// Formats an effective value from the status. If there is none, shows `-` rather than the value in the spec.
 fn number(number: Option<impl ToString>) -> String {
     number.map_or_else(|| NONE.to_owned(), |number| number.to_string())
 }
 
-/// A field in one line.
+/// Formats a field on one line.
 fn value(fields: &serde_json::Value, key: &str) -> String {
     match fields.pointer(&format!("/{key}")) {
         None | Some(serde_json::Value::Null) => NONE.to_owned(),

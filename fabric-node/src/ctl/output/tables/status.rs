@@ -1,4 +1,4 @@
-//! What a node says of itself.
+//! Formats the output of `fabricctl status`.
 
 use super::{NONE, fields, grid, joined, lost, or_none, path_cells, section};
 use crate::api::types::{Audit, Condition, Connections, Device, Direction, Peer, PeerCounts, SelfTest, Status};
@@ -62,7 +62,7 @@ pub(crate) fn status(status: &Status) -> String {
     text + &section("Alarms", &grid(&["NAME", "MESSAGE"], alarms))
 }
 
-/// The worst first; how many are left out.
+/// The table of the worst paths, followed by the number of omitted peers.
 fn paths(status: &Status) -> String {
     let row = |peer: &Peer| {
         let name = [peer.name.clone()].into_iter();
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_self_test_says_only_what_is_known() {
+    fn self_test_shows_passed_only_when_confirmed() {
         let list = |text: &str| text.split_terminator(',').map(str::to_owned).collect();
         for (done, problems, reached, shown) in [
             (false, "", "", "-"),
