@@ -1,4 +1,4 @@
-//! Who may join: only who holds a token that this cluster made, that is not used up and not expired.
+//! Joining needs a token that this cluster issued and that is neither used up nor expired.
 
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Output};
@@ -15,13 +15,13 @@ pub(crate) fn main() -> ExitCode {
         2,
         Underlay::Ipv4,
         vec![
-            step("init_and_join_on_the_same_cluster_say_so", again),
-            step("no_token", no_token),
-            step("a_text_that_is_no_token", garbage),
-            step("an_expired_token", expired),
-            step("a_used_token", used),
-            step("a_token_of_another_cluster", other_cluster),
-            step("a_directory_of_another_cluster_is_refused", other_directory),
+            step("repeated_init_and_join_report_existing_membership", again),
+            step("join_without_a_token_is_refused", no_token),
+            step("malformed_token_is_refused", garbage),
+            step("expired_token_is_refused", expired),
+            step("used_up_token_is_refused", used),
+            step("token_of_another_cluster_is_refused", other_cluster),
+            step("data_directory_of_another_cluster_is_refused", other_directory),
         ],
     )
 }
@@ -35,7 +35,7 @@ fn token(lab: &Lab, arguments: &[&str]) -> Result<String> {
     Ok(answer["token"].as_str().context("no token")?.to_owned())
 }
 
-/// Somebody on fab2's cable who wants in.
+/// A node in fab2's namespace that is not a member yet.
 fn stranger(lab: &Lab, port: u16) -> Result<Peer> {
     Peer::new(
         &lab.netns("fab2"),
@@ -48,14 +48,14 @@ fn stranger(lab: &Lab, port: u16) -> Result<Peer> {
 fn refused(output: &Output, words: &[&str]) -> Result<()> {
     let error = text(output);
     say(error.trim());
-    ensure!(!output.status.success(), "it was let in");
+    ensure!(!output.status.success(), "the join succeeded");
     for word in words {
-        ensure!(error.contains(word), "the error does not say {word:?}: {error}");
+        ensure!(error.contains(word), "the error lacks {word:?}: {error}");
     }
     Ok(())
 }
 
-/// Whatever happened to strangers, the cluster's members are the same two.
+/// Checks that the cluster still has exactly two members.
 fn still_two(lab: &Lab) -> Result<()> {
     let peers = lab.json("fab1", &["peers"])?;
     ensure!(
@@ -82,7 +82,7 @@ fn again(lab: &Lab) -> Result<()> {
         let said = String::from_utf8_lossy(&output.stdout).into_owned() + &text(&output);
         ensure!(
             said.contains("already"),
-            "{host} does not say that it is a member already: {said}"
+            "{host} does not report that it is already a member: {said}"
         );
     }
     still_two(lab)
@@ -102,7 +102,7 @@ fn garbage(lab: &Lab) -> Result<()> {
 
 fn expired(lab: &Lab) -> Result<()> {
     let token = token(lab, &["--ttl", "1s"])?;
-    // What is waited for is the end of that second itself.
+    // A sleep is right here: the test waits for the token's lifetime to pass.
     std::thread::sleep(std::time::Duration::from_millis(1100));
     refused(
         &stranger(lab, 7803)?.node(&["join", &token])?,
@@ -111,21 +111,25 @@ fn expired(lab: &Lab) -> Result<()> {
     still_two(lab)
 }
 
-/// The stranger that was let in never runs: it stays a member that is not there.
+/// The node that joins here never starts, so it stays in the cluster as an absent member.
 fn used(lab: &Lab) -> Result<()> {
     let token = token(lab, &["--uses", "1"])?;
     let first = stranger(lab, 7804)?;
     let output = first.node(&["join", &token])?;
     ensure!(output.status.success(), "a fresh token was refused: {}", text(&output));
     let output = first.node(&["join", &token])?;
-    ensure!(output.status.success(), "the same node may repeat: {}", text(&output));
+    ensure!(
+        output.status.success(),
+        "the same node could not repeat its join: {}",
+        text(&output)
+    );
     refused(
         &stranger(lab, 7805)?.node(&["join", &token])?,
         &["used", "token create"],
     )
 }
 
-/// A second cluster on an island of its own.
+/// An isolated namespace for a second cluster.
 struct Island {
     netns: Netns,
     binaries: PathBuf,
@@ -154,7 +158,7 @@ impl Island {
     }
 }
 
-/// The anchor behind the token's address is another cluster's: its certificate is not what the token promised.
+/// The anchor at the token's address belongs to another cluster, so its certificate does not match the token.
 fn other_cluster(lab: &Lab) -> Result<()> {
     let island = Island::make(lab)?;
     let mut first = island.anchor("first")?;

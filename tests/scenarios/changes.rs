@@ -1,8 +1,8 @@
-//! While thirty things a second change in a domain that do not concern a flow, its packets stay on the fast path: hardly any
-//! of the decisions that hosts remember for it is made again.
+//! A flow stays on the fast path while its domain gets thirty unrelated changes per second: almost none of its flow
+//! cache entries are invalidated.
 //!
-//! What is counted is how often a slot of `GENERATIONS` was counted up that a remembered decision for the flow depends on: a
-//! bound on the packets that the slow path decided, for a decision that fell is made once.
+//! The test counts increments of the `GENERATIONS` slots that the flow's cache entries depend on. That is an upper
+//! bound on its slow-path packets, because each invalidated entry is rebuilt once.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -26,14 +26,14 @@ const HOSTS: [&str; 2] = ["fab1", "fab2"];
 const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 40, 0, 11);
 const SERVER: Ipv4Addr = Ipv4Addr::new(10, 40, 0, 12);
 const PORT: u16 = 11_111;
-/// Endpoints that are nowhere, and change.
+/// The number of unattached endpoints that the test modifies.
 const OTHERS: usize = 60;
 const CHANGES: usize = 150;
-/// Between two changes.
+/// The interval between changes.
 const PACE: Duration = Duration::from_millis(25);
-/// Of a call, and of an answer.
+/// The timeout of API calls and UDP replies.
 const LIMIT: Duration = Duration::from_secs(10);
-/// The share of packets that the slow path may decide.
+/// The largest acceptable share of slow-path packets.
 const SHARE_MAX: f64 = 0.05;
 
 pub(crate) fn main() -> ExitCode {
@@ -41,13 +41,13 @@ pub(crate) fn main() -> ExitCode {
         "changes",
         Stage::make,
         vec![
-            step("a_change_that_concerns_a_flow_is_seen", control),
-            step("changes_that_do_not_concern_a_flow_leave_it_on_the_fast_path", changes),
+            step("related_change_invalidates_the_flow_cache", control),
+            step("unrelated_changes_keep_a_flow_on_the_fast_path", changes),
         ],
     )
 }
 
-/// A client and a server on two hosts, in a domain of many endpoints and of rules that speak of some of them.
+/// A client and a server on two hosts, in a domain with many endpoints and with rules that select some of them.
 struct Stage {
     client: Netns,
     server: Netns,
@@ -66,7 +66,7 @@ fn other(number: usize, app: &str) -> String {
     endpoint(&format!("other-{number}"), address.into(), app)
 }
 
-/// Who may ask servers.
+/// The policy that lets clients reach servers on these UDP ports.
 fn rule(ports: &str) -> String {
     format!(
         "{{kind: SecurityPolicy, domain: many, name: servers, spec: {{appliesTo: {{matchLabels: {{app: server}}}}, \
@@ -105,7 +105,7 @@ impl Stage {
         })
     }
 
-    /// Does something while the client asks as fast as the server answers; how often it did.
+    /// Runs an action while the client and server exchange datagrams at full speed. Returns the number of round trips.
     fn meanwhile(&self, something: impl FnOnce() -> Result<()>) -> Result<u64> {
         let server = inside(&self.server.name, || Ok(UdpSocket::bind((SERVER, PORT))?))?;
         let client = inside(&self.client.name, || Ok(UdpSocket::bind((CLIENT, PORT))?))?;
@@ -134,13 +134,13 @@ impl Stage {
     }
 }
 
-/// Until it is asked nothing.
+/// Echoes datagrams until an empty one arrives.
 fn echoes(socket: &UdpSocket) -> Result<()> {
     loop {
         let mut buffer = [0; 8];
         let (length, from) = match socket.recv_from(&mut buffer) {
             Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-            other => other.context("nobody asks")?,
+            other => other.context("no request arrived")?,
         };
         socket.send_to(&buffer[..length], from)?;
         if length == 0 {
@@ -168,15 +168,15 @@ fn asks(socket: &UdpSocket, stop: &AtomicBool) -> Result<u64> {
             other => break Err(anyhow::anyhow!("no answer to {number}: {other:?}, {buffer:?}")),
         }
     };
-    // Ends the server.
+    // An empty datagram stops the server.
     socket.send_to(&[], (SERVER, PORT))?;
     asked
 }
 
-/// What decisions for the flow depend on: slot → its generation, and of how many decisions.
+/// The slots that the flow's cache entries depend on: slot → (generation, number of dependent entries).
 type Look = BTreeMap<u32, (u32, u64)>;
 
-/// Where the slots of a flow's value begin (`datapath_common::Flow`).
+/// The byte offset of the slots in a flow cache value (`datapath_common::Flow`).
 const SLOTS: usize = 24;
 
 fn look(lab: &Lab, host: &str) -> Result<Look> {
@@ -206,7 +206,7 @@ fn look(lab: &Lab, host: &str) -> Result<Look> {
             }
         }
     }
-    ensure!(!look.is_empty(), "{host} remembers nothing of the flow");
+    ensure!(!look.is_empty(), "{host} has no cache entry for the flow");
     Ok(look)
 }
 
@@ -221,7 +221,7 @@ fn bpftool(what: &[&str], map: &Path, arguments: &[&str]) -> Result<Value> {
     Ok(serde_json::from_slice(&run(&mut command)?.stdout)?)
 }
 
-/// Bytes as `bpftool -j` writes them.
+/// Parses a byte array in the format of `bpftool -j`.
 fn bytes(list: &Value) -> Result<Vec<u8>> {
     let byte = |it: &Value| u8::from_str_radix(it.as_str()?.strip_prefix("0x")?, 16).ok();
     let all: Option<Vec<u8>> = list.as_array().context("no bytes")?.iter().map(byte).collect();
@@ -232,7 +232,7 @@ fn number(bytes: &[u8]) -> Result<u32> {
     Ok(u32::from_ne_bytes(bytes.try_into()?))
 }
 
-/// How often decisions fell between two looks.
+/// The number of cache entry invalidations between two snapshots.
 fn fallen(before: &[Look], after: &[Look]) -> u64 {
     let of = |(before, after): (&Look, &Look)| -> u64 {
         let fell = |(slot, (generation, flows)): (&u32, &(u32, u64))| {
@@ -244,16 +244,16 @@ fn fallen(before: &[Look], after: &[Look]) -> u64 {
     before.iter().zip(after).map(of).sum()
 }
 
-/// Without this the other step would show nothing.
+/// Positive control: shows that the measurement detects invalidations.
 fn control(stage: &Stage) -> Result<()> {
     stage.meanwhile(|| {
-        let before = eventually("the flow is remembered", || stage.look())?;
+        let before = eventually("the flow is cached", || stage.look())?;
         stage.lab.must_apply("fab1", &rule("[11111, 11113]"))?;
-        eventually("its decisions fall on both hosts", || {
+        eventually("the cache entries are invalidated on both hosts", || {
             let after = stage.look()?;
             for number in 0..HOSTS.len() {
                 let fell = fallen(&before[number..=number], &after[number..=number]);
-                ensure!(fell > 0, "on {} none fell", HOSTS[number]);
+                ensure!(fell > 0, "no entry was invalidated on {}", HOSTS[number]);
             }
             Ok(())
         })
@@ -264,10 +264,10 @@ fn control(stage: &Stage) -> Result<()> {
 fn changes(stage: &Stage) -> Result<()> {
     let mut fell = 0;
     let rounds = stage.meanwhile(|| {
-        let before = eventually("the flow is remembered", || stage.look())?;
+        let before = eventually("the flow is cached", || stage.look())?;
         for number in 0..CHANGES {
             let manifest = match number % 3 {
-                // It comes into the group that the server's rule is about, or leaves it.
+                // The endpoint joins or leaves a group that the server's policy selects.
                 0 => other(number % OTHERS, if number < CHANGES / 2 { "server" } else { "quiet" }),
                 1 => other(number % OTHERS, if number < CHANGES / 2 { "client" } else { "quiet" }),
                 _ => other(OTHERS + number, "quiet"),
@@ -276,21 +276,18 @@ fn changes(stage: &Stage) -> Result<()> {
             thread::sleep(PACE);
         }
         stage.lab.converged(&HOSTS)?;
-        // What comes last is in force on both hosts, and so is all before it.
+        // Once this last change is applied on both hosts, so are all earlier ones.
         stage.lab.must_apply("fab1", &other(OTHERS, "quiet"))?;
         fell = fallen(&before, &stage.look()?);
         Ok(())
     })?;
-    // A round is a packet there and one back, each of which both hosts decide on.
+    // Each round trip is two packets, and both hosts process each.
     let packets = 2 * 2 * rounds;
     say(format!(
         "{CHANGES} changes, {packets} packets, at most {fell} decided by the slow path"
     ));
-    ensure!(packets > 1000, "there was little traffic: {packets}");
+    ensure!(packets > 1000, "too little traffic: {packets} packets");
     let share = f64::from(u32::try_from(fell)?) / f64::from(u32::try_from(packets)?);
-    ensure!(
-        share < SHARE_MAX,
-        "{share} of the packets were decided by the slow path"
-    );
+    ensure!(share < SHARE_MAX, "{share} of the packets took the slow path");
     Ok(())
 }

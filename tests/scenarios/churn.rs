@@ -1,8 +1,8 @@
-//! Isolation under churn: two domains with the same subnets and addresses, endpoints that change their labels, come, go and
-//! move, policies that come and go, all at random, while everybody talks to everybody. No datagram ever crosses a domain.
-//! None crosses a deny that stands, also not while something else changes; and while nothing does, all others arrive.
+//! Isolation under churn. Two domains have the same subnets and addresses. Endpoints are relabelled, attached, detached
+//! and moved, and policies added and removed, at random and under all-to-all traffic. No datagram may cross domains or
+//! pass an applied deny rule, even during another change. Between changes, all allowed traffic must arrive.
 //!
-//! `FABRIC_SEED` repeats a run's choices; a failed one says its own.
+//! `FABRIC_SEED` reproduces a run. A failed run prints its seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -27,7 +27,7 @@ pub(crate) fn main() -> ExitCode {
         "churn",
         3,
         Underlay::Ipv4,
-        vec![step("nothing_crosses_a_domain_or_a_deny_while_all_changes", churn)],
+        vec![step("domains_and_deny_rules_hold_under_churn", churn)],
     )
 }
 
@@ -55,28 +55,29 @@ fn run(lab: &Lab, seed: u64) -> Result<()> {
         passed += watch.settled(&domains)?;
         denied += watch.closed.len();
         stood += watch.throughout.len();
-        // What is said during a change is said at a moment of its own.
+        // Datagrams sent during the next change get their own epoch.
         watch.chatter.next();
     }
     watch.end()?;
     say(format!(
         "{rounds} rounds: {passed} ways open, {denied} closed by a policy, {stood} of them during a change"
     ));
-    ensure!(denied > 0, "too little happened");
+    ensure!(denied > 0, "no deny rule was exercised");
     Ok(())
 }
 
-/// Ways that a policy closes, and by which of its lists: `egress` closes them where they begin, `ingress` where they end.
+/// The paths that a policy denies, each with the denying rule list: `egress` at the sender or `ingress` at the
+/// receiver.
 type Closed = BTreeMap<Way, &'static str>;
 
-/// Looks at all that is heard, whenever it was said.
+/// Checks every received datagram against the policies of the epoch in which it was sent.
 struct Watch {
     chatter: Chatter,
-    /// The moments since the last change, and since the one before it.
+    /// The first epoch after the last change, and the first after the previous change.
     since: [u64; 2],
-    /// What is closed since the last change.
+    /// The paths denied since the last change.
     closed: Closed,
-    /// What was closed at the same end before it as well, and therefore during it.
+    /// The paths that the same rule list also denied before the last change, and therefore during it.
     throughout: Closed,
 }
 
@@ -90,7 +91,7 @@ impl Watch {
         }
     }
 
-    /// What was changed is in force.
+    /// Records that a change has been applied.
     fn changed(&mut self, domains: &[Domain]) {
         self.since = [self.chatter.next(), self.since[0]];
         let closed: Closed = domains.iter().flat_map(Domain::closed).collect();
@@ -99,7 +100,7 @@ impl Watch {
         self.throughout.retain(|way, list| former.get(way) == Some(list));
     }
 
-    /// Refuses what must not be heard.
+    /// Fails if a datagram crossed domains or passed a deny rule.
     fn check(&self, heard: &BTreeSet<Heard>) -> Result<()> {
         let domain = |name: &str| name.split('/').next().map(str::to_owned);
         for Heard { way, moment } in heard {
@@ -110,27 +111,28 @@ impl Watch {
             let closed = match self.since {
                 [last, _] if *moment >= last => &self.closed,
                 [_, former] if *moment >= former => &self.throughout,
-                // Said before two changes, and heard late.
+                // Sent before the last two changes, and received late.
                 _ => continue,
             };
             ensure!(
                 !closed.contains_key(way),
-                "a deny was crossed: {way:?} at {moment}, changes since {:?}",
+                "a deny rule was bypassed: {way:?} in epoch {moment}, changes at {:?}",
                 self.since
             );
         }
         Ok(())
     }
 
-    /// While nothing changes: what is allowed arrives, what is denied does not. How many ways are open.
+    /// Checks that, between changes, allowed traffic arrives and denied traffic does not. Returns the number of allowed
+    /// paths.
     fn settled(&self, domains: &[Domain]) -> Result<usize> {
         let moment = self.since[0];
         let open: BTreeSet<Way> = domains.iter().flat_map(Domain::open).collect();
-        // Twice: what is to arrive did so the first time, and what is not had as much time again.
+        // The second pass gives denied traffic as much time again to show up.
         for _ in 0..2 {
             let mut missing = open.clone();
-            // An error of the inner kind ends it: what must not be is not tried again.
-            eventually("all that is allowed arrives", || {
+            // The inner error is fatal: a violation must not be retried.
+            eventually("all allowed traffic arrives", || {
                 let heard = self.chatter.heard();
                 if let Err(wrong) = self.check(&heard) {
                     return Ok(Err(wrong));
@@ -140,29 +142,29 @@ impl Watch {
                 }
                 match missing.first() {
                     None => Ok(Ok(())),
-                    Some(first) => bail!("{} ways are shut, as {first:?}", missing.len()),
+                    Some(first) => bail!("{} paths are blocked, such as {first:?}", missing.len()),
                 }
             })??;
         }
         Ok(open.len())
     }
 
-    /// Looks at what was heard since it looked last.
+    /// Stops the traffic, and checks the remaining datagrams.
     fn end(mut self) -> Result<()> {
         self.chatter.stop();
         self.check(&self.chatter.heard())
     }
 }
 
-/// A tenant.
+/// The expected state of a domain.
 struct Domain {
     name: String,
     /// Each endpoint's addresses and team.
     endpoints: BTreeMap<String, ([IpAddr; 2], &'static str)>,
-    /// By which list of the policy nothing gets from which team to which.
+    /// The current deny rule: (rule list, source team, destination team).
     deny: Option<(&'static str, &'static str, &'static str)>,
     roam: Netns,
-    /// Where the roaming endpoint is.
+    /// The host of the roaming endpoint, if it is attached.
     at: Option<&'static str>,
 }
 
@@ -211,7 +213,7 @@ impl Domain {
         self.endpoints.values().flat_map(|(addresses, _)| *addresses).collect()
     }
 
-    /// All ways between its endpoints, wherever these are, each with the list of the policy that closes it.
+    /// All paths between the endpoints, attached or not, each with the rule list that denies it, if any.
     fn ways(&self) -> Vec<(Way, Option<&'static str>)> {
         let mut ways = Vec::new();
         for (from, (_, from_team)) in &self.endpoints {
@@ -235,7 +237,7 @@ impl Domain {
         all.filter_map(|(way, list)| Some((way, list?))).collect()
     }
 
-    /// The ways between those who are attached that no policy closes.
+    /// The allowed paths between attached endpoints.
     fn open(&self) -> BTreeSet<Way> {
         let roam = format!("{}/roam", self.name);
         let is_here = |way: &Way| self.at.is_some() || (way.by != roam && way.from != roam);
@@ -245,7 +247,7 @@ impl Domain {
             .collect()
     }
 
-    /// Something changes, on whatever host; it is in force when this returns.
+    /// Makes a random change through a random host, and waits until it is applied.
     fn change(&mut self, lab: &Lab, dice: &mut Dice) -> Result<()> {
         let (host, domain) = (dice.pick(&HOSTS), self.name.clone());
         match dice.roll(4) {
@@ -270,7 +272,7 @@ impl Domain {
             1 if self.deny.is_some() && dice.roll(3) == 0 => {
                 say(format!("{domain}: no policy"));
                 lab.ctl(host, &["delete", "policy", "churn", "-d", &domain])?;
-                // A deletion is not waited for; a change behind it is, and is in force after it.
+                // `delete` does not wait. Waiting for a later change ensures that the deletion is applied too.
                 lab.must_apply(
                     host,
                     &format!(

@@ -1,4 +1,5 @@
-//! What each release stored and offered still works. `tests/releases/record.sh` records the fixtures.
+//! The stored data and public interfaces of each earlier release still work. `tests/releases/record.sh` records the
+//! fixtures.
 
 use std::fs;
 use std::io::ErrorKind;

@@ -1,4 +1,4 @@
-//! What becomes of endpoints that move, of the addresses of those that are deleted, and of machines that are restarted.
+//! Moving endpoints, reusing the addresses of deleted endpoints, and restarting VMs.
 
 use std::net::{IpAddr, UdpSocket};
 use std::process::ExitCode;
@@ -15,7 +15,7 @@ use fabric_tests::scenario::{on_lab, say, step};
 use fabric_tests::stage::{ipv4, links, one};
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
-/// Within which an address of a deleted endpoint is free again: it rests for a while, and every host confirms.
+/// The timeout for a deleted endpoint's address to become free: a hold-down time, plus every host's confirmation.
 const FREED: Duration = Duration::from_secs(90);
 
 pub(crate) fn main() -> ExitCode {
@@ -24,17 +24,14 @@ pub(crate) fn main() -> ExitCode {
         3,
         Underlay::Ipv4,
         vec![
-            step("a_move_that_fails_leaves_the_endpoint_where_it_is", moves),
-            step("addresses_of_deleted_endpoints_serve_other_hosts", reuse),
-            step(
-                "a_machine_that_is_killed_is_waited_for_and_has_its_network_again",
-                restart,
-            ),
+            step("failed_move_leaves_the_endpoint_in_place", moves),
+            step("addresses_of_deleted_endpoints_are_reused_on_other_hosts", reuse),
+            step("restarted_vm_is_reattached", restart),
         ],
     )
 }
 
-/// The namespace of an endpoint, as `attach` takes it.
+/// Attaches an endpoint to a namespace, without checking the exit code.
 fn attach(lab: &Lab, host: &str, endpoint: &str, netns: &Netns) -> Result<std::process::Output> {
     lab.try_ctl(host, &["endpoint", "attach", endpoint, "--netns", &netns.name])
 }
@@ -69,7 +66,7 @@ fn moves(lab: &Lab) -> Result<()> {
         let tries = [(); 12].map(|()| scope.spawn(|| attach(lab, "fab2", "red/mover", &away)));
         for refused in tries {
             let refused = refused.join().ok().context("the thread")??;
-            // Refused, or told to try again.
+            // Refused (1), or a temporary failure (75).
             ensure!(matches!(refused.status.code(), Some(1 | 75)), "{refused:?}");
         }
         anyhow::Ok(())
@@ -85,7 +82,7 @@ fn moves(lab: &Lab) -> Result<()> {
         "{moved:?}"
     );
     tcp(&other, &end(&away), 1000)?;
-    eventually("the former namespace has no interface of it", || {
+    eventually("the interface is removed from the old namespace", || {
         let links = run(command(&home.name, "ip").args(["-o", "link", "show"]))?;
         ensure!(!String::from_utf8_lossy(&links.stdout).contains("eth0"));
         Ok(())
@@ -98,14 +95,14 @@ fn moves(lab: &Lab) -> Result<()> {
         warning.contains("Endpoint red/mover on fab2") && warning.contains(&away.name),
         "{told}"
     );
-    eventually("its namespace has no interface of it", || {
+    eventually("the interface is removed from the namespace", || {
         let links = run(command(&away.name, "ip").args(["-o", "link", "show"]))?;
         ensure!(!String::from_utf8_lossy(&links.stdout).contains("eth0"));
         Ok(())
     })
 }
 
-/// A network with room for few, whose endpoints come and go on one host after the other.
+/// Exhausts a small subnet on each host in turn, deleting the endpoints in between.
 fn reuse(lab: &Lab) -> Result<()> {
     lab.must_apply(
         "fab1",
@@ -137,7 +134,7 @@ fn reuse(lab: &Lab) -> Result<()> {
 /// Port of the datagrams between the machine and a workload.
 const PORT: u16 = 4242;
 
-/// A virtual machine on a tap of its own; each start makes the tap anew.
+/// Each start of the VM creates a new tap with the same name.
 fn restart(lab: &Lab) -> Result<()> {
     lab.must_apply(
         "fab2",
@@ -172,7 +169,7 @@ fn restart(lab: &Lab) -> Result<()> {
 
     say("killed");
     machine.kill()?;
-    eventually("it is waited for", || {
+    eventually("the endpoint waits for its interface", || {
         let object = one(lab.json("fab1", &["get", "endpoint", "vm-2", "-d", "red"])?)?;
         ensure!(object["status"].to_string().contains("PortWaiting"), "{object}");
         Ok(())
@@ -199,20 +196,20 @@ fn index(lab: &Lab) -> Result<u64> {
     })
 }
 
-/// A datagram of the machine reaches the workload, and its answer the machine.
+/// Checks a UDP round trip from the VM to the workload.
 fn talk(machine: &Machine, own: Station, other: Station, socket: &UdpSocket) -> Result<()> {
-    eventually("the machine talks", || {
+    eventually("a UDP round trip from the VM", || {
         machine.send(&udp(own, other, PORT)?)?;
         let mut datagram = [0; 64];
         let (length, from) = socket.recv_from(&mut datagram)?;
         ensure!(from.ip() == own.ip, "from {from}");
         socket.send_to(&datagram[..length], from)?;
         let answer = machine.receive()?.context("no answer")?;
-        // Behind the headers of Ethernet, IPv4 and UDP; QEMU makes short frames as long as Ethernet wants them.
+        // Skip the Ethernet, IPv4 and UDP headers. QEMU pads short frames, so only a prefix is compared.
         let payload = answer.get(42..).unwrap_or_default();
         ensure!(
             answer.starts_with(&own.mac) && payload.starts_with(&datagram[..length]),
-            "another frame: {answer:02x?}"
+            "unexpected frame: {answer:02x?}"
         );
         Ok(())
     })

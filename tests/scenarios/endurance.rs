@@ -1,6 +1,5 @@
-//! What goes wrong in a fleet for longer, while clients write through all hosts: a split of a minute, a daemon that stands
-//! still for half of one, a power cut, hosts that are set up anew under their old addresses. No acknowledged write is lost,
-//! and all end with the same objects.
+//! Long faults while clients write through all hosts: a one-minute partition, a paused daemon, a power cut, and hosts
+//! reinstalled with their old addresses. No acknowledged write may be lost, and all hosts must converge.
 
 use std::process::ExitCode;
 use std::thread;
@@ -16,14 +15,14 @@ use fabric_tests::netns::run;
 use fabric_tests::scenario::{on_lab, say, step, tiered};
 
 const HOSTS: [&str; 4] = ["fab1", "fab2", "fab3", "fab4"];
-/// The anchors fab1 and fab2 stay: others can join and be removed.
+/// The hosts to reinstall. The anchors fab1 and fab2 stay up, so there is a quorum for removals and joins.
 const ANEW: [&str; 2] = ["fab3", "fab4"];
 const SPLIT: Duration = Duration::from_secs(60);
 const STALL: Duration = Duration::from_secs(20);
-/// Replaces both in the default run. The fault still lasts until the peers are declared dead.
+/// Replaces both durations in the default tier. The fault still lasts until the peers are declared dead.
 const BRIEF: Duration = Duration::from_secs(5);
 const CLIENTS: u64 = 3;
-/// Within which all start after a power cut.
+/// The maximum spread of the daemons' start times after a power cut.
 const AT_ONCE: Duration = Duration::from_secs(10);
 
 pub(crate) fn main() -> ExitCode {
@@ -32,10 +31,10 @@ pub(crate) fn main() -> ExitCode {
         4,
         Underlay::Ipv4,
         vec![
-            step("both_sides_of_a_long_split_end_with_the_same_objects", split),
-            step("a_daemon_that_stands_still_for_long_cuts_nobody_off", stall),
-            step("after_a_power_cut_all_is_as_it_was_acknowledged", power_cut),
-            step("hosts_set_up_anew_take_over_their_addresses", anew),
+            step("hosts_converge_after_a_long_partition", split),
+            step("long_daemon_pause_does_not_interrupt_traffic", stall),
+            step("power_cut_loses_no_acknowledged_write", power_cut),
+            step("reinstalled_hosts_reuse_their_addresses", anew),
         ],
     )
 }
@@ -58,7 +57,7 @@ fn all_live(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// All are there again, agree, have what was acknowledged, and forward.
+/// Checks that all hosts are live, have converged, have every acknowledged write, and forward traffic.
 fn whole(lab: &Lab, clients: Clients) -> Result<()> {
     let written = clients.stop()?;
     say(format!("{} acknowledged writes", acknowledged(&written)));
@@ -70,7 +69,7 @@ fn whole(lab: &Lab, clients: Clients) -> Result<()> {
     check(lab, &written)?;
     let objects = lab.objects(HOSTS[0])?;
     for host in HOSTS {
-        ensure!(lab.objects(host)? == objects, "{host} shows other objects than fab1");
+        ensure!(lab.objects(host)? == objects, "{host} has different objects from fab1");
     }
     eventually("all workloads reach each other", || {
         flows(lab, &[(1, 2), (2, 3), (3, 4), (4, 1)])
@@ -87,7 +86,7 @@ fn split(lab: &Lab) -> Result<()> {
     whole(lab, clients)
 }
 
-/// The others take it for dead, and that alone takes nothing from anybody: its workloads are reached all the time.
+/// The peers declare the paused daemon dead, but its workloads must stay reachable throughout.
 fn stall(lab: &Lab) -> Result<()> {
     let clients = Clients::start(lab, "stall", CLIENTS)?;
     let stopped = Stopped::daemon(lab, "fab3")?;
@@ -97,7 +96,7 @@ fn stall(lab: &Lab) -> Result<()> {
     whole(lab, clients)
 }
 
-/// Power is back for all at once: every host starts from its disk while none of the others answers.
+/// All hosts restart at once, so each starts from its own disk with no peer available.
 fn power_cut(lab: &Lab) -> Result<()> {
     let clients = Clients::start(lab, "power", CLIENTS)?;
     clients.wait(30)?;
@@ -133,7 +132,7 @@ fn id(lab: &Lab, host: &str) -> Result<String> {
     Ok(status["node"]["id"].as_str().context("no id")?.to_owned())
 }
 
-/// Two hosts lose all they had. The nodes that they were are removed, and they join as others with the same names and
+/// Two hosts lose all their data. Their old nodes are removed, and they rejoin as new nodes with the same names and
 /// addresses.
 fn anew(lab: &Lab) -> Result<()> {
     let clients = Clients::start(lab, "anew", CLIENTS)?;
@@ -150,7 +149,7 @@ fn anew(lab: &Lab) -> Result<()> {
     let token = answer["token"].as_str().context("no token")?;
     for host in ANEW {
         let config = lab.host_folder(host).join("config.toml");
-        eventually(format!("{host} is let in"), || {
+        eventually(format!("{host} joins"), || {
             run(lab
                 .program(host, "fabric-node")
                 .args(["join", token, "--config"])

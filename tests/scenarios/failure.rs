@@ -1,4 +1,4 @@
-//! Hosts die, daemons die, cables are cut; what is left forwards on, and what comes back has all it had.
+//! Host, daemon and link failures: the remaining hosts keep forwarding, and a recovered host has all its state.
 
 use std::net::IpAddr;
 use std::process::ExitCode;
@@ -15,7 +15,7 @@ use fabric_tests::scenario::{on_lab, say, step};
 use serde_json::json;
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
-/// Who write while cables are bad, and how much meanwhile, at least.
+/// The number of API clients, and the minimum number of writes, during a network fault.
 const CLIENTS: u64 = 3;
 const WRITES: u64 = 30;
 
@@ -25,27 +25,21 @@ pub(crate) fn main() -> ExitCode {
         3,
         Underlay::Ipv4,
         vec![
-            step("a_killed_daemon_leaves_its_workloads_forwarding", killed_daemon),
-            step("no_datagram_is_lost_while_a_daemon_is_killed_and_started", restarted),
-            step("a_daemon_that_stood_still_changes_only_its_own_state", stood_still),
-            step("a_host_that_is_off_is_dead_and_the_rest_forwards_on", host_off),
-            step("a_host_that_is_back_has_its_state_and_endpoints", host_back),
-            step("a_write_during_a_split_is_everywhere_after_it", split),
-            step("what_two_hosts_cannot_say_to_each_other_a_third_passes_on", one_way),
-            step("traffic_survives_lossy_cables", loss),
-            step(
-                "with_a_third_of_all_packets_lost_all_agree_and_nobody_is_dead",
-                heavy_loss,
-            ),
-            step(
-                "killed_and_stripped_of_everything_in_the_kernel_all_is_as_before",
-                from_disk,
-            ),
+            step("forwarding_continues_while_the_daemon_is_down", killed_daemon),
+            step("daemon_restart_loses_no_datagram", restarted),
+            step("paused_daemon_raises_an_alarm_and_disrupts_nothing", stood_still),
+            step("powered_off_host_is_declared_dead_and_others_keep_forwarding", host_off),
+            step("rebooted_host_recovers_its_state_and_endpoints", host_back),
+            step("writes_during_a_partition_replicate_after_it_heals", split),
+            step("third_host_relays_gossip_around_a_one_way_cut", one_way),
+            step("tcp_survives_packet_loss", loss),
+            step("heavy_packet_loss_causes_no_divergence_or_false_deaths", heavy_loss),
+            step("hosts_rebuild_wiped_kernel_state_from_disk", from_disk),
         ],
     )
 }
 
-/// TCP both ways between web-1 and web-2, web-2 and web-3, web-3 and web-1 of these, in both domains.
+/// Checks TCP and UDP from each of these `web-N` workloads to the next, in a ring, in both domains.
 fn all_flows(lab: &Lab, numbers: &[u8]) -> Result<()> {
     for domain in ["red", "blue"] {
         for (a, b) in numbers.iter().zip(numbers.iter().cycle().skip(1)) {
@@ -73,7 +67,7 @@ fn killed_daemon(lab: &Lab) -> Result<()> {
     lab.converged(&HOSTS).map(drop)
 }
 
-/// Numbered datagrams to and from the host whose daemon is killed and started again: all arrive.
+/// No datagram to or from a host is lost while its daemon is killed and restarted.
 fn restarted(lab: &Lab) -> Result<()> {
     let (far, near) = (lab.workload("red-web-1")?, lab.workload("red-web-2")?);
     let flows = [Numbered::start(far, near)?, Numbered::start(near, far)?];
@@ -91,8 +85,8 @@ fn has_alarm(lab: &Lab, host: &str, name: &str) -> Result<bool> {
     Ok(alarms.iter().any(|alarm| alarm["name"] == name))
 }
 
-/// When it wakes it has lost all others. It says that it was late, and that is all that changes: no datagram is lost,
-/// no path is down, nothing is written.
+/// A resumed daemon has missed all heartbeats. It must only raise the `ticks-late` alarm: no datagram is lost, no path
+/// goes down, and nothing is written.
 fn stood_still(lab: &Lab) -> Result<()> {
     let before = lab.agreed(&HOSTS)?;
     let [one, two, three] = ["red-web-1", "red-web-2", "red-web-3"].map(|name| lab.workload(name));
@@ -106,11 +100,11 @@ fn stood_still(lab: &Lab) -> Result<()> {
     lab.wait_peer(&["fab1", "fab3"], "fab2", "dead")?;
     all_flows(lab, &[1, 2, 3])?;
     drop(stopped);
-    eventually("fab2 says that it was late", || {
-        ensure!(has_alarm(lab, "fab2", "ticks-late")?, "it does not");
+    eventually("fab2 raises ticks-late", || {
+        ensure!(has_alarm(lab, "fab2", "ticks-late")?, "no alarm");
         Ok(())
     })?;
-    eventually("fab2 is well again", || {
+    eventually("fab2 clears the alarm", || {
         for host in HOSTS {
             let peers = lab.json(host, &["peers"])?;
             let down = peers
@@ -118,19 +112,22 @@ fn stood_still(lab: &Lab) -> Result<()> {
                 .into_iter()
                 .flatten()
                 .any(|peer| peer["path"] == "down");
-            // An error here is only tried again; what must never be is remembered.
+            // The outer error would be retried, so a violation is returned as the inner error.
             if down {
-                return Ok(Err(format!("{host} took a path for cut: {peers}")));
+                return Ok(Err(format!("{host} marked a path as down: {peers}")));
             }
         }
-        ensure!(!has_alarm(lab, "fab2", "ticks-late")?, "it is still late");
+        ensure!(!has_alarm(lab, "fab2", "ticks-late")?, "the alarm is still raised");
         Ok(Ok(()))
     })?
     .map_err(anyhow::Error::msg)?;
     for host in HOSTS {
         let others: Vec<_> = HOSTS.into_iter().filter(|other| *other != host).collect();
         lab.wait_peer(&others, host, "live")?;
-        ensure!(!has_alarm(lab, host, "mass-death")?, "{host} lost only one peer");
+        ensure!(
+            !has_alarm(lab, host, "mass-death")?,
+            "{host} raised mass-death for a single peer"
+        );
     }
     flows.into_iter().try_for_each(Numbered::all_arrived)?;
     let after = lab.agreed(&HOSTS)?;
@@ -143,12 +140,13 @@ fn host_off(lab: &Lab) -> Result<()> {
     lab.wait_peer(&["fab1", "fab2"], "fab3", "dead")?;
     all_flows(lab, &[1, 2])?;
     for host in ["fab1", "fab2"] {
-        eventually(format!("{host} says what fab3's end means"), || unreachable(lab, host))?;
+        eventually(format!("{host} reports fab3 as unreachable"), || unreachable(lab, host))?;
     }
     Ok(())
 }
 
-/// What is in force is told without the host that is off, which is named apart; what is attached there is shown so.
+/// Checks that an endpoint's status lists the dead host as unreachable instead of programmed, and marks its attachment
+/// dead.
 fn unreachable(lab: &Lab, host: &str) -> Result<()> {
     let of = ["describe", "endpoint", "web-3", "-d", "red"];
     let status = &lab.json(host, &of)?["status"];
@@ -181,7 +179,7 @@ fn split(lab: &Lab) -> Result<()> {
     let endpoint = |name: &str| format!("{{kind: Endpoint, domain: red, name: {name}, spec: {{network: lan}}}}");
     lab.sh(&["cut", "fab1"])?;
     for (host, name) in [("fab1", "alone-1"), ("fab2", "pair-1")] {
-        // Not all hosts are there to confirm: that it is taken is enough.
+        // Some hosts cannot confirm the write (exit code 75), so it only has to be accepted.
         let output = lab.apply(host, &endpoint(name))?;
         ensure!(
             output.status.code().is_some_and(|code| code == 0 || code == 75),
@@ -206,7 +204,7 @@ fn split(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// Writes an endpoint on each of these hosts; that all others confirm it is not asked for.
+/// Creates an endpoint through each host without requiring confirmation, then deletes them. Both must replicate.
 fn written(lab: &Lab, hosts: &[&str], name: &str) -> Result<()> {
     for host in hosts {
         let endpoint = format!("{{kind: Endpoint, domain: red, name: {name}-{host}, spec: {{network: lan}}}}");
@@ -221,8 +219,8 @@ fn written(lab: &Lab, hosts: &[&str], name: &str) -> Result<()> {
     lab.converged(&HOSTS).map(drop)
 }
 
-/// Clients write through all hosts while `fault` comes and stays; what each was acknowledged is everywhere, with the fault
-/// as without it.
+/// Has clients write through all hosts while `fault` is injected and persists. Every acknowledged write must reach all
+/// hosts despite the fault.
 fn clients_write(lab: &Lab, name: &str, fault: impl FnOnce() -> Result<()>) -> Result<Vec<Written>> {
     let clients = Clients::start(lab, name, CLIENTS)?;
     fault()?;
@@ -245,12 +243,12 @@ fn nobody_is_dead(lab: &Lab) -> Result<()> {
             .into_iter()
             .flatten()
             .any(|peer| peer["state"] == "dead");
-        ensure!(!dead, "{host} took one for dead: {peers}");
+        ensure!(!dead, "{host} declared a peer dead: {peers}");
     }
     Ok(())
 }
 
-/// All see all alive, and traffic flows.
+/// Heals the network, and waits until all peers are live and traffic flows.
 fn healed(lab: &Lab) -> Result<()> {
     lab.sh(&["heal"])?;
     for host in HOSTS {
@@ -260,7 +258,7 @@ fn healed(lab: &Lab) -> Result<()> {
     eventually_all_flows(lab)
 }
 
-/// Packets from fab1 to fab3 are lost, those back are not.
+/// Drops packets from fab1 to fab3, but not in the other direction.
 fn one_way(lab: &Lab) -> Result<()> {
     let by_clients = clients_write(lab, "one-way", || {
         lab.sh(&["cut", "--from", "fab1", "--to", "fab3"])?;
@@ -268,7 +266,7 @@ fn one_way(lab: &Lab) -> Result<()> {
         lab.wait_peer(&["fab3"], "fab1", "suspect")
     })?;
     written(lab, &["fab1", "fab3"], "way")?;
-    // The third hears both, and tells.
+    // fab2 relays the heartbeats of both.
     nobody_is_dead(lab)?;
     all_flows(lab, &[1, 2])?;
     healed(lab)?;
@@ -311,7 +309,7 @@ fn from_disk(lab: &Lab) -> Result<()> {
         &End::of(to, to.ipv4),
         1,
     );
-    ensure!(stripped.is_err(), "something still forwards");
+    ensure!(stripped.is_err(), "traffic still flows after the wipe");
     for host in HOSTS {
         lab.sh(&["start", host])?;
     }

@@ -1,5 +1,5 @@
-//! Functions of somebody else's in a domain's way, as an operator handles them: loaded, swapped and removed under traffic,
-//! without a daemon and with the next one. In the end a host is purged of them and of all else that is Fabric's.
+//! Loads, replaces and removes third-party functions under traffic and across daemon restarts. Finally purges a host of
+//! them and of all other Fabric state.
 
 use std::collections::BTreeSet;
 use std::fs::DirEntry;
@@ -17,10 +17,10 @@ use fabric_tests::stage::links;
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// Where functions are loaded, and what they are loaded as.
+/// The host on which functions are loaded, and the name that they get.
 const HOST: &str = "fab1";
 const GATE: &str = "red/gate";
-/// How often two functions that let packets pass are swapped.
+/// How often the two pass-through functions are swapped.
 const SWAPS: usize = 10;
 
 pub(crate) fn main() -> ExitCode {
@@ -29,18 +29,18 @@ pub(crate) fn main() -> ExitCode {
         2,
         Underlay::Ipv4,
         vec![
-            step("a_function_that_drops_is_swapped_for_one_that_does_not", swapped),
-            step("a_function_outlives_its_daemon", outlives),
-            step("a_purge_leaves_nothing_and_the_next_start_has_all", purged),
+            step("function_is_replaced_without_packet_loss", swapped),
+            step("function_survives_a_daemon_restart", outlives),
+            step("purge_removes_everything_and_the_next_start_recovers", purged),
         ],
     )
 }
 
-/// The least that does something.
+/// A minimal function that drops every packet.
 const DROP: &str = "#include \"fabric_function.h\"\nFABRIC_LICENCE(\"Dual MIT/GPL\");\n\
                     FABRIC_FUNCTION int drop(struct __sk_buff *skb) { (void)skb; return FABRIC_DROP; }\n";
 
-/// Functions as their authors build them (`datapath/sdk/README.md`).
+/// The test functions, compiled as `datapath/sdk/README.md` describes.
 struct Built(TempDir);
 
 impl Built {
@@ -69,7 +69,7 @@ impl Built {
     }
 }
 
-/// The functions of the host, as their names and digests.
+/// The names and digests of the host's functions.
 fn listed(lab: &Lab) -> Result<Vec<(String, String)>> {
     let list = lab.json(HOST, &["function", "list"])?;
     let text = |value: &Value| value.as_str().map(str::to_owned).context("no text");
@@ -79,17 +79,17 @@ fn listed(lab: &Lab) -> Result<Vec<(String, String)>> {
         .collect()
 }
 
-/// Datagrams from one host to the other.
+/// Starts numbered datagrams from one host to the other.
 fn datagrams(lab: &Lab) -> Result<Numbered> {
     Numbered::start(lab.workload("red-web-1")?, lab.workload("red-web-2")?)
 }
 
-/// What is sent is dropped by the function, and counted so.
+/// Checks that the function drops all datagrams, and that the drops are counted.
 fn must_drop(lab: &Lab) -> Result<()> {
     let before = lab.dropped(HOST, "function")?;
     let datagrams = datagrams(lab)?;
-    let counted = eventually("packets drop as `function`", || {
-        ensure!(lab.dropped(HOST, "function")? > before, "none does");
+    let counted = eventually("drops are counted as `function`", || {
+        ensure!(lab.dropped(HOST, "function")? > before, "the counter did not rise");
         Ok(())
     });
     let (sent, received) = datagrams.stop()?;
@@ -139,7 +139,7 @@ fn outlives(lab: &Lab) -> Result<()> {
     datagrams.all_arrived()
 }
 
-/// What is in the host's namespace and its folder of pins that Fabric made.
+/// The links and the pin folder that Fabric created on the host.
 fn made(lab: &Lab) -> Result<Vec<String>> {
     let all = links(&lab.netns(HOST))?;
     let names = all.iter().filter_map(|link| link["ifname"].as_str());
@@ -157,7 +157,7 @@ fn bpftool(what: &str, arguments: &[&str]) -> Result<Value> {
     serde_json::from_slice(&output.stdout).with_context(|| format!("bpftool {what} show {arguments:?}"))
 }
 
-/// Kinds and ids of what hangs on the host's interfaces: links, or programs where the kernel has no tcx.
+/// The kinds and IDs of the hooks on the host's interfaces: BPF links, or programs on kernels without tcx.
 fn hooks(lab: &Lab) -> Result<BTreeSet<(&'static str, u64)>> {
     let entries = std::fs::read_dir(pins(lab, HOST)?.join("hooks"))?;
     let id = |entry: std::io::Result<DirEntry>| {
@@ -177,7 +177,7 @@ fn purged(lab: &Lab) -> Result<()> {
     let (before, hooks) = (made(lab)?, hooks(lab)?);
     ensure!(
         before.len() > 1 && hooks.len() > 1,
-        "there are {before:?} and {hooks:?}"
+        "too little to purge: {before:?} and {hooks:?}"
     );
     let config = lab.host_folder(HOST).join("config.toml");
     let output = run(lab
@@ -187,7 +187,7 @@ fn purged(lab: &Lab) -> Result<()> {
         .arg(config))?;
     say(String::from_utf8_lossy(&output.stdout).trim_end().replace('\n', ", "));
     let after = made(lab)?;
-    ensure!(after.is_empty(), "there are {after:?}");
+    ensure!(after.is_empty(), "left after the purge: {after:?}");
     let mut hang = Vec::new();
     for what in ["link", "prog"] {
         let all = bpftool(what, &[])?;
@@ -198,7 +198,7 @@ fn purged(lab: &Lab) -> Result<()> {
             .filter_map(|one| one["id"].as_u64());
         hang.extend(ids.map(|id| (what, id)).filter(|one| hooks.contains(one)));
     }
-    ensure!(hang.is_empty(), "of the hooks {hooks:?} there are {hang:?}");
+    ensure!(hang.is_empty(), "of the hooks {hooks:?}, these remain: {hang:?}");
     lab.sh(&["start", HOST])?;
     ensure!(listed(lab)?.is_empty(), "{:?}", listed(lab)?);
     eventually("workloads reach each other", || {

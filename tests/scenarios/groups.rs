@@ -1,5 +1,5 @@
-//! Broadcast and multicast reach everybody in the network, on whatever host, and nobody else; an endpoint that storms or
-//! scans does not get in the way of others. What hosts send for it, and to watch their paths, is what Wireshark expects.
+//! Broadcast and multicast reach the whole network across hosts, and no other domain. A broadcast storm or port scan
+//! does not disturb other endpoints. Wireshark finds no errors in the flooded copies and path probes that hosts send.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::process::{Command, ExitCode};
@@ -18,9 +18,9 @@ use fabric_tests::tshark::{Checksums, dissect};
 const PORT: u16 = 7200;
 const GROUP4: Ipv4Addr = Ipv4Addr::new(239, 1, 2, 3);
 const GROUP6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0xfab, 1);
-/// How long a listener waits before it says that nothing came.
+/// A listener's receive timeout.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// Connections that others make meanwhile, each way.
+/// The number of connections that bystanders open in each direction.
 const CONNECTIONS: usize = 100;
 
 pub(crate) fn main() -> ExitCode {
@@ -29,14 +29,11 @@ pub(crate) fn main() -> ExitCode {
         3,
         Underlay::Ipv4,
         vec![
-            step("a_broadcast_reaches_all_hosts_and_no_other_domain", broadcast),
-            step("multicast_reaches_who_joined_on_all_hosts", multicast),
-            step(
-                "wireshark_finds_nothing_wrong_with_what_hosts_send_by_themselves",
-                dissection,
-            ),
-            step("a_broadcast_storm_leaves_others_connections_untouched", storm),
-            step("a_scan_leaves_others_connections_untouched", scan),
+            step("broadcast_reaches_all_hosts_and_no_other_domain", broadcast),
+            step("multicast_reaches_group_members_on_all_hosts", multicast),
+            step("wireshark_finds_no_errors_in_host_generated_packets", dissection),
+            step("broadcast_storm_does_not_disturb_other_connections", storm),
+            step("port_scan_does_not_disturb_other_connections", scan),
         ],
     )
 }
@@ -59,7 +56,7 @@ fn listener(workload: &Workload, v4: bool) -> Result<UdpSocket> {
     })
 }
 
-/// What `from` sends to everybody or to a group comes to all others of its domain, and to nobody of another.
+/// Checks that a broadcast or multicast from `from` reaches all other workloads of its domain, and none of another.
 fn reaches(lab: &Lab, from: &Workload, to: SocketAddr) -> Result<()> {
     let mut listeners = lab
         .workloads
@@ -67,7 +64,7 @@ fn reaches(lab: &Lab, from: &Workload, to: SocketAddr) -> Result<()> {
         .filter(|workload| workload.name != from.name)
         .map(|workload| Ok((workload, listener(workload, to.is_ipv4())?)))
         .collect::<Result<Vec<_>>>()?;
-    // Strangers last: what comes to them had time when all others have it.
+    // Check other domains last, so that a leaked datagram has had time to arrive.
     listeners.sort_by_key(|(workload, _)| workload.domain != from.domain);
     let source = if to.is_ipv4() { from.ipv4 } else { from.ipv6 };
     let mouth = inside(&from.netns, || {
@@ -80,24 +77,24 @@ fn reaches(lab: &Lab, from: &Workload, to: SocketAddr) -> Result<()> {
     let said = format!("from {} to {to}", from.name);
     let mut missing: Vec<&str> = lab.of_domain(&from.domain).map(|w| w.name.as_str()).collect();
     missing.retain(|name| *name != from.name);
-    // An error of the inner kind ends it: what must not be is not tried again.
+    // The inner error is fatal: a violation must not be retried.
     eventually(&said, || {
         mouth.send_to(said.as_bytes(), to)?;
         for (workload, ear) in &listeners {
             let heard = hears(ear, &said);
             if heard && workload.domain != from.domain {
-                return Ok(Err(anyhow!("isolation is broken: {} heard {said}", workload.name)));
+                return Ok(Err(anyhow!("isolation is broken: {} received {said}", workload.name)));
             }
             if heard {
                 missing.retain(|name| *name != workload.name);
             }
         }
-        ensure!(missing.is_empty(), "not heard by {missing:?}");
+        ensure!(missing.is_empty(), "not received by {missing:?}");
         Ok(Ok(()))
     })?
 }
 
-/// Whether this comes, whatever else does before it.
+/// Whether this text arrives before the timeout. Skips other datagrams.
 fn hears(ear: &UdpSocket, said: &str) -> bool {
     let mut buffer = [0; 128];
     while let Ok(length) = ear.recv(&mut buffer) {
@@ -142,8 +139,8 @@ fn groups_of(lab: &Lab, name: &str) -> Result<()> {
     reached
 }
 
-/// What is to be seen of a host's own tunnel packets, and how tcpdump finds it: 8 bytes of UDP and 8 of VXLAN stand before
-/// the inner frame, and a probe's kind behind 3 bytes of its header.
+/// The kinds of tunnel packet that a host must send, with their tcpdump filters. The inner frame follows 8 bytes of UDP
+/// and 8 of VXLAN, and a probe's type is at offset 3 of the probe header.
 const OWN: [(&str, &str); 5] = [
     ("path probes", "udp[12:4] = 0xfffffe00 and udp[33] = 1"),
     ("answers to path probes", "udp[12:4] = 0xfffffe00 and udp[33] = 2"),
@@ -152,17 +149,17 @@ const OWN: [(&str, &str); 5] = [
     ("multicast over IPv6", "udp[16:2] = 0x3333"),
 ];
 
-/// All tunnel packets but the super-packets of the self-test, whose checksums are for the network card to compute. The first
-/// bit of their acknowledgement numbers is set.
+/// Matches all tunnel packets except the self-test's GSO packets, whose checksums are left to the NIC. Those have the
+/// top bit of their acknowledgement number set.
 const FINISHED: &str =
     "udp.port == 4789 and not (vxlan.vni == 16777214 and tcp.dstport == 1 and tcp.ack_raw >= 0x80000000)";
 
-/// On the underlay probes, answers to them and the copies for groups; on the loopback interface the self-test of a start.
+/// Dissects probes, probe replies and flooded copies on the underlay, and the startup self-test on loopback.
 fn dissection(lab: &Lab) -> Result<()> {
     reads_what_is_wrong(lab)?;
     let own = lab.netns("fab1");
     let (outside, inside) = (Capture::whole(&own, "eth0")?, Capture::whole(&own, "lo")?);
-    // What is sent is finished, as on a real wire.
+    // Disable checksum offload, so that the packets are complete as on a real wire.
     let sender = &lab.workload("red-web-1")?.netns;
     let finish = |how| run(command(sender, "ethtool").args(["-K", "eth0", "tx", how]));
     finish("off")?;
@@ -173,7 +170,7 @@ fn dissection(lab: &Lab) -> Result<()> {
     for (what, filter) in OWN {
         eventually(what, || {
             let filter = format!("src host 192.0.2.1 and udp dst port 4789 and {filter}");
-            ensure!(!outside.so_far(&filter)?.is_empty(), "none is sent");
+            ensure!(!outside.so_far(&filter)?.is_empty(), "none was sent");
             Ok(())
         })?;
     }
@@ -186,12 +183,12 @@ fn dissection(lab: &Lab) -> Result<()> {
         Ok(())
     })?;
     finish("on")?;
-    // The loopback interface takes no checksums from anybody: the kernel leaves them out.
+    // The kernel omits transport checksums on loopback.
     for (capture, sums) in [(outside, Checksums::All), (inside, Checksums::Ip)] {
         let captured = capture.stop()?;
         let frames = dissect(&captured, FINISHED, sums)?;
         say(format!("{} tunnel packets on {}", frames.len(), captured.place));
-        ensure!(!frames.is_empty(), "there is none on {}", captured.place);
+        ensure!(!frames.is_empty(), "no tunnel packets on {}", captured.place);
         for frame in frames {
             let tunnel = frame.protocols.contains("udp:vxlan:eth:ethertype");
             ensure!(tunnel && frame.wrong.is_none(), "{}: {frame:?}", captured.place);
@@ -200,7 +197,7 @@ fn dissection(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// A tunnel packet whose inner frame is cut off: without this the step would show nothing.
+/// Positive control: Wireshark must flag a tunnel packet with a truncated inner frame.
 fn reads_what_is_wrong(lab: &Lab) -> Result<()> {
     let netns = lab.netns("underlay");
     let capture = Capture::whole(&netns, "lo")?;
@@ -209,8 +206,8 @@ fn reads_what_is_wrong(lab: &Lab) -> Result<()> {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
         Ok(socket.send_to(&cut, (Ipv4Addr::LOCALHOST, 4789))?)
     })?;
-    eventually("it is captured", || {
-        ensure!(!capture.so_far("udp dst port 4789")?.is_empty(), "it is not");
+    eventually("the packet is captured", || {
+        ensure!(!capture.so_far("udp dst port 4789")?.is_empty(), "nothing was captured");
         Ok(())
     })?;
     let frames = dissect(&capture.stop()?, "vxlan and not icmp", Checksums::Ip)?;
@@ -218,10 +215,10 @@ fn reads_what_is_wrong(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// Who make connections beside the noise: others of its domain on other hosts, and neighbours on its own host.
+/// Workloads that connect during the noise: a pair of the same domain on other hosts, and a pair on the same host.
 const BYSTANDERS: [[&str; 2]; 2] = [["red-web-2", "red-web-3"], ["blue-web-1", "blue-db-1"]];
 
-/// While `noise` is made in a workload of red, bystanders make connections, each without a segment sent twice.
+/// Runs `noise` in `red-web-1` while the bystanders open connections, which must have no retransmissions.
 fn untouched(lab: &Lab, noise: impl Fn(&AtomicBool) -> Result<u64> + Sync) -> Result<()> {
     let noisy = lab.workload("red-web-1")?;
     let mut ways = Vec::new();
@@ -231,9 +228,9 @@ fn untouched(lab: &Lab, noise: impl Fn(&AtomicBool) -> Result<u64> + Sync) -> Re
     }
     ensure!(
         ways.iter().any(|(from, to)| [&from.host, &to.host] == [&noisy.host; 2]),
-        "nobody is on the host of the noise"
+        "no bystander pair is on the noisy workload's host"
     );
-    // Each begins one way.
+    // Each bystander is the source of exactly one path, so it is counted once.
     let again = || {
         ways.iter()
             .try_fold(0, |sum, (from, _)| Ok::<_, Error>(sum + retransmitted(&from.netns)?))
@@ -252,14 +249,14 @@ fn untouched(lab: &Lab, noise: impl Fn(&AtomicBool) -> Result<u64> + Sync) -> Re
         (noise.join(), done)
     });
     done?;
-    let made = made.map_err(|_| anyhow::anyhow!("the noise panicked"))??;
+    let made = made.map_err(|_| anyhow::anyhow!("the noise thread panicked"))??;
     say(format!(
         "{} connections beside {made} packets of noise",
         ways.len() * CONNECTIONS
     ));
     let twice = again()? - before;
-    ensure!(made > 1000, "there was little noise: {made}");
-    ensure!(twice == 0, "{twice} segments were sent twice");
+    ensure!(made > 1000, "too little noise: {made} packets");
+    ensure!(twice == 0, "{twice} segments were retransmitted");
     Ok(())
 }
 
@@ -276,7 +273,7 @@ fn storm(lab: &Lab) -> Result<()> {
         Ok(sent)
     })?;
     let limited = lab.dropped("fab1", "rate_limit")? - before;
-    ensure!(limited > 0, "the storm was let through whole");
+    ensure!(limited > 0, "the storm was not rate-limited");
     Ok(())
 }
 
@@ -290,7 +287,7 @@ fn scan(lab: &Lab) -> Result<()> {
                 break;
             }
             for target in targets {
-                // Each is a connection of its own; that nobody serves the port is no matter.
+                // Each datagram creates a conntrack entry, whether or not the port is open.
                 sent += u64::from(socket.send_to(b"scan", (target, port)).is_ok());
                 if port % 64 == 0 {
                     let _ = TcpStream::connect_timeout(&(target, port).into(), Duration::from_millis(20));

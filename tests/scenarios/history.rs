@@ -1,4 +1,4 @@
-//! What operators changed: guarded by versions, settled after a split, looked back at, taken back, and kept elsewhere.
+//! Change management: version preconditions, conflict resolution after a partition, history, rollback and backup.
 
 use std::process::{ExitCode, Output};
 
@@ -18,11 +18,11 @@ pub(crate) fn main() -> ExitCode {
         3,
         Underlay::Ipv4,
         vec![
-            step("a_write_that_saw_another_version_is_refused", guarded),
-            step("a_split_leaves_a_conflict_that_all_show_and_one_settles", conflict),
-            step("what_was_is_told_and_a_domain_is_taken_back", taken_back),
-            step("what_is_attached_stands_in_the_way", in_the_way),
-            step("a_backup_has_all_objects_and_makes_a_cluster", backup),
+            step("write_with_a_stale_version_is_refused", guarded),
+            step("partition_conflict_is_shown_everywhere_and_resolved_once", conflict),
+            step("history_lists_changes_and_rollback_restores_a_domain", taken_back),
+            step("attached_endpoint_blocks_a_rollback", in_the_way),
+            step("backup_restores_all_objects_into_a_new_cluster", backup),
         ],
     )
 }
@@ -52,7 +52,7 @@ fn refused(output: &Output, code: i32, said: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Applies a text with further arguments.
+/// Applies a manifest with extra `fabricctl apply` arguments.
 fn apply(lab: &Lab, host: &str, text: &str, arguments: &[&str]) -> Result<Output> {
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(file.path(), text)?;
@@ -85,7 +85,7 @@ fn guarded(lab: &Lab) -> Result<()> {
     let again = format!("kind: Domain\nname: green\nversion: {seen}\nspec: {{description: second}}\n");
     ensure!(
         apply(lab, "fab1", &again, &[])?.status.success(),
-        "what is so already is refused"
+        "a no-op write with a stale version was refused"
     );
     refused(
         &apply(lab, "fab1", &domain("x"), &["--if-version", "none"])?,
@@ -124,13 +124,16 @@ fn conflict(lab: &Lab) -> Result<()> {
     );
     let late = apply(lab, "fab1", &domain("unseen"), &["--if-version", &alone])?;
     refused(&late, 1, &["2 versions disagree"])?;
-    ensure!(lab.json("fab2", &["conflicts"])? == shown, "it was settled unseen");
+    ensure!(
+        lab.json("fab2", &["conflicts"])? == shown,
+        "a stale write resolved the conflict"
+    );
     lab.ctl("fab2", &["conflicts", "resolve", "domain", "green", "--take", &alone])?;
     lab.converged(&HOSTS)?;
     for host in HOSTS {
         ensure!(
             lab.json(host, &["conflicts"])?["conflicts"] == serde_json::json!([]),
-            "not settled on {host}"
+            "the conflict remains on {host}"
         );
         let description = get(lab, host, "domain", "green")?["spec"]["description"].clone();
         ensure!(description == "alone", "{host} has {description}");
@@ -142,7 +145,7 @@ fn conflict(lab: &Lab) -> Result<()> {
     )
 }
 
-/// The names of the networks of green on a host.
+/// The names of the networks in the domain `green`, as a host lists them.
 fn networks(lab: &Lab, host: &str) -> Result<Vec<String>> {
     let all = lab.json(host, &["get", "networks", "-d", "green"])?;
     let names = all
@@ -192,7 +195,7 @@ fn taken_back(lab: &Lab) -> Result<()> {
         "-  description: alone",
         "+  description: later",
     ] {
-        ensure!(diff.lines().any(|it| it == line), "{line} is not in the difference");
+        ensure!(diff.lines().any(|it| it == line), "{line} is not in the diff");
     }
     let before = lab.agreed(&HOSTS)?;
     let back = ["rollback", "-d", "green", "--to", &moment];
@@ -222,7 +225,7 @@ fn in_the_way(lab: &Lab) -> Result<()> {
     lab.must_apply("fab1", endpoint)?;
     let netns = Netns::make(lab.netns("late-1"))?;
     lab.ctl("fab2", &["endpoint", "attach", "green/late-1", "--netns", &netns.name])?;
-    eventually("fab3 knows where it is", || {
+    eventually("fab3 sees the attachment", || {
         let object = get(lab, "fab3", "endpoint", "late-1")?;
         ensure!(object["status"]["attachment"]["name"] == "fab2", "{}", object["status"]);
         Ok(())
@@ -236,7 +239,7 @@ fn in_the_way(lab: &Lab) -> Result<()> {
     )?;
     ensure!(lab.agreed(&HOSTS)? == before, "something changed");
     lab.ctl("fab2", &["endpoint", "detach", "green/late-1"])?;
-    eventually("fab3 takes it back", || lab.ctl("fab3", &back))?;
+    eventually("the rollback succeeds on fab3", || lab.ctl("fab3", &back))?;
     lab.converged(&HOSTS)?;
     ensure!(
         !lab.try_ctl("fab1", &["get", "endpoint", "late-1", "-d", "green"])?
@@ -252,9 +255,9 @@ fn backup(lab: &Lab) -> Result<()> {
     lab.ctl("fab2", &["backup", &file])?;
     let text = std::fs::read_to_string(&file)?;
     for name in ["\"web-1\"", "\"green\"", "\"blue\""] {
-        ensure!(text.contains(name), "{name} is not in it");
+        ensure!(text.contains(name), "{name} is not in the backup");
     }
-    ensure!(!text.contains("PRIVATE"), "it has a key");
+    ensure!(!text.contains("PRIVATE"), "the backup contains a private key");
     let data = folder.path().join("data").display().to_string();
     let config = folder.path().join("node.toml");
     std::fs::write(&config, "")?;

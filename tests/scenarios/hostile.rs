@@ -1,7 +1,7 @@
 //! Crafted frames: each kind is dropped and counted under its own reason, and no workload sees any of them.
 //!
-//! `red-web-1` on `fab1` is the attacker where a workload attacks; `red-web-2` on `fab2` is always the victim. Frames
-//! off the underlay are put in on fab2's cable.
+//! Frames from a workload are sent by `red-web-1` on `fab1`, and the victim is always `red-web-2` on `fab2`. Frames
+//! from the underlay are injected on fab2's uplink.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::process::ExitCode;
@@ -15,13 +15,13 @@ use fabric_tests::scenario::{Step, on_lab, step};
 use fabric_tests::stage::{From, host, host_side, ipv4, ipv6, must_drop, vni};
 use fabric_tests::wire::send_frames;
 
-/// A MAC address that nobody has.
+/// An unassigned MAC address.
 const NOBODY: [u8; 6] = [0x02, 0xba, 0xdb, 0xad, 0xba, 0xd0];
-/// UDP port of every hostile datagram, by which the victim would know it.
+/// The UDP port that identifies hostile datagrams in the victim's capture.
 const PORT: u16 = 40666;
-/// UDP port of the datagram that is well-behaved.
+/// The UDP port of valid datagrams.
 const GOOD_PORT: u16 = 40667;
-/// A bit of VXLAN's first byte that means nothing (RFC 7348 section 5).
+/// A reserved bit in VXLAN's flags byte (RFC 7348 section 5).
 const RESERVED: u8 = 0x80;
 
 pub(crate) fn main() -> ExitCode {
@@ -30,11 +30,11 @@ pub(crate) fn main() -> ExitCode {
 
 fn steps() -> Vec<Step<Lab>> {
     vec![
-        step("a_frame_of_the_right_sender_arrives", control),
-        step("foreign_source_mac", |lab| {
+        step("valid_frames_arrive", control),
+        step("spoofed_source_mac_is_dropped", |lab| {
             from_workload(lab, "source_mac", |s| frame::udp(s.nobody4(), ipv4(s.victim), PORT))
         }),
-        step("foreign_source_ipv4", |lab| {
+        step("spoofed_source_ipv4_is_dropped", |lab| {
             from_workload(lab, "source_address", |s| {
                 frame::udp(
                     Station {
@@ -46,7 +46,7 @@ fn steps() -> Vec<Step<Lab>> {
                 )
             })
         }),
-        step("foreign_source_ipv6", |lab| {
+        step("spoofed_source_ipv6_is_dropped", |lab| {
             from_workload(lab, "source_address", |s| {
                 frame::udp(
                     Station {
@@ -58,7 +58,7 @@ fn steps() -> Vec<Step<Lab>> {
                 )
             })
         }),
-        step("arp_answer_for_somebody_else", |lab| {
+        step("spoofed_arp_reply_is_dropped", |lab| {
             from_workload(lab, "neighbour_spoof", |s| {
                 let claim = Station {
                     ip: s.third.ipv4,
@@ -67,7 +67,7 @@ fn steps() -> Vec<Step<Lab>> {
                 frame::arp_reply(s.attacker.mac, claim, ipv4(s.victim))
             })
         }),
-        step("neighbour_advertisement_for_somebody_else", |lab| {
+        step("spoofed_neighbour_advertisement_is_dropped", |lab| {
             from_workload(lab, "neighbour_spoof", |s| {
                 let IpAddr::V6(theirs) = s.third.ipv6 else {
                     anyhow::bail!("not IPv6")
@@ -75,7 +75,7 @@ fn steps() -> Vec<Step<Lab>> {
                 frame::neighbour_advertisement(ipv6(s.attacker), ipv6(s.victim), theirs)
             })
         }),
-        step("router_advertisement", |lab| {
+        step("rogue_router_advertisement_is_dropped", |lab| {
             from_workload(lab, "rogue_server", |s| {
                 let link_local = Station {
                     ip: frame::link_local(s.attacker.mac).into(),
@@ -89,13 +89,13 @@ fn steps() -> Vec<Step<Lab>> {
                 frame::router_advertisement(link_local, to)
             })
         }),
-        step("dhcp_offer", |lab| {
+        step("rogue_dhcp_offer_is_dropped", |lab| {
             from_workload(lab, "rogue_server", |s| {
                 frame::dhcp_offer(ipv4(s.attacker), ipv4(s.victim))
             })
         }),
-        step("the_hosts_own_link_local_address", host_link),
-        step("unknown_destination_mac", |lab| {
+        step("packet_to_the_host_link_local_address_is_dropped", host_link),
+        step("unknown_destination_mac_is_dropped", |lab| {
             from_workload(lab, "unknown_destination", |s| {
                 frame::udp(
                     ipv4(s.attacker),
@@ -107,21 +107,21 @@ fn steps() -> Vec<Step<Lab>> {
                 )
             })
         }),
-        step("vlan_tag", |lab| {
-            // VLAN 5 (IEEE 802.1Q), and in it IEEE 802's local experimental ethertype 1.
+        step("vlan_tagged_frame_is_dropped", |lab| {
+            // VLAN 5 (IEEE 802.1Q), carrying IEEE 802's local experimental EtherType 1.
             let mut payload = [0; 50];
             payload[..4].copy_from_slice(&[0, 5, 0x88, 0xb5]);
             from_workload(lab, "ether_type", move |s| {
                 Ok(frame::ethernet(s.attacker.mac, s.victim.mac, 0x8100, &payload))
             })
         }),
-        step("truncated_ip_from_a_workload", |lab| {
+        step("truncated_ip_from_a_workload_is_dropped", |lab| {
             from_workload(lab, "truncated", |s| {
                 let whole = frame::udp(ipv4(s.attacker), ipv4(s.victim), PORT)?;
                 Ok(whole.get(..14 + 10).context("short")?.to_vec())
             })
         }),
-        step("vxlan_from_an_unknown_address", |lab| {
+        step("vxlan_from_an_unknown_vtep_is_dropped", |lab| {
             off_the_underlay(lab, "unknown_vtep", |s| {
                 let stranger = Station {
                     ip: Ipv4Addr::new(192, 0, 2, 200).into(),
@@ -130,12 +130,12 @@ fn steps() -> Vec<Step<Lab>> {
                 frame::vxlan(stranger, s.victims_host, s.vni, &s.good()?)
             })
         }),
-        step("source_mac_that_lives_at_another_vtep", |lab| {
+        step("source_mac_from_the_wrong_vtep_is_dropped", |lab| {
             off_the_underlay(lab, "wrong_vtep", |s| {
                 frame::vxlan(s.thirds_host, s.victims_host, s.vni, &s.hostile()?)
             })
         }),
-        step("source_address_that_lives_at_another_vtep", |lab| {
+        step("source_address_from_the_wrong_vtep_is_dropped", |lab| {
             off_the_underlay(lab, "wrong_vtep", |s| {
                 let from = Station {
                     ip: s.third.ipv4,
@@ -149,12 +149,12 @@ fn steps() -> Vec<Step<Lab>> {
                 )
             })
         }),
-        step("source_of_another_domain", |lab| {
+        step("source_from_another_domain_is_dropped", |lab| {
             off_the_underlay(lab, "wrong_vtep", |s| {
                 frame::vxlan(s.attackers_host, s.victims_host, s.other_vni, &s.hostile()?)
             })
         }),
-        step("vni_that_nobody_uses", |lab| {
+        step("unknown_vni_is_dropped", |lab| {
             off_the_underlay(lab, "unknown_vni", |s| {
                 let unused = (1..)
                     .find(|n| *n != s.vni && *n != s.other_vni)
@@ -162,27 +162,27 @@ fn steps() -> Vec<Step<Lab>> {
                 frame::vxlan(s.attackers_host, s.victims_host, unused, &s.hostile()?)
             })
         }),
-        step("vxlan_without_the_i_flag", |lab| {
+        step("vxlan_without_the_i_flag_is_dropped", |lab| {
             off_the_underlay(lab, "vxlan_flags", |s| {
                 let payload = [&frame::vxlan_header(0, s.vni)[..], &s.hostile()?].concat();
                 frame::tunnel(s.attackers_host, s.victims_host, &payload)
             })
         }),
-        step("reserved_bits_of_vxlan", reserved_bits),
-        step("truncated_vxlan_header", |lab| {
+        step("reserved_vxlan_bits_are_dropped_only_in_strict_mode", reserved_bits),
+        step("truncated_vxlan_header_is_dropped", |lab| {
             off_the_underlay(lab, "truncated", |s| {
                 frame::tunnel(s.attackers_host, s.victims_host, &[frame::VNI_VALID, 0, 0, 0])
             })
         }),
-        step("truncated_inner_ethernet", |lab| truncated_inner(lab, 10)),
-        step("truncated_inner_ip", |lab| truncated_inner(lab, 14 + 8)),
-        step("tunnelled_frame_for_a_station_that_is_elsewhere", |lab| {
+        step("truncated_inner_ethernet_is_dropped", |lab| truncated_inner(lab, 10)),
+        step("truncated_inner_ip_is_dropped", |lab| truncated_inner(lab, 14 + 8)),
+        step("tunnelled_frame_for_a_remote_endpoint_is_dropped", |lab| {
             off_the_underlay(lab, "not_here", |s| {
                 let inner = frame::udp(ipv4(s.attacker), ipv4(s.third), PORT)?;
                 frame::vxlan(s.attackers_host, s.victims_host, s.vni, &inner)
             })
         }),
-        step("fragmented_tunnel_packet", |lab| {
+        step("fragmented_tunnel_packet_is_dropped", |lab| {
             off_the_underlay(lab, "outer_fragment", |s| {
                 let payload = [&frame::vxlan_header(frame::VNI_VALID, s.vni)[..], &s.hostile()?].concat();
                 frame::first_fragment(s.attackers_host, s.victims_host, &payload)
@@ -191,7 +191,7 @@ fn steps() -> Vec<Step<Lab>> {
     ]
 }
 
-/// Who is who.
+/// The workloads, hosts and VNIs that the crafted frames refer to.
 struct Stage<'a> {
     attacker: &'a Workload,
     victim: &'a Workload,
@@ -224,7 +224,7 @@ impl<'a> Stage<'a> {
         }
     }
 
-    /// A datagram that the attacker may send, but for its port.
+    /// A valid datagram from the attacker, marked by the hostile port.
     fn hostile(&self) -> Result<Vec<u8>> {
         frame::udp(ipv4(self.attacker), ipv4(self.victim), PORT)
     }
@@ -234,7 +234,7 @@ impl<'a> Stage<'a> {
     }
 }
 
-/// The same builders and senders, with nothing wrong: without this the drops below would prove little.
+/// Positive control: valid frames from the same builders and senders arrive.
 fn control(lab: &Lab) -> Result<()> {
     let stage = Stage::of(lab)?;
     let capture = Capture::start(&stage.victim.netns, "eth0")?;
@@ -244,7 +244,7 @@ fn control(lab: &Lab) -> Result<()> {
     seen(capture, GOOD_PORT, 2)
 }
 
-/// Ends a capture when so many datagrams of a port are in it.
+/// Waits until a capture has `count` datagrams of a port, then ends it.
 fn seen(capture: Capture, port: u16, count: usize) -> Result<()> {
     eventually("the frames arrive", || {
         let seen = capture.so_far(&format!("udp port {port}"))?.len();
@@ -265,13 +265,13 @@ fn off_the_underlay(lab: &Lab, reason: &str, make: impl FnOnce(&Stage<'_>) -> Re
     unseen(&stage, || must_drop(lab, From::Underlay("fab2"), frame, reason))
 }
 
-/// Neither victim nor third saw a frame of what `act` sent; both see what is well-behaved behind it.
+/// Checks that the victim receives none of the frames that `act` sends, but does receive a valid frame sent after them.
 fn unseen(stage: &Stage<'_>, act: impl FnOnce() -> Result<()>) -> Result<()> {
     let capture = Capture::start(&stage.victim.netns, "eth0")?;
     act()?;
-    // Behind the hostile frames on the same way: when it is there, they would have been.
+    // Once this later frame has arrived, the hostile frames would have too.
     send_frames(&stage.attacker.netns, "eth0", &[stage.good()?])?;
-    eventually("a well-behaved frame arrives", || {
+    eventually("a valid frame arrives", || {
         anyhow::ensure!(
             !capture.so_far(&format!("udp port {GOOD_PORT}"))?.is_empty(),
             "nothing at {}",
@@ -285,7 +285,7 @@ fn unseen(stage: &Stage<'_>, act: impl FnOnce() -> Result<()>) -> Result<()> {
     captured.must_lack(&format!("arp[6:2] == 2 and arp src host {}", stage.third.ipv4))
 }
 
-/// They are ignored and counted, or drop the packet where the host is told so.
+/// Reserved bits are counted and ignored by default. With `strict_vxlan` the packet is dropped.
 fn reserved_bits(lab: &Lab) -> Result<()> {
     let stage = Stage::of(lab)?;
     let counted = || -> Result<u64> {

@@ -1,5 +1,5 @@
-//! Two domains with the same subnets and addresses do not see each other, and each probe that must fail is shown to
-//! succeed for somebody who may.
+//! Two domains with the same subnets and addresses are isolated. Each probe that must fail has a positive control from
+//! a permitted sender.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -20,10 +20,10 @@ pub(crate) fn main() -> ExitCode {
         3,
         Underlay::Ipv4,
         vec![
-            step("red_cannot_reach_the_address_that_only_blue_has", only_blue),
-            step("a_shared_address_is_ones_own_domains", shared_address),
-            step("no_blue_interface_sees_a_red_mac", captures),
-            step("the_hosts_stack_is_out_of_reach", host_stack),
+            step("address_of_another_domain_is_unreachable", only_blue),
+            step("overlapping_address_reaches_the_senders_domain", shared_address),
+            step("frames_do_not_leak_into_another_domain", captures),
+            step("workload_cannot_reach_the_host_stack", host_stack),
         ],
     )
 }
@@ -49,7 +49,7 @@ fn only_blue(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// The same port of the same address is served in both domains; who answers says its name.
+/// Both domains serve the same address and port, and each server replies with its name.
 fn shared_address(lab: &Lab) -> Result<()> {
     for family in ["red-web-2", "blue-web-2"].map(|name| lab.workload(name)) {
         let server = family?;
@@ -63,7 +63,7 @@ fn shared_address(lab: &Lab) -> Result<()> {
             drop((here, there));
             ensure!(
                 said == server.name,
-                "{} asked {address} and {said} answered",
+                "{} connected to {address} and {said} answered",
                 client.name
             );
         }
@@ -71,7 +71,7 @@ fn shared_address(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// A listener whose first connection is told the workload's name.
+/// A listener that sends the workload's name on its first connection.
 struct NamedServer {
     netns: String,
     address: SocketAddr,
@@ -96,7 +96,7 @@ impl NamedServer {
 
 impl Drop for NamedServer {
     fn drop(&mut self) {
-        // One that nobody asked still waits for its first connection.
+        // Unblocks the thread if it is still waiting in `accept`.
         let _ = inside(&self.netns, || ask(self.address));
         self.thread.take().map(std::thread::JoinHandle::join);
     }
@@ -137,8 +137,8 @@ fn captures(lab: &Lab) -> Result<()> {
     }
     for (blue, capture) in running {
         let seen = capture.stop()?;
-        // Frames that the program redirects into the namespace pass by the host side unseen: only what is inside the
-        // namespace must have seen its own traffic.
+        // Frames redirected into the namespace bypass the host-side capture, so only the capture inside must have seen
+        // the workload's own traffic.
         if seen.place.starts_with("eth0") {
             seen.must_have(&format!("ether host {}", blue.mac_text()))?;
         }
@@ -149,12 +149,12 @@ fn captures(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// To everybody on the segment, and to an address nobody has.
+/// Sends to broadcast and multicast addresses, and to an unassigned address.
 fn shout(from: &Workload) -> Result<()> {
     let socket = UdpSocket::bind((from.ipv4, 0))?;
     socket.set_broadcast(true)?;
     for to in ["10.0.0.255:9", "255.255.255.255:9", "224.0.0.251:5353", "10.0.0.200:9"] {
-        // Whether the kernel takes it does not matter, only that nothing of it arrives.
+        // Send errors are irrelevant: the test only checks that nothing leaks.
         let _ = socket.send_to(b"red", to.parse::<SocketAddr>()?);
     }
     let socket = UdpSocket::bind((from.ipv6, 0))?;
@@ -163,7 +163,8 @@ fn shout(from: &Workload) -> Result<()> {
     Ok(())
 }
 
-/// Neither the host's underlay address nor its own end of the link answers a workload, while the host answers others.
+/// A workload reaches neither its host's underlay address nor the host side of its link, although other hosts can ping
+/// the host.
 fn host_stack(lab: &Lab) -> Result<()> {
     let red = lab.workload("red-web-1")?;
     let host = fabric_tests::stage::host(lab, "fab1")?;

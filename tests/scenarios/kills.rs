@@ -1,5 +1,5 @@
-//! Daemons are killed again and again, one at a time or all at once, while clients write through all of them: each comes
-//! back, and no acknowledged write is lost. `FABRIC_LONG` kills a thousand times; `FABRIC_SEED` repeats a run's choices.
+//! Kills daemons repeatedly, singly or all at once, while clients write through all of them. Each must recover, and no
+//! acknowledged write may be lost. `FABRIC_LONG` runs a thousand kills, and `FABRIC_SEED` reproduces a run.
 
 use std::process::ExitCode;
 
@@ -13,7 +13,7 @@ use fabric_tests::scenario::{on_lab, say, seed, step, tiered};
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
 const KILLS: usize = 8;
 const KILLS_LONG: usize = 1_000;
-/// Looked at after so many.
+/// The number of kills between checks.
 const ROUND: usize = 100;
 const CLIENTS: u64 = 4;
 
@@ -22,7 +22,7 @@ pub(crate) fn main() -> ExitCode {
         "kills",
         3,
         Underlay::Ipv4,
-        vec![step("no_acknowledged_write_is_lost_whatever_is_killed", kills)],
+        vec![step("killing_daemons_loses_no_acknowledged_write", kills)],
     )
 }
 
@@ -40,7 +40,7 @@ fn kills(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// Kills so many times. What was acknowledged before the last kill is on a disk, and nowhere else if all died.
+/// Runs one round of kills. When all daemons are killed at once, an acknowledged write can only survive on disk.
 fn run(lab: &Lab, kills: usize, round: usize, dice: &mut Dice) -> Result<()> {
     let clients = Clients::start(lab, &format!("round-{round}"), CLIENTS)?;
     let mut left = kills;

@@ -1,5 +1,5 @@
-//! All hosts come back with other addresses, so that no record says where anybody is: etcd tells them, a host joins by it, and
-//! when it is gone nobody misses it.
+//! All hosts restart with new addresses, so every stored peer address is stale. They rediscover each other through
+//! etcd, a new host joins through it, and the cluster keeps working after etcd is stopped.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -15,13 +15,13 @@ use fabric_tests::scenario::{on, say, step};
 use tempfile::TempDir;
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
-/// Where etcd is, on the underlay of all hosts.
+/// The address of etcd on the underlay.
 const ETCD: &str = "192.0.2.200";
 
-/// A lab, and an etcd of its own beside the hosts.
+/// A lab with its own etcd server.
 struct Site {
     lab: Lab,
-    /// Made on the first host before anybody moved.
+    /// A join token that fab1 issued before the hosts were renumbered.
     token: String,
     etcd: Mutex<Option<Child>>,
     folder: TempDir,
@@ -40,10 +40,10 @@ pub(crate) fn main() -> ExitCode {
         "moved",
         Site::make,
         vec![
-            step("hosts_that_all_moved_do_not_find_each_other_by_their_records", moved),
-            step("they_do_by_etcd", found),
-            step("a_host_joins_by_a_token_whose_anchor_has_moved", joins),
-            step("without_etcd_everything_goes_on", alone),
+            step("renumbered_hosts_lose_contact_without_etcd", moved),
+            step("renumbered_hosts_rediscover_each_other_through_etcd", found),
+            step("etcd_lets_a_host_join_with_a_stale_anchor_address", joins),
+            step("cluster_keeps_working_without_etcd", alone),
         ],
     )
 }
@@ -90,7 +90,7 @@ impl Site {
         self.lab.host_folder(host).join("config.toml")
     }
 
-    /// All write and hear of it, and workloads of different hosts reach each other.
+    /// Checks that all peers are live, a write replicates, and workloads on different hosts reach each other.
     fn works(&self, description: &str) -> Result<()> {
         let lab = &self.lab;
         for host in HOSTS {
@@ -115,7 +115,7 @@ impl Site {
     }
 }
 
-/// The address of a host, and the one that it gets.
+/// A host's old and new address.
 fn addresses(host: &str) -> (String, String) {
     let number = host.trim_start_matches("fab");
     (format!("192.0.2.{number}"), format!("192.0.2.10{number}"))
@@ -191,7 +191,7 @@ fn joins(site: &Site) -> Result<()> {
 fn alone(site: &Site) -> Result<()> {
     site.stop_etcd()?;
     for host in HOSTS {
-        eventually(format!("{host} says that etcd is gone"), || {
+        eventually(format!("{host} reports etcd as unreachable"), || {
             let status = site.status(host)?;
             ensure!(status.contains("etcd-unreachable"), "{status}");
             Ok(())

@@ -1,4 +1,4 @@
-//! What an operator writes: taken on any peer and in force on all, or refused and nothing changed.
+//! Operator writes: any node accepts them and all nodes apply them, or they are refused and change nothing.
 
 use std::net::Ipv4Addr;
 use std::process::ExitCode;
@@ -19,13 +19,13 @@ pub(crate) fn main() -> ExitCode {
         3,
         Underlay::Ipv4,
         vec![
-            step("an_endpoint_applied_on_any_peer_is_in_force_on_all", applied_anywhere),
-            step("addresses_are_allocated_and_work", allocated),
+            step("endpoint_written_on_any_host_is_applied_on_all", applied_anywhere),
+            step("allocated_addresses_are_unique_and_reachable", allocated),
             step("applying_twice_changes_nothing", unchanged),
-            step("an_invalid_manifest_changes_nothing", invalid),
-            step("a_delete_with_dependants_is_refused_with_their_list", dependants),
-            step("exit_codes_and_outputs_keep_the_contract", contract),
-            step("a_user_with_a_certificate_uses_the_api_of_another_host", https),
+            step("invalid_manifest_changes_nothing", invalid),
+            step("delete_with_dependants_is_refused_and_lists_them", dependants),
+            step("exit_codes_and_json_fields_are_stable", contract),
+            step("remote_api_requires_a_valid_user_certificate", https),
             step("metrics_are_served", metrics),
         ],
     )
@@ -35,7 +35,7 @@ fn endpoint(name: &str, spec: &str) -> String {
     format!("{{kind: Endpoint, domain: red, name: {name}, spec: {{network: lan{spec}}}}}")
 }
 
-/// Written on one host, attached on another, reached from the third and the first.
+/// An endpoint is written on one host, attached on another, and reached from all three.
 fn applied_anywhere(lab: &Lab) -> Result<()> {
     for (number, writer) in HOSTS.into_iter().enumerate() {
         let attacher = *HOSTS.get((number + 1) % 3).context("three hosts")?;
@@ -63,7 +63,7 @@ fn applied_anywhere(lab: &Lab) -> Result<()> {
 
 fn programmed_everywhere(lab: &Lab, name: &str) -> Result<()> {
     for host in HOSTS {
-        eventually(format!("{name} is in force on all hosts, as {host} says"), || {
+        eventually(format!("{host} reports {name} as programmed on all hosts"), || {
             let object = lab.json(host, &["describe", "endpoint", name, "-d", "red"])?;
             let programmed = &object["status"]["programmed"]["hosts"];
             let names: Vec<_> = programmed
@@ -79,7 +79,7 @@ fn programmed_everywhere(lab: &Lab, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Without fixed addresses the endpoint gets one of each subnet, and nobody else has them.
+/// An endpoint without static addresses gets a unique one from each subnet.
 fn allocated(lab: &Lab) -> Result<()> {
     let mut made = Vec::new();
     for (name, host) in [("auto-1", "fab2"), ("auto-2", "fab3")] {
@@ -101,7 +101,7 @@ fn allocated(lab: &Lab) -> Result<()> {
         made.push((name, host, netns, addresses));
     }
     let [(_, _, here, mine), (_, _, there, theirs)] = &made[..] else {
-        bail!("two were made")
+        bail!("expected two endpoints")
     };
     for (from, to) in mine.iter().flat_map(|a| theirs.iter().map(move |b| (a, b))) {
         ensure!(from != to, "both have {from}");
@@ -136,7 +136,7 @@ fn unchanged(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// A manifest, and what the error must name.
+/// Invalid manifests: a description, the manifest, and the words that the error must contain.
 const INVALID: &[(&str, &str, &[&str])] = &[
     (
         "unknown field",
@@ -242,11 +242,15 @@ fn contract(lab: &Lab) -> Result<()> {
     let first = peers
         .as_array()
         .and_then(|list| list.first())
-        .context("peers is no list of nodes")?;
+        .context("peers is not a list of nodes")?;
     for key in ["id", "name", "state", "addresses", "rtt_us"] {
         ensure!(first.get(key).is_some(), "a peer has no {key}: {first}");
     }
-    for drop in lab.json("fab1", &["drops"])?.as_array().context("drops is no list")? {
+    for drop in lab
+        .json("fab1", &["drops"])?
+        .as_array()
+        .context("drops is not a list")?
+    {
         for key in ["reason", "domain", "endpoint", "packets", "bytes"] {
             ensure!(drop.get(key).is_some(), "a drop has no {key}: {drop}");
         }
@@ -254,7 +258,7 @@ fn contract(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// Who has a certificate asks any node over TLS, and only who has one.
+/// A user with a certificate can call any node over TLS. Other callers are refused.
 fn https(lab: &Lab) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let file = |name: &str| folder.path().join(name).display().to_string();
@@ -276,7 +280,7 @@ fn https(lab: &Lab) -> Result<()> {
     let author = one(lab.json("fab1", &["get", "endpoint", "far-1", "-d", "red"])?)?["status"]["author"].clone();
     ensure!(author == "user:alice@fab3", "the author is {author}");
     lab.ctl("fab1", &["delete", "endpoint", "far-1", "-d", "red"])?;
-    // The same but for one character of the signature, or of the key.
+    // Corrupt one character near the end of the certificate, in its signature.
     let text = std::fs::read_to_string(&alice)?;
     let certificate = text.find("-----BEGIN CERTIFICATE").context("no certificate")?;
     let end = text[certificate..].find("-----END").context("no end")? + certificate;
@@ -285,9 +289,9 @@ fn https(lab: &Lab) -> Result<()> {
     let other = if text.as_bytes()[place] == b'A' { "B" } else { "A" };
     std::fs::write(&forged, format!("{}{other}{}", &text[..place], &text[place + 1..]))?;
     let refused = asked(&forged, &["status"])?;
-    ensure!(!refused.status.success(), "a forged certificate was taken");
+    ensure!(!refused.status.success(), "a forged certificate was accepted");
     let nobody = lab.try_ctl("fab2", &["--api", &api, "status"])?;
-    ensure!(!nobody.status.success(), "nobody was taken for somebody");
+    ensure!(!nobody.status.success(), "a caller without a certificate was accepted");
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! A daemon that is gone is told from a host that is gone, and both from a path that is cut.
+//! Path monitoring distinguishes a dead daemon, a dead host and a cut path.
 
 use std::process::ExitCode;
 
@@ -18,11 +18,11 @@ pub(crate) fn main() -> ExitCode {
         3,
         Underlay::Ipv4,
         vec![
-            step("every_path_is_up_with_time_loss_and_size", all_up),
-            step("a_killed_daemon_is_gone_and_the_path_to_it_up", daemon_gone),
-            step("a_host_that_is_off_is_gone", host_gone),
-            step("a_host_that_is_back_is_not_lost", back),
-            step("a_path_that_is_cut_one_way_is_down", cut),
+            step("paths_report_state_rtt_loss_and_mtu", all_up),
+            step("killed_daemon_is_reported_gone_with_its_path_up", daemon_gone),
+            step("powered_off_host_is_reported_gone", host_gone),
+            step("recovered_host_leaves_the_lost_peers", back),
+            step("one_way_cut_marks_the_path_down", cut),
         ],
     )
 }
@@ -34,27 +34,27 @@ fn peer(lab: &Lab, host: &str, name: &str) -> Result<Value> {
     found.cloned().with_context(|| format!("{host} has no peer {name}"))
 }
 
-/// What `status` on a host says is gone of a peer.
+/// The reason that a host's `status` gives for a lost peer, or `None` if the peer is not lost.
 fn lost(lab: &Lab, host: &str, name: &str) -> Result<Option<String>> {
     let status = lab.json(host, &["status"])?;
     let list = status["lost_peers"].as_array().context("no list of lost peers")?;
     let found = list.iter().find(|peer| peer["name"] == name);
     found
-        .map(|peer| Ok(peer["what"].as_str().context("not said what")?.to_owned()))
+        .map(|peer| Ok(peer["what"].as_str().context("no reason given")?.to_owned()))
         .transpose()
 }
 
 fn eventually_lost(lab: &Lab, host: &str, name: &str, what: Option<&str>) -> Result<()> {
-    eventually(format!("{host} says of {name}: {what:?}"), || {
+    eventually(format!("{host} reports {name} as {what:?}"), || {
         let said = lost(lab, host, name)?;
         if said.as_deref() != what {
-            bail!("it says {said:?}");
+            bail!("it reports {said:?}");
         }
         Ok(())
     })
 }
 
-/// The line about a peer among the lost ones of `fabricctl status`.
+/// A peer's line in the "Lost peers" section of `fabricctl status`.
 fn line(lab: &Lab, host: &str, name: &str) -> Result<String> {
     let output = run(lab.fabricctl(host).arg("status"))?;
     let text = String::from_utf8(output.stdout)?;
@@ -144,7 +144,7 @@ fn cut(lab: &Lab) -> Result<()> {
     }
     ensure!(
         peer(lab, "fab1", "fab2")?["path"] == "up",
-        "another path went down with it"
+        "an unrelated path went down too"
     );
     lab.sh(&["heal"])?;
     for (host, name) in [("fab1", "fab3"), ("fab3", "fab1")] {

@@ -17,7 +17,7 @@ pub(crate) fn main() -> ExitCode {
         || Ok(()),
         vec![
             step("check_names_each_problem_and_changes_nothing", |()| problems()),
-            step("check_and_wait_follow_the_daemon", |()| daemon()),
+            step("check_and_wait_reflect_the_daemon_state", |()| daemon()),
             step("systemd_retries_a_start_without_a_default_route", |()| late_route()),
             step("dry_runs_write_nothing", |()| dry_runs()),
         ],
@@ -86,7 +86,7 @@ fn daemon() -> Result<()> {
     node.start()?;
     node.json(&["status", "--wait"])?;
     expect(&node, &[], 0, &[])?;
-    // A running daemon excuses only the ports that it holds itself.
+    // A port in use is acceptable only if the running daemon holds it.
     let _taken = inside(&host.name, || Ok(UdpSocket::bind("192.0.2.1:7800")?))?;
     expect(&node, &["--listen", "192.0.2.1:7800"], 1, &["mesh port"])?;
     host.ip("address del 192.0.2.1/24 dev eth0")?;

@@ -1,6 +1,6 @@
-//! Two hundred workloads are taken away and deployed at once under other names, on other hosts, with the addresses they had,
-//! by many clients of all hosts, while others talk to them, through a router and from among them. In the end each address
-//! answers from where it is, and nothing comes to a place where it was.
+//! Concurrent clients delete 200 workloads and redeploy them with the same addresses, under new names and on other
+//! hosts. Meanwhile the workloads are probed through a router and from their own network. Afterwards each address must
+//! answer from its new location, and no packet may reach an old one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -20,17 +20,17 @@ use serde_json::Value;
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
 const COUNT: usize = 200;
-/// One on each host that stays where it is, in another network, and asks all others.
+/// The number of fixed probers: one per host, in another network, probing every address.
 const ASKERS: usize = HOSTS.len();
-/// Of those that are deployed anew every so-manieth asks also, and every so-manieth is asked by these: the kernel has room
-/// for 1,024 neighbours in all namespaces together.
+/// Every `ALSO_ASKS`-th redeployed workload also probes every `ALSO_ASKED`-th address. More would overflow the kernel's
+/// neighbour table, which holds 1,024 entries for all namespaces together.
 const ALSO_ASKS: usize = 50;
 const ALSO_ASKED: usize = 10;
-/// Who deploy at the same time.
+/// The number of concurrent API clients.
 const CLIENTS: usize = 6;
-/// Of a call.
+/// The timeout of an API call.
 const LIMIT: Duration = Duration::from_secs(20);
-/// Within which all is as it shall be; neighbours of hosts that are gone are forgotten meanwhile.
+/// The timeout for all addresses to answer, which includes the expiry of stale neighbour entries.
 const SETTLED: Duration = Duration::from_secs(60);
 
 pub(crate) fn main() -> ExitCode {
@@ -38,17 +38,14 @@ pub(crate) fn main() -> ExitCode {
         "redeploy",
         HOSTS.len(),
         Underlay::Ipv4,
-        vec![step(
-            "redeployed_at_once_each_address_answers_from_where_it_is",
-            redeploy,
-        )],
+        vec![step("mass_redeployment_moves_every_address_to_its_new_host", redeploy)],
     )
 }
 
-/// Where and as what an address is deployed: `a` first and `b` then.
+/// One deployment of an address: generation `a` before the redeployment, or `b` after it.
 #[derive(Debug, Clone, Copy)]
 struct Deployment {
-    /// Of the address, and of the places: those of askers come first, then those of `a`, then those of `b`.
+    /// The index of the address. The list of workloads has the probers first, then generation `a`, then `b`.
     number: usize,
     generation: char,
 }
@@ -141,10 +138,10 @@ fn redeploy(lab: &Lab) -> Result<()> {
     said_alike(lab)
 }
 
-/// Numbers of places that ask, with those of the addresses that they ask.
+/// Pairs of a prober's index and the index of an address that it probes.
 type Ways = BTreeSet<(u32, usize)>;
 
-/// Has a place ask addresses from here on.
+/// Makes a workload probe these addresses continuously.
 fn asks(places: &mut Places, by: usize, numbers: impl Iterator<Item = usize>) -> Result<Ways> {
     let numbers: Vec<usize> = numbers.collect();
     let to = numbers.iter().map(|number| {
@@ -159,7 +156,7 @@ fn asks(places: &mut Places, by: usize, numbers: impl Iterator<Item = usize>) ->
     Ok(numbers.into_iter().map(|number| (by, number)).collect())
 }
 
-/// The domain, those who stay, and the first deployment.
+/// Creates the domain, the fixed probers and the first generation.
 fn first(lab: &Lab, places: &Places) -> Result<()> {
     let head = "{kind: Domain, name: mass, spec: {defaultPolicy: allow}}\n---\n\
                 {kind: Network, domain: mass, name: lan, spec: {subnets: [10.50.0.0/16]}}\n---\n\
@@ -189,7 +186,7 @@ fn first(lab: &Lab, places: &Places) -> Result<()> {
     })
 }
 
-/// Does it for every number, several at a time.
+/// Calls `each` for every address index, from several threads.
 fn by_clients(each: impl Fn(usize) -> Result<()> + Sync) -> Result<()> {
     let next = AtomicUsize::new(0);
     let work = || -> Result<()> {
@@ -208,7 +205,7 @@ fn by_clients(each: impl Fn(usize) -> Result<()> + Sync) -> Result<()> {
     })
 }
 
-/// Its host may not have heard of the endpoint yet, or that another one gave up the address.
+/// Retries, because the host may not yet have received the endpoint or the release of its address.
 fn attach(lab: &Lab, it: Deployment) -> Result<()> {
     eventually(format!("{} is attached on {}", it.name(), it.host()), || {
         let endpoint = format!("mass/{}", it.name());
@@ -216,7 +213,8 @@ fn attach(lab: &Lab, it: Deployment) -> Result<()> {
     })
 }
 
-/// Each address goes from the one to the other: taken away where it is, deleted and written on other hosts, attached on one.
+/// Redeploys each address: detaches and deletes the old endpoint, then creates and attaches the new one, through
+/// various hosts.
 fn turn(lab: &Lab) -> Result<()> {
     by_clients(|number| {
         let [old, new] = ['a', 'b'].map(|generation| Deployment { number, generation });
@@ -224,7 +222,7 @@ fn turn(lab: &Lab) -> Result<()> {
         let name = old.name();
         api::detach(&socket(lab, old.host()), &format!("mass/{name}"), LIMIT)?;
         api::delete_endpoint(&by(0), "mass", &name, LIMIT)?;
-        // Another host may have to hear first that the address is free.
+        // Retry until this host has learned that the address is free.
         eventually(format!("{} is written", new.name()), || {
             api::apply(&by(1), &new.manifest(), LIMIT)
         })?;
@@ -232,7 +230,7 @@ fn turn(lab: &Lab) -> Result<()> {
     })
 }
 
-/// What is to be seen at a moment: on each way an answer from the place of this generation.
+/// The replies expected in an epoch: one for each probed address, from this generation's workload.
 fn answers(moment: u64, generation: char, ways: &Ways) -> Result<BTreeSet<Seen>> {
     let answer = |(by, number): &(u32, usize)| {
         let it = Deployment {
@@ -254,17 +252,17 @@ fn answers(moment: u64, generation: char, ways: &Ways) -> Result<BTreeSet<Seen>>
 fn all_came(left: &BTreeSet<Seen>) -> Result<()> {
     ensure!(
         left.is_empty(),
-        "{} answers are missing, as {:?}",
+        "{} replies are missing, such as {:?}",
         left.len(),
         left.first()
     );
     Ok(())
 }
 
-/// All askers have an answer from every address, each from its place.
+/// Waits until every prober has a reply for each of its addresses from this generation's workload.
 fn settled(places: &Places, generation: char, ways: &Ways) -> Result<()> {
     let mut left = answers(places.next(), generation, ways)?;
-    within(SETTLED, "every address answers from its place", || {
+    within(SETTLED, "every address answers from the right workload", || {
         for seen in places.seen() {
             left.remove(&seen);
         }
@@ -272,7 +270,7 @@ fn settled(places: &Places, generation: char, ways: &Ways) -> Result<()> {
     })
 }
 
-/// From here on every question is answered from the place that is deployed, and none comes to a former one.
+/// Checks that the new workloads answer all further probes, and that the old ones receive none.
 fn nothing_goes_astray(places: &Places, ways: &Ways) -> Result<()> {
     let moment = places.next();
     let wanted = answers(moment, 'b', ways)?;
@@ -286,7 +284,7 @@ fn nothing_goes_astray(places: &Places, ways: &Ways) -> Result<()> {
                     Seen::Answered { moment: at, place, .. } => *at >= moment && former.contains(place),
                 };
                 if astray {
-                    return Ok(Err(anyhow::anyhow!("a former place is in use: {seen:?}")));
+                    return Ok(Err(anyhow::anyhow!("an old workload still gets traffic: {seen:?}")));
                 }
                 left.remove(&seen);
             }
@@ -297,7 +295,7 @@ fn nothing_goes_astray(places: &Places, ways: &Ways) -> Result<()> {
     Ok(())
 }
 
-/// All hosts hold the same, say of each address the same one owner, and have it in force.
+/// Checks that all hosts have converged, report the same single owner for each address, and have programmed the domain.
 fn said_alike(lab: &Lab) -> Result<()> {
     lab.converged(&HOSTS)?;
     let mut wanted: BTreeMap<String, (String, String)> = all('b')
@@ -308,7 +306,7 @@ fn said_alike(lab: &Lab) -> Result<()> {
         wanted.insert(place.address.to_string(), (place.interface, (*host).to_owned()));
     }
     for host in HOSTS {
-        eventually(format!("{host} says who has which address"), || {
+        eventually(format!("{host} reports the expected address owners"), || {
             let answer = lab.json(host, &["get", "endpoints", "-d", "mass"])?;
             let mut owners = BTreeMap::new();
             for endpoint in answer.as_array().context("no list of endpoints")? {
@@ -329,7 +327,7 @@ fn said_alike(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// An endpoint's address, its name and the host it is attached on; it has nothing to complain of.
+/// An endpoint's address, name and host. Fails if the endpoint has any condition.
 fn owner(endpoint: &Value) -> Result<(String, (String, String))> {
     let status = &endpoint["status"];
     let conditions = status["conditions"].as_array().context("conditions")?;

@@ -1,4 +1,4 @@
-//! The same fabric over a routed underlay: each host has a subnet of its own and a router as its next hop.
+//! A routed underlay: each host has its own subnet, and a router as its next hop.
 
 use std::process::ExitCode;
 
@@ -16,7 +16,7 @@ pub(crate) fn main() -> ExitCode {
         Underlay::Routed,
         vec![
             step("tcp_and_udp_flow_in_both_domains", flows),
-            step("tunnels_follow_a_router_that_is_replaced", replaced),
+            step("tunnels_follow_a_replaced_underlay_router", replaced),
         ],
     )
 }
@@ -52,7 +52,7 @@ fn replaced(lab: &Lab) -> Result<()> {
     let neighbours = String::from_utf8_lossy(&neighbours.stdout).into_owned();
     ensure!(
         neighbours.contains(MAC),
-        "fab1 still knows the former router: {neighbours}"
+        "fab1 still has the old router's MAC address: {neighbours}"
     );
     flows(lab)
 }

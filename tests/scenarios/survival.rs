@@ -1,6 +1,6 @@
-//! Forwarding goes on while daemons are killed, stopped, started and replaced by another build, under ten thousand flows:
-//! no datagram is lost, no connection breaks, and nothing is sent again that is not without all that. The domain allows
-//! only who asks, so that an answer without its connection would be refused.
+//! Ten thousand flows keep running while the daemons are killed, stopped, started and upgraded. No datagram may be
+//! lost, no connection may break, and TCP retransmissions must not exceed the undisturbed baseline. The policy allows
+//! only requests, so a reply is dropped if its conntrack entry is lost.
 
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -23,19 +23,19 @@ pub(crate) fn main() -> ExitCode {
         "survival",
         Stage::make,
         vec![
-            step("ten_thousand_flows_outlive_daemons_that_are_killed", killed),
-            step("ten_thousand_flows_outlive_daemons_that_are_stopped", stopped),
-            step("ten_thousand_flows_outlive_a_build_with_other_layouts", replaced),
+            step("ten_thousand_flows_survive_killed_daemons", killed),
+            step("ten_thousand_flows_survive_stopped_daemons", stopped),
+            step("ten_thousand_flows_survive_an_upgrade_with_new_map_layouts", replaced),
         ],
     )
 }
 
-/// Two workloads, a lab with both of their hosts, and what goes on between them. What is first here goes first.
+/// The traffic, its two workloads and their lab. The fields are in drop order.
 struct Stage {
     load: Load,
     workloads: [Netns; 2],
     lab: Lab,
-    /// Segments that are sent again where nothing happens, at most; and how many were at the last look.
+    /// Retransmitted segments: the undisturbed maximum per check, and the total at the last check.
     again: Mutex<(u64, u64)>,
 }
 
@@ -84,7 +84,7 @@ impl Stage {
         Ok(stage)
     }
 
-    /// The host remembers a connection for every flow. It counts them every ten seconds.
+    /// Waits until the host has a conntrack entry for every flow. Its count is updated every ten seconds.
     fn has_all(&self, host: &str) -> Result<()> {
         eventually(format!("{host} has all connections"), || {
             let status = self.lab.json(host, &["status"])?;
@@ -115,7 +115,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Every flow goes on, and since the last time nothing was sent again beyond the baseline.
+    /// Checks that every flow makes progress, and that retransmissions since the last check are within the baseline.
     fn goes_on(&self, what: &str) -> Result<()> {
         self.load.goes_on(what)?;
         let mut again = self.again.lock().map_err(|_| anyhow::anyhow!("a step panicked"))?;
@@ -123,11 +123,11 @@ impl Stage {
         let count = self.sent_again()?;
         *again = (most, count);
         let since = count - before;
-        ensure!(since <= most, "{what}: {since} segments sent again, {most} without");
+        ensure!(since <= most, "{what}: {since} segments retransmitted, baseline {most}");
         Ok(())
     }
 
-    /// Ends both daemons, one way or the other; all goes on without them.
+    /// Ends each daemon with a `lab.sh` command (`kill` or `stop`), and checks that traffic continues.
     fn end(&self, how: [&str; 2]) -> Result<()> {
         for (how, host) in how.iter().zip(HOSTS) {
             self.lab.sh(&[how, host])?;
@@ -155,7 +155,7 @@ fn stopped(stage: &Stage) -> Result<()> {
 
 fn replaced(stage: &Stage) -> Result<()> {
     let own = builds(&stage.lab, HOSTS[0])?;
-    ensure!(own.len() == 1, "another build is in force: {own:?}");
+    ensure!(own.len() == 1, "expected the pins of exactly one build: {own:?}");
     stage.end(["kill", "stop"])?;
     for host in HOSTS {
         to_another_build(&stage.lab, host)?;
@@ -164,11 +164,11 @@ fn replaced(stage: &Stage) -> Result<()> {
     }
     stage.start()?;
     for host in HOSTS {
-        eventually(format!("{host} took over"), || {
+        eventually(format!("{host} completes the upgrade"), || {
             let has = builds(&stage.lab, host)?;
             ensure!(has == own, "it has {has:?}, not {own:?}");
             Ok(())
         })?;
     }
-    stage.goes_on("taken over")
+    stage.goes_on("after the upgrade")
 }

@@ -1,4 +1,4 @@
-//! Packets flow: between hosts, on one host, from the first SYN on, of every size, from a machine behind a tap.
+//! Basic forwarding: across hosts, within a host, from the first SYN, at every size, and from a VM behind a tap.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::process::ExitCode;
@@ -12,7 +12,7 @@ use fabric_tests::netns::Netns;
 use fabric_tests::scenario::{on_lab, say, step};
 use fabric_tests::stage::one;
 
-/// Of the demo's networks: 1500 on the underlay less 70 for tunnels.
+/// The MTU of the demo's networks: the underlay's 1500 minus 70 bytes of tunnel overhead.
 const MTU: usize = 1430;
 const V4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const V6: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
@@ -47,7 +47,7 @@ fn on_one_host(lab: &Lab) -> Result<()> {
     everything(lab.workload("blue-web-1")?, lab.workload("blue-db-1")?)
 }
 
-/// Up to what fits, and beyond: then the workload's kernel makes fragments of it.
+/// Covers sizes up to the MTU, and larger ones that the workload's kernel fragments.
 fn every_size(lab: &Lab) -> Result<()> {
     let (from, to) = (lab.workload("red-web-1")?, lab.workload("red-web-2")?);
     for (family, headers) in [(V4, 20 + 8), (V6, 40 + 8)] {
@@ -75,11 +75,11 @@ fn first_syn(lab: &Lab) -> Result<()> {
     tcp(&from, &End::of(to, V4), 1)?;
     ensure!(
         retransmitted(&netns.name)? == 0,
-        "the new workload sent a segment twice"
+        "the new workload retransmitted a segment"
     );
     ensure!(
         retransmitted(&to.netns)? == before,
-        "the other side sent a segment twice"
+        "the server retransmitted a segment"
     );
     lab.ctl("fab1", &["endpoint", "detach", "red/fresh-1"])?;
     lab.ctl("fab1", &["delete", "endpoint", "fresh-1", "-d", "red"])
@@ -124,7 +124,7 @@ fn tap(lab: &Lab) -> Result<()> {
     let sent = guest.large_sent.load(Ordering::Relaxed);
     let received = guest.large_received.load(Ordering::Relaxed);
     say(format!("{sent} segments beyond the MTU sent, {received} received"));
-    ensure!(sent > 0, "the machine did not leave segmentation to the fabric");
+    ensure!(sent > 0, "the guest sent no GSO packet");
     lab.ctl("fab1", &["endpoint", "detach", "red/vm-1"])?;
     lab.ctl("fab1", &["delete", "endpoint", "vm-1", "-d", "red"])
 }

@@ -1,4 +1,4 @@
-//! The same fabric over an IPv6 underlay.
+//! Tunnels over an IPv6 underlay.
 
 use std::process::ExitCode;
 
@@ -16,7 +16,7 @@ pub(crate) fn main() -> ExitCode {
         vec![
             step("tcp_and_udp_flow_in_both_domains", flows),
             step("tunnels_use_ipv6", tunnels),
-            step("red_cannot_reach_the_address_that_only_blue_has", isolation),
+            step("address_of_another_domain_is_unreachable", isolation),
         ],
     )
 }

@@ -1,5 +1,5 @@
-//! A rolling upgrade of three nodes under traffic. `--long` starts from the previous release; the default run starts from
-//! this build.
+//! A rolling upgrade of three nodes under traffic. `--long` starts from the previous release; the default run starts
+//! from this build.
 
 use std::process::ExitCode;
 
@@ -33,7 +33,7 @@ pub(crate) fn main() -> ExitCode {
         vec![
             step("rolling_upgrade_loses_no_packet_and_no_object", rolling),
             step("new_fields_work_once_the_upgrade_is_finished", finished),
-            step("fields_of_version_7_wait_for_their_version", newest),
+            step("version_7_fields_need_cluster_version_7", newest),
         ],
     )
 }

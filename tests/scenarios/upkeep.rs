@@ -1,8 +1,8 @@
-//! What operators do to a cluster that runs: upgrade it host by host, change who its anchors are, replace its CA, take a
-//! host out. Workloads that were attached before reach each other throughout.
+//! Maintenance of a running cluster: a rolling upgrade, anchor changes, CA rotation and host removal. Attached
+//! workloads must stay connected throughout.
 //!
-//! With `FABRIC_PREVIOUS` the cluster is made by the binaries in that folder, an older build; `tests/run.sh --long` makes
-//! one. Without it the older build is this one, held to the wire version before.
+//! `FABRIC_PREVIOUS` names a folder with an older build that creates the cluster; `tests/run.sh --long` provides one.
+//! Otherwise this build plays the older one, limited to an earlier wire version.
 
 use std::path::PathBuf;
 use std::process::{ExitCode, Output};
@@ -23,13 +23,13 @@ pub(crate) fn main() -> ExitCode {
         || Lab::before_upgrade("upkeep", 4),
         vec![
             step("hosts_are_upgraded_one_by_one", upgraded),
-            step("hosts_of_two_wire_versions_are_one_cluster", mixed),
-            step("the_newer_version_is_agreed_on_when_all_speak_it", agreed),
-            step("who_goes_back_behind_it_is_refused_and_forwards_on", back),
+            step("hosts_with_different_wire_versions_interoperate", mixed),
+            step("upgrade_finishes_once_all_hosts_support_the_new_version", agreed),
+            step("downgraded_host_is_excluded_but_keeps_forwarding", back),
             step("anchors_are_changed_one_at_a_time", anchors),
-            step("the_ca_is_replaced_without_a_pause", ca),
-            step("a_host_leaves", leave),
-            step("an_address_outlives_the_anchors_that_witnessed_it", outlive),
+            step("ca_rotation_causes_no_interruption", ca),
+            step("host_leaves_and_moved_endpoints_keep_their_addresses", leave),
+            step("address_claim_survives_removal_of_a_witnessing_anchor", outlive),
         ],
     )
 }
@@ -47,7 +47,7 @@ fn refused(output: &Output, said: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Writes on a host; all have it, and workloads reach each other.
+/// Writes through a host, then checks convergence and connectivity.
 fn works(lab: &Lab, host: &str, description: &str) -> Result<()> {
     lab.must_apply(
         host,
@@ -73,8 +73,8 @@ fn obstacle(state: &Value, name: &str) -> Result<Option<String>> {
     Ok(node["obstacle"].as_str().map(str::to_owned))
 }
 
-/// Does on an anchor what needs the others, until it is so: one of them may still see what was a moment ago, and what was
-/// decided may be told as an error where the answer comes late.
+/// Retries a command that needs a quorum on fab1, until it succeeds or `is_so` holds. Another anchor may have a stale
+/// view, and a change can commit even though a late reply made the command fail.
 fn decide(lab: &Lab, arguments: &[&str], is_so: impl Fn() -> Result<bool>) -> Result<()> {
     eventually(arguments.join(" "), || {
         let output = lab.try_ctl("fab1", arguments)?;
@@ -84,7 +84,7 @@ fn decide(lab: &Lab, arguments: &[&str], is_so: impl Fn() -> Result<bool>) -> Re
     })
 }
 
-/// All but `fab2`.
+/// Upgrades every host except `fab2`.
 fn upgraded(lab: &Lab) -> Result<()> {
     for host in ["fab1", "fab3", "fab4"] {
         lab.upgrade(host)?;
@@ -119,7 +119,7 @@ fn agreed(lab: &Lab) -> Result<()> {
         Ok(upgrade(lab, "fab1")?["agreed"] == 2)
     })?;
     for host in HOSTS {
-        eventually(format!("{host} knows"), || {
+        eventually(format!("{host} sees the new cluster version"), || {
             let state = upgrade(lab, host)?;
             ensure!(state["agreed"] == 2, "{state}");
             Ok(())
@@ -130,7 +130,7 @@ fn agreed(lab: &Lab) -> Result<()> {
 
 fn back(lab: &Lab) -> Result<()> {
     lab.limit_version("fab2", 1)?;
-    eventually("fab2 says why it is alone", || {
+    eventually("fab2 raises wire-version-too-old", || {
         let status = lab.json("fab2", &["status"])?.to_string();
         ensure!(status.contains("wire-version-too-old"), "{status}");
         Ok(())
@@ -167,7 +167,7 @@ fn anchors(lab: &Lab) -> Result<()> {
     refused(&lab.try_ctl("fab2", &["anchor", "add", "fab2"])?, &["anchor"])?;
     decide(lab, &["anchor", "add", "fab2"], || is_anchor("fab2"))?;
     decide(lab, &["anchor", "remove", "fab4"], || is_anchor("fab4").map(|is| !is))?;
-    eventually("the list is as it was", || {
+    eventually("the original anchors are restored", || {
         ensure!(names("fab4")? == ["fab1", "fab2", "fab3"], "{:?}", names("fab4")?);
         Ok(())
     })?;
@@ -186,7 +186,7 @@ fn ca(lab: &Lab) -> Result<()> {
     let (before, _) = roots("fab1")?;
     ensure!(before.len() == 1, "{before:?}");
     decide(lab, &["ca", "rotate"], || Ok(roots("fab1")?.0.len() == 2))?;
-    eventually("all have certificates of the other root", || {
+    eventually("all nodes have certificates from the new root", || {
         let (all, pending) = roots("fab1")?;
         ensure!(
             all.len() == 2 && all[0] == before[0] && pending == 0,
@@ -197,7 +197,7 @@ fn ca(lab: &Lab) -> Result<()> {
     works(lab, "fab3", "two-roots")?;
     decide(lab, &["ca", "rotate", "--finish"], || Ok(roots("fab1")?.0.len() == 1))?;
     for host in HOSTS {
-        eventually(format!("{host} trusts the other root alone"), || {
+        eventually(format!("{host} trusts only the new root"), || {
             let (all, _) = roots(host)?;
             ensure!(all.len() == 1 && all[0] != before[0], "{all:?}");
             Ok(())
@@ -210,7 +210,8 @@ fn ca(lab: &Lab) -> Result<()> {
     works(lab, "fab4", "one-root")
 }
 
-/// Two of three anchors witness it; one of them goes, after the third one was there again.
+/// Only two of three anchors witness an address claim. The third returns and witnesses it too, then one of the two is
+/// removed.
 fn outlive(lab: &Lab) -> Result<()> {
     lab.sh(&["stop", "fab3"])?;
     lab.must_apply(
@@ -221,12 +222,12 @@ fn outlive(lab: &Lab) -> Result<()> {
     lab.ctl("fab2", &["endpoint", "attach", "red/early", "--netns", &home.name])?;
     let addresses = || -> Result<Value> {
         let early = lab.json("fab2", &["get", "endpoint", "early", "-d", "red"])?;
-        Ok(early.pointer("/status/addresses").context("it has some")?.clone())
+        Ok(early.pointer("/status/addresses").context("no addresses")?.clone())
     };
     let before = addresses()?;
     lab.sh(&["start", "fab3"])?;
     let log = lab.host_folder("fab2").join("log");
-    eventually("the third one witnesses it, too", || {
+    eventually("the third anchor witnesses the claim", || {
         ensure!(
             std::fs::read_to_string(&log)?.contains("other anchors witness"),
             "not yet"
@@ -243,7 +244,7 @@ fn outlive(lab: &Lab) -> Result<()> {
 }
 
 fn leave(lab: &Lab) -> Result<()> {
-    // Who moved away from it keeps its address, though the host that leaves had claimed it.
+    // An endpoint that moved off the leaving host keeps its address, although that host had claimed it.
     lab.must_apply(
         "fab1",
         "{kind: Endpoint, domain: red, name: mover, spec: {network: lan}}",
@@ -251,7 +252,7 @@ fn leave(lab: &Lab) -> Result<()> {
     let (home, away) = (Netns::make(lab.netns("mover"))?, Netns::make(lab.netns("away"))?);
     let addresses = || -> Result<Value> {
         let mover = lab.json("fab1", &["get", "endpoint", "mover", "-d", "red"])?;
-        Ok(mover.pointer("/status/addresses").context("it has some")?.clone())
+        Ok(mover.pointer("/status/addresses").context("no addresses")?.clone())
     };
     lab.ctl("fab4", &["endpoint", "attach", "red/mover", "--netns", &home.name])?;
     lab.ctl("fab3", &["endpoint", "attach", "red/mover", "--netns", &away.name])?;
@@ -264,13 +265,13 @@ fn leave(lab: &Lab) -> Result<()> {
         .output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     for host in ["fab1", "fab2", "fab3"] {
-        eventually(format!("{host} has forgotten fab4"), || {
+        eventually(format!("{host} no longer lists fab4"), || {
             let peers = lab.json(host, &["peers"])?.to_string();
             ensure!(!peers.contains("\"fab4\""), "{peers}");
             Ok(())
         })?;
     }
-    eventually("fab4 says that it is out", || {
+    eventually("fab4 reports that it was removed", || {
         let status = lab.json("fab4", &["status"])?.to_string();
         ensure!(status.contains("node-removed"), "{status}");
         Ok(())
@@ -281,7 +282,7 @@ fn leave(lab: &Lab) -> Result<()> {
         alone.status.code() == Some(1) && words.contains("was removed"),
         "{words}"
     );
-    eventually("who moved away from it has its address", || {
+    eventually("the moved endpoint keeps its address", || {
         let now = addresses()?;
         ensure!(now == before, "{now} instead of {before}");
         Ok(())

@@ -1,4 +1,4 @@
-//! Calls of a daemon's API by its socket, without a process for each.
+//! Calls a daemon's API over its Unix socket, without spawning `fabricctl`.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -7,25 +7,24 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-/// Applies a manifest; an error, unless the daemon acknowledges it. Reading and writing wait so long at most.
+/// Applies a manifest, and fails unless the daemon acknowledges it. `limit` is the read and write timeout.
 pub fn apply(socket: &Path, manifest: &str, limit: Duration) -> Result<()> {
     call(socket, "POST /v1/apply", "application/yaml", manifest, limit).map(drop)
 }
 
-/// Attaches an endpoint, as `red/web-1`, to an interface of the daemon's host.
+/// Attaches an endpoint, such as `red/web-1`, to an interface on the daemon's host.
 pub fn attach(socket: &Path, endpoint: &str, interface: &str, limit: Duration) -> Result<()> {
     let request = format!("POST /v1/endpoints/{endpoint}/attach");
     let body = format!("{{\"interface\": \"{interface}\"}}");
     call(socket, &request, "application/json", &body, limit).map(drop)
 }
 
-/// Detaches an endpoint, as `red/web-1`.
+/// Detaches an endpoint, such as `red/web-1`.
 pub fn detach(socket: &Path, endpoint: &str, limit: Duration) -> Result<()> {
     let request = format!("POST /v1/endpoints/{endpoint}/detach");
     call(socket, &request, "application/json", "", limit).map(drop)
 }
 
-/// Deletes an endpoint, as `web-1` of `red`.
 pub fn delete_endpoint(socket: &Path, domain: &str, name: &str, limit: Duration) -> Result<()> {
     let request = format!("DELETE /v1/domains/{domain}/endpoints/{name}");
     call(socket, &request, "application/json", "", limit).map(drop)

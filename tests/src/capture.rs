@@ -1,4 +1,4 @@
-//! What an interface saw: a tcpdump into a file, asked afterwards.
+//! Captures an interface's traffic to a file with tcpdump, and queries it with filters.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -14,27 +14,27 @@ use crate::netns::{command, run};
 /// A running capture.
 #[derive(Debug)]
 pub struct Capture {
-    /// What is captured, for messages.
+    /// The interface and namespace, for error messages.
     pub place: String,
     child: Child,
     file: NamedTempFile,
 }
 
-/// What was captured.
+/// A finished capture.
 #[derive(Debug)]
 pub struct Captured {
-    /// What was captured, for messages.
+    /// The interface and namespace, for error messages.
     pub place: String,
     file: NamedTempFile,
 }
 
 impl Capture {
-    /// Begins on an interface in a namespace; returns when it listens. Headers are kept, and little more.
+    /// Starts capturing the first 256 bytes of each frame. Returns once tcpdump is listening.
     pub fn start(netns: &str, interface: &str) -> Result<Self> {
         Self::of_length(netns, interface, "256")
     }
 
-    /// Begins as [`Capture::start`], and keeps frames whole.
+    /// Like [`Capture::start`], but captures entire frames.
     pub fn whole(netns: &str, interface: &str) -> Result<Self> {
         Self::of_length(netns, interface, "262144")
     }
@@ -70,12 +70,11 @@ impl Capture {
         anyhow::bail!("tcpdump on {place} ended: {}", child.wait()?)
     }
 
-    /// The frames seen until here that match a tcpdump filter, a line each.
+    /// The frames captured so far that match a tcpdump filter, one line each.
     pub fn so_far(&self, filter: &str) -> Result<Vec<String>> {
         read(&self.file, filter)
     }
 
-    /// Ends it.
     pub fn stop(mut self) -> Result<Captured> {
         kill(Pid::from_raw(i32::try_from(self.child.id())?), Signal::SIGINT)?;
         let status = self.child.wait()?;
@@ -89,30 +88,30 @@ impl Capture {
 
 impl Drop for Capture {
     fn drop(&mut self) {
-        // Both do nothing once it has ended.
+        // Both are harmless if tcpdump has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
 impl Captured {
-    /// The frames that match a tcpdump filter, a line each.
+    /// The frames that match a tcpdump filter, one line each.
     pub fn matching(&self, filter: &str) -> Result<Vec<String>> {
         read(&self.file, filter)
     }
 
-    /// The file, as tcpdump writes it.
+    /// The path of the pcap file.
     #[must_use]
     pub fn path(&self) -> &Path {
         self.file.path()
     }
 
-    /// Refuses if anything matches.
+    /// Fails if any frame matches.
     pub fn must_lack(&self, filter: &str) -> Result<()> {
         let seen = self.matching(filter)?;
         ensure!(
             seen.is_empty(),
-            "{} saw {} frames of `{filter}`, as {:?}",
+            "{} saw {} frames matching `{filter}`, such as {:?}",
             self.place,
             seen.len(),
             seen.first()
@@ -120,11 +119,11 @@ impl Captured {
         Ok(())
     }
 
-    /// Refuses if nothing matches.
+    /// Fails if no frame matches.
     pub fn must_have(&self, filter: &str) -> Result<()> {
         ensure!(
             !self.matching(filter)?.is_empty(),
-            "{} saw nothing of `{filter}`",
+            "{} saw no frame matching `{filter}`",
             self.place
         );
         Ok(())

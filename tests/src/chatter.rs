@@ -1,6 +1,6 @@
-//! Workloads that all talk to each other all the time, and what each of them hears. A datagram says of which domain its
-//! sender is, its name, and the moment at which it was sent: a number that the test raises, so that what was sent before
-//! a change can be told from what was sent after it.
+//! Continuous all-to-all UDP traffic between workloads, with a record of what each receives. A datagram carries its
+//! sender's domain and name, and an epoch: a counter that the test increments to tell datagrams sent before a change
+//! from those sent after it.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -13,43 +13,40 @@ use anyhow::Result;
 
 use crate::netns::inside;
 
-/// Where all of them listen. They send from other ports, so that no datagram is the answer to another.
+/// The listening port. Senders use other ports, so that conntrack never takes a datagram for a reply.
 const PORT: u16 = 7100;
-/// Between two rounds of a talker.
+/// The interval between a sender's rounds.
 const ROUND: Duration = Duration::from_millis(25);
 
-/// One who talks and listens.
+/// A workload that sends and receives.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Talker {
-    /// Its domain.
     pub domain: String,
-    /// Its endpoint.
+    /// The endpoint's name.
     pub name: String,
-    /// Where it lives.
     pub netns: String,
 }
 
-/// From one to another.
+/// A sender, a receiver and an address family.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Way {
-    /// Who hears, as `red/web-1`.
+    /// The receiver, such as `red/web-1`.
     pub by: String,
-    /// Whom.
+    /// The sender.
     pub from: String,
-    /// Over IPv4, else IPv6.
+    /// False for IPv6.
     pub ipv4: bool,
 }
 
-/// That somebody heard somebody.
+/// A received datagram.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Heard {
-    /// Who heard whom.
     pub way: Way,
-    /// When it was sent.
+    /// The epoch in which it was sent.
     pub moment: u64,
 }
 
-/// All of them, talking until this is dropped.
+/// The running traffic. It stops on drop.
 #[derive(Debug)]
 pub struct Chatter {
     shared: Arc<Shared>,
@@ -64,7 +61,7 @@ struct Shared {
 }
 
 impl Chatter {
-    /// Each of the talkers talks to all addresses, whoever has them.
+    /// Makes every workload send to all the addresses, whichever workload owns them.
     pub fn start(talkers: &[Talker], addresses: &[IpAddr]) -> Result<Self> {
         let shared: Arc<Shared> = Arc::default();
         let mut chatter = Self {
@@ -88,18 +85,18 @@ impl Chatter {
         Ok(chatter)
     }
 
-    /// Begins the next moment; which it is. Nobody says the moment before from here on.
+    /// Starts the next epoch and returns its number. Later datagrams carry it.
     pub fn next(&self) -> u64 {
         self.shared.moment.fetch_add(1, Ordering::SeqCst) + 1
     }
 
-    /// All that was heard since this was called last.
+    /// Takes the datagrams received since the last call.
     #[must_use]
     pub fn heard(&self) -> BTreeSet<Heard> {
         std::mem::take(&mut *self.shared.heard.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Has nobody talk any more. All that was said was heard when this returns.
+    /// Stops the senders, and waits until the receivers have drained their sockets.
     pub fn stop(&mut self) {
         self.shared.stop.store(true, Ordering::SeqCst);
         for thread in self.threads.drain(..) {
@@ -127,14 +124,14 @@ fn talk(mouth: &UdpSocket, from: &str, to: &[SocketAddr], shared: &Shared) {
     while !shared.stop.load(Ordering::SeqCst) {
         for address in to {
             let text = format!("{from} {}", shared.moment.load(Ordering::SeqCst));
-            // Who is attached nowhere has no way to anybody.
+            // Sending fails while the workload is detached.
             let _ = mouth.send_to(text.as_bytes(), address);
         }
         thread::sleep(ROUND);
     }
 }
 
-/// Until nobody talks and nothing is left to be heard.
+/// Records datagrams until the traffic is stopped and the socket is drained.
 fn listen(ear: &UdpSocket, by: &str, shared: &Shared) {
     let mut buffer = [0; 256];
     loop {

@@ -1,5 +1,5 @@
-//! Clients that write through the API of random hosts without a pause, each an object of its own, and remember what was
-//! acknowledged. A write that failed may have been taken or not.
+//! API clients that write continuously through random hosts, each to its own object, and record which writes were
+//! acknowledged. A failed write may or may not have taken effect.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use crate::deadline::eventually;
 use crate::dice::Dice;
 use crate::lab::Lab;
 
-/// Longer than any daemon stands still: one that wakes does what it was asked to, also for a client that went on to its
-/// next number.
+/// The request timeout. It must exceed any pause of a daemon: a resumed daemon would execute an abandoned request after
+/// the client's later ones.
 const LIMIT: Duration = Duration::from_secs(120);
-/// Between two writes of one client.
+/// The interval between a client's writes.
 const PACE: Duration = Duration::from_millis(20);
 
-/// Running clients. They end when this goes.
+/// Running clients. They stop on drop.
 #[derive(Debug)]
 pub struct Clients {
     stop: Arc<AtomicBool>,
@@ -28,21 +28,21 @@ pub struct Clients {
     threads: Vec<JoinHandle<Written>>,
 }
 
-/// What one client wrote: numbers, ascending.
+/// One client's record. Each write carries the next sequence number.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Written {
-    /// Its object: a domain of this name; the number is its description.
+    /// The name of the client's Domain object, whose description holds the sequence number.
     pub domain: String,
     /// The last number that was acknowledged.
     pub acknowledged: u64,
-    /// How many were.
+    /// The number of acknowledged writes.
     pub count: u64,
     /// The last number that was sent.
     pub sent: u64,
 }
 
 impl Clients {
-    /// Starts so many, each writing through all hosts of a lab in a random order. `name` keeps apart those of two steps.
+    /// Starts clients that write through random hosts of a lab. `name` prefixes their objects, to keep steps apart.
     pub fn start(lab: &Lab, name: &str, clients: u64) -> Result<Self> {
         let sockets: Vec<PathBuf> = lab
             .hosts
@@ -63,7 +63,7 @@ impl Clients {
         })
     }
 
-    /// Waits until so many further writes were acknowledged.
+    /// Waits for this many more acknowledged writes.
     pub fn wait(&self, writes: u64) -> Result<()> {
         let goal = self.count.load(Ordering::SeqCst) + writes;
         eventually("clients write", || {
@@ -73,7 +73,7 @@ impl Clients {
         })
     }
 
-    /// Ends them; what each wrote.
+    /// Stops the clients and returns their records.
     pub fn stop(mut self) -> Result<Vec<Written>> {
         self.stop.store(true, Ordering::SeqCst);
         let threads = std::mem::take(&mut self.threads);
@@ -113,13 +113,12 @@ fn apply(socket: &Path, domain: &str, number: u64) -> Result<()> {
     api::apply(socket, &manifest, LIMIT)
 }
 
-/// Waits until all hosts agree; then each must show of each client its last acknowledged number, or a later one that it
-/// sent.
+/// Waits for convergence, then checks that every host has each client's last acknowledged write or a later one.
 pub fn check(lab: &Lab, written: &[Written]) -> Result<()> {
     let hosts: Vec<&str> = lab.hosts.iter().map(String::as_str).collect();
     lab.converged(&hosts)?;
     for host in hosts {
-        eventually(format!("{host} shows what was acknowledged"), || {
+        eventually(format!("{host} has the acknowledged writes"), || {
             let domains = lab.json(host, &["get", "domains"])?;
             let domains = domains.as_array().context("no list of domains")?;
             for client in written.iter().filter(|client| client.acknowledged > 0) {
@@ -137,7 +136,7 @@ pub fn check(lab: &Lab, written: &[Written]) -> Result<()> {
     Ok(())
 }
 
-/// How many writes were acknowledged in all.
+/// The total number of acknowledged writes.
 #[must_use]
 pub fn acknowledged(written: &[Written]) -> u64 {
     written.iter().map(|client| client.count).sum()

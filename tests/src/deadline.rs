@@ -1,4 +1,4 @@
-//! Waiting for a condition. Owns the only clock of the tests; nothing waits without an end.
+//! Polls for conditions, always with a timeout. Holds the tests' only clock.
 
 use std::fmt;
 use std::thread::sleep;
@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-/// Within which everything has to hold.
+/// The default timeout.
 pub const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Asks until the answer is `Ok`; after [`DEADLINE`] the last refusal is the error.
+/// Retries until the closure returns `Ok`. After [`DEADLINE`], fails with its last error.
 pub fn eventually<T>(what: impl fmt::Display, ask: impl FnMut() -> Result<T>) -> Result<T> {
     within(DEADLINE, what, ask)
 }
 
-/// [`eventually`] with a limit of one's own.
+/// Like [`eventually`], with a custom timeout.
 pub fn within<T>(limit: Duration, what: impl fmt::Display, mut ask: impl FnMut() -> Result<T>) -> Result<T> {
     let began = clock();
     loop {
@@ -26,7 +26,7 @@ pub fn within<T>(limit: Duration, what: impl fmt::Display, mut ask: impl FnMut()
     }
 }
 
-/// Does a thing again and again until the time is over; how often it was done.
+/// Repeats an action for a duration, and returns the number of runs.
 pub fn repeatedly(time: Duration, mut f: impl FnMut() -> Result<()>) -> Result<usize> {
     let began = clock();
     let mut done = 0;

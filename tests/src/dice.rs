@@ -1,11 +1,9 @@
-//! Numbers that look random (xorshift, Marsaglia 2003): the same for the same seed.
+//! A deterministic pseudorandom number generator (xorshift, Marsaglia 2003).
 
-/// A generator.
 #[derive(Debug, Clone)]
 pub struct Dice(u64);
 
 impl Dice {
-    /// Starts one.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
@@ -19,10 +17,10 @@ impl Dice {
         (self.0 >> 16) % sides.max(1)
     }
 
-    /// One of these.
+    /// Picks a random element.
     ///
     /// # Panics
-    /// If there is none.
+    /// If the slice is empty.
     pub fn pick<T: Clone>(&mut self, of: &[T]) -> T {
         let index = usize::try_from(self.roll(of.len() as u64)).unwrap_or_default();
         of[index].clone()

@@ -1,4 +1,4 @@
-//! What befalls the host of a lab, beyond what `lab.sh` does.
+//! Fault injection for lab hosts, in addition to that of `lab.sh`.
 
 use std::fs::rename;
 use std::path::PathBuf;
@@ -13,22 +13,21 @@ use crate::lab::Lab;
 use crate::netns::run;
 use crate::stage::links;
 
-/// How the folders of a build's tables begin.
+/// The name prefix of the pin folder that holds one build's tables.
 const TABLES: char = 'v';
-/// Where maps lie that another build left and that are carried over.
+/// The pin folder of a previous build's maps that await migration.
 const FORMER: &str = "former";
-/// Maps of traffic whose layout a build may change.
+/// The connection state maps, whose layout may change between builds.
 const CONNECTIONS: [&str; 5] = ["CONNECTIONS", "HALF_OPEN", "CROWDED", "ESTABLISHED", "FRAGMENTS"];
 
-/// What the kernel counts the starts of processes in.
+/// The kernel's clock tick, the unit of process start times.
 const TICK: Duration = Duration::from_millis(10);
 
-/// A daemon that is stopped, and goes on when this is dropped.
+/// A daemon paused with SIGSTOP. It resumes on drop.
 #[derive(Debug)]
 pub struct Stopped(Pid);
 
 impl Stopped {
-    /// Stops the daemon of a host.
     pub fn daemon(lab: &Lab, host: &str) -> Result<Self> {
         let (pid, _) = process(lab, host)?;
         kill(pid, Signal::SIGSTOP)?;
@@ -36,7 +35,7 @@ impl Stopped {
     }
 }
 
-/// The daemon of a host, and when it began, in ticks since the machine did.
+/// The PID of a host's daemon, and its start time in ticks since boot.
 fn process(lab: &Lab, host: &str) -> Result<(Pid, u64)> {
     let file = lab.host_folder(host).join("pid");
     let text = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
@@ -44,7 +43,7 @@ fn process(lab: &Lab, host: &str) -> Result<(Pid, u64)> {
     Ok((Pid::from_raw(pid.parse()?), began.parse()?))
 }
 
-/// When the daemon of a host began, counted from the machine's own start.
+/// The start time of a host's daemon, since boot.
 pub fn began(lab: &Lab, host: &str) -> Result<Duration> {
     let (_, ticks) = process(lab, host)?;
     Ok(TICK * u32::try_from(ticks)?)
@@ -52,7 +51,7 @@ pub fn began(lab: &Lab, host: &str) -> Result<Duration> {
 
 impl Drop for Stopped {
     fn drop(&mut self) {
-        // It fails only if somebody killed the daemon meanwhile.
+        // Fails only if the daemon was killed in the meantime.
         let _gone = kill(self.0, Signal::SIGCONT);
     }
 }
@@ -64,7 +63,7 @@ pub fn pins(lab: &Lab, host: &str) -> Result<PathBuf> {
     Ok(nodes.next().context("no pins")??.path())
 }
 
-/// The folders of a host's pins that belong to one build, sorted: a single one but while a build takes over from another.
+/// A host's build-specific pin folders, sorted. There is only one, except during an upgrade.
 pub fn builds(lab: &Lab, host: &str) -> Result<Vec<String>> {
     let mut names = std::fs::read_dir(pins(lab, host)?)?
         .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
@@ -74,7 +73,7 @@ pub fn builds(lab: &Lab, host: &str) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// The pin of one of the tables of a host that no other build left.
+/// The pin path of a table. Fails if the host has the tables of several builds.
 pub fn pin(lab: &Lab, host: &str, table: &str) -> Result<PathBuf> {
     match &builds(lab, host)?[..] {
         [own] => Ok(pins(lab, host)?.join(own).join(table)),
@@ -82,16 +81,13 @@ pub fn pin(lab: &Lab, host: &str, table: &str) -> Result<PathBuf> {
     }
 }
 
-/// Leaves what is in force in a host's kernel as a build with other layouts leaves it, while no daemon runs: its tables
-/// are in a folder of another version, and the maps that outlive builds and have another size in the next one are set
-/// aside. A daemon that starts takes neither for its own: it reads no byte of such tables, and carries such maps over.
+/// Makes a stopped host's pins look like those of a build with other map layouts: moves the tables to another version's
+/// folder, and sets the connection maps aside as if their size had changed. The next daemon must ignore those tables,
+/// and migrate the connection maps.
 pub fn to_another_build(lab: &Lab, host: &str) -> Result<()> {
     let pins = pins(lab, host)?;
     for name in builds(lab, host)? {
-        ensure!(
-            name.starts_with(TABLES),
-            "{host} has not taken over from the last build"
-        );
+        ensure!(name.starts_with(TABLES), "{host} has not finished its previous upgrade");
         rename(pins.join(name), pins.join(format!("{TABLES}0")))?;
     }
     let former = pins.join(FORMER);
@@ -102,7 +98,7 @@ pub fn to_another_build(lab: &Lab, host: &str) -> Result<()> {
     Ok(())
 }
 
-/// Removes a host's pins, and every link but its cable.
+/// Removes a host's pins, and every link except loopback and its uplink.
 pub fn strip(lab: &Lab, host: &str) -> Result<()> {
     let pins = lab.host_folder(host).join("bpf/fabric");
     std::fs::remove_dir_all(&pins).with_context(|| pins.display().to_string())?;

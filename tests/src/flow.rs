@@ -1,4 +1,4 @@
-//! TCP and UDP between two workloads: what one side sends must come back byte for byte.
+//! TCP and UDP echo tests between two workloads, which compare every byte.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -15,9 +15,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// One end of a flow: a namespace and an address in it.
 #[derive(Debug, Clone)]
 pub struct End {
-    /// The network namespace.
     pub netns: String,
-    /// An address that is in it.
+    /// A local address in that namespace.
     pub address: IpAddr,
 }
 
@@ -33,7 +32,7 @@ impl End {
     }
 }
 
-/// Both directions carry `bytes` bytes over one TCP connection that `from` opens.
+/// Opens a TCP connection from `from`, and has `bytes` bytes echoed over it.
 pub fn tcp(from: &End, to: &End, bytes: usize) -> Result<()> {
     let listener = inside(&to.netns, || Ok(TcpListener::bind((to.address, 0))?))?;
     let address = listener.local_addr()?;
@@ -48,7 +47,7 @@ pub fn tcp(from: &End, to: &End, bytes: usize) -> Result<()> {
         let server = server.join().map_err(|_| anyhow::anyhow!("the server panicked"))?;
         ensure!(
             received.with_context(|| format!("TCP to {address}"))? == sent,
-            "the bytes that came back differ"
+            "the echoed bytes differ"
         );
         server
     })
@@ -75,7 +74,7 @@ fn send_and_read(address: SocketAddr, sent: &[u8]) -> Result<Vec<u8>> {
     Ok(all)
 }
 
-/// One UDP datagram of each size goes and comes back.
+/// Has one UDP datagram of each size echoed.
 pub fn udp(from: &End, to: &End, sizes: &[usize]) -> Result<()> {
     let bound = |end: &End| {
         inside(&end.netns, || {
@@ -94,22 +93,22 @@ pub fn udp(from: &End, to: &End, sizes: &[usize]) -> Result<()> {
             .with_context(|| format!("UDP {size} bytes to {}", to.address))?;
         ensure!(
             buffer.get(..count) == Some(&sent),
-            "a datagram of {size} bytes came differently"
+            "a datagram of {size} bytes was corrupted"
         );
-        ensure!(source == here.local_addr()?, "it came from {source}");
+        ensure!(source == here.local_addr()?, "unexpected source {source}");
         there.send_to(&sent, source)?;
         let count = here
             .recv(&mut buffer)
             .with_context(|| format!("UDP {size} bytes back"))?;
         ensure!(
             buffer.get(..count) == Some(&sent),
-            "the answer of {size} bytes came differently"
+            "the reply of {size} bytes was corrupted"
         );
     }
     Ok(())
 }
 
-/// Whether a TCP connection can be made at all within a second.
+/// Whether a TCP connection succeeds within a second.
 pub fn connects(from: &End, to: &End) -> Result<bool> {
     let listener = inside(&to.netns, || Ok(TcpListener::bind((to.address, 0))?))?;
     let address = listener.local_addr()?;
@@ -118,7 +117,7 @@ pub fn connects(from: &End, to: &End) -> Result<bool> {
     })
 }
 
-/// TCP and UDP in both address families between two workloads, as a test of a way.
+/// Checks TCP and UDP between two workloads, over IPv4 and IPv6.
 pub fn everything(from: &Workload, to: &Workload) -> Result<()> {
     for any in [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)] {
         let (a, b) = (End::of(from, any), End::of(to, any));
@@ -128,9 +127,9 @@ pub fn everything(from: &Workload, to: &Workload) -> Result<()> {
     Ok(())
 }
 
-/// Segments that a namespace's TCP sent more than once since it was made.
+/// The number of TCP segments retransmitted in a namespace since its creation.
 pub fn retransmitted(netns: &str) -> Result<u64> {
-    // The calling thread's own view: /proc/net is that of the process' first thread.
+    // /proc/net would show the namespace of the process's main thread.
     let text = inside(netns, || Ok(std::fs::read_to_string("/proc/thread-self/net/snmp")?))?;
     let mut lines = text.lines().filter_map(|line| line.strip_prefix("Tcp:"));
     let (Some(names), Some(values)) = (lines.next(), lines.next()) else {
@@ -143,7 +142,7 @@ pub fn retransmitted(netns: &str) -> Result<u64> {
     Ok(count.parse()?)
 }
 
-/// Bytes in which a shift or a swap shows.
+/// A payload that reveals shifted or swapped bytes.
 fn pattern(bytes: usize) -> Vec<u8> {
     (0..bytes)
         .map(|i| u8::try_from((i * 31 + i / 251) % 256).unwrap_or_default())

@@ -1,4 +1,4 @@
-//! Frames, made by etherparse. One can say anything in them: that is what they are for.
+//! Builds frames with etherparse. Any field can be spoofed.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -8,22 +8,19 @@ use etherparse::{
     Ipv4Header, PacketBuilder,
 };
 
-/// Everybody's MAC address.
 pub const BROADCAST: [u8; 6] = [0xff; 6];
 /// UDP port of VXLAN (RFC 7348 section 8).
 const VXLAN: u16 = 4789;
 const HOPS: u8 = 64;
 
-/// Who talks: a MAC and an IP address.
+/// The MAC and IP address of a frame's source or destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Station {
-    /// MAC address.
     pub mac: [u8; 6],
-    /// IP address.
     pub ip: IpAddr,
 }
 
-/// A UDP datagram. Both addresses are of one family.
+/// A UDP datagram. Both addresses must be of the same family.
 pub fn udp(from: Station, to: Station, port: u16) -> Result<Vec<u8>> {
     let mut frame = Vec::new();
     let ethernet = PacketBuilder::ethernet2(from.mac, to.mac);
@@ -35,11 +32,11 @@ pub fn udp(from: Station, to: Station, port: u16) -> Result<Vec<u8>> {
     Ok(frame)
 }
 
-/// UDP as a DHCP server sends it (RFC 2131 section 4.1).
+/// A minimal DHCP server reply (RFC 2131 section 4.1).
 pub fn dhcp_offer(from: Station, to: Station) -> Result<Vec<u8>> {
     let mut frame = Vec::new();
     let (IpAddr::V4(source), IpAddr::V4(destination)) = (from.ip, to.ip) else {
-        anyhow::bail!("DHCP is IPv4's")
+        anyhow::bail!("DHCP needs IPv4 addresses")
     };
     // A BOOTREPLY for an Ethernet address; the rest of the message is zeros.
     let mut message = vec![2, 1, 6, 0];
@@ -51,10 +48,10 @@ pub fn dhcp_offer(from: Station, to: Station) -> Result<Vec<u8>> {
     Ok(frame)
 }
 
-/// An ARP answer: "`sender.ip` is at `sender.mac`", told to `to`, in a frame that comes from `from`.
+/// An ARP reply to `to` that maps `sender.ip` to `sender.mac`. `from` is the frame's source MAC address.
 pub fn arp_reply(from: [u8; 6], sender: Station, to: Station) -> Result<Vec<u8>> {
     let (IpAddr::V4(sender_ip), IpAddr::V4(target_ip)) = (sender.ip, to.ip) else {
-        anyhow::bail!("ARP is IPv4's")
+        anyhow::bail!("ARP needs IPv4 addresses")
     };
     let packet = ArpEthIpv4Packet {
         operation: ArpOperation::REPLY,
@@ -70,7 +67,7 @@ pub fn arp_reply(from: [u8; 6], sender: Station, to: Station) -> Result<Vec<u8>>
     Ok(frame)
 }
 
-/// A neighbour advertisement (RFC 4861 section 4.4) from `from`: "`target` is at my MAC address".
+/// A neighbour advertisement (RFC 4861 section 4.4) that maps `target` to the MAC address of `from`.
 pub fn neighbour_advertisement(from: Station, to: Station, target: Ipv6Addr) -> Result<Vec<u8>> {
     // Flags: solicited, override. Option 2: target link-layer address.
     let body = [&target.octets()[..], &[2, 1], &from.mac].concat();
@@ -165,7 +162,7 @@ pub fn first_fragment(from: Station, to: Station, payload: &[u8]) -> Result<Vec<
     Ok(frame)
 }
 
-/// The link-local address that a MAC address makes (RFC 4291 appendix A).
+/// The EUI-64 link-local address of a MAC address (RFC 4291 appendix A).
 #[must_use]
 pub fn link_local(mac: [u8; 6]) -> Ipv6Addr {
     let [a, b, c, d, e, f] = mac;

@@ -1,5 +1,5 @@
-//! A machine behind a tap, as a hypervisor makes it: virtio headers, checksum and segmentation offload on. Its network
-//! stack is that of a namespace; a program (this one) carries frames with their virtio headers between the two taps.
+//! A simulated VM behind a tap, with virtio headers and checksum and segmentation offload. A namespace provides its
+//! network stack, and threads copy frames, with their virtio headers, between the host's tap and the guest's.
 
 use std::net::IpAddr;
 use std::process::Command;
@@ -13,39 +13,37 @@ use tun_rs::{DeviceBuilder, Layer, SyncDevice};
 use crate::lab::mac_text;
 use crate::netns::{Netns, inside, run};
 
-/// Virtio header (struct virtio_net_hdr) and the largest segment.
+/// The virtio header (`struct virtio_net_hdr`), an Ethernet header and the largest GSO packet.
 const LARGEST: usize = 10 + 14 + 65536;
 
-/// A running machine.
+/// A running guest.
 #[derive(Debug)]
 pub struct Guest {
     /// Its namespace; its interface is `eth0`.
     pub netns: Netns,
-    /// Frames that it sent larger than its MTU, because it leaves segmentation to others.
+    /// The number of GSO frames (larger than the MTU) that the guest sent.
     pub large_sent: Arc<AtomicU64>,
-    /// Frames larger than its MTU that came to it.
+    /// The number of GSO frames that the guest received.
     pub large_received: Arc<AtomicU64>,
 }
 
-/// How a machine is set up.
+/// A guest's configuration.
 #[derive(Debug)]
 pub struct Setup<'a> {
-    /// Name of its namespace.
+    /// The name of the guest's namespace.
     pub netns: String,
-    /// The host's namespace, where its tap is made.
+    /// The host's namespace, where the tap is created.
     pub host: &'a str,
-    /// Name of the tap there.
+    /// The name of the tap on the host.
     pub tap: &'a str,
-    /// MAC address of the machine.
     pub mac: [u8; 6],
-    /// Its MTU.
     pub mtu: usize,
     /// Its addresses with prefix lengths.
     pub addresses: &'a [(IpAddr, u8)],
 }
 
 impl Guest {
-    /// Makes the taps and starts carrying. The carrying ends when the taps are gone, with their namespaces.
+    /// Creates the taps and starts forwarding. Forwarding ends when the taps are deleted with their namespaces.
     pub fn start(setup: &Setup<'_>) -> Result<Self> {
         let netns = Netns::make(&setup.netns)?;
         let outside = Arc::new(inside(setup.host, || tap(setup.tap))?);
@@ -94,7 +92,7 @@ fn tap(name: &str) -> Result<SyncDevice> {
     device.with_context(|| format!("tap {name}"))
 }
 
-/// Until either end is gone.
+/// Spawns a thread that forwards frames until its source tap disappears, and counts those above the MTU.
 fn carry(from: Arc<SyncDevice>, to: Arc<SyncDevice>, large: Arc<AtomicU64>, mtu: usize) {
     thread::spawn(move || {
         let mut buffer = vec![0; LARGEST];
@@ -103,7 +101,7 @@ fn carry(from: Arc<SyncDevice>, to: Arc<SyncDevice>, large: Arc<AtomicU64>, mtu:
                 large.fetch_add(1, Ordering::Relaxed);
             }
             let Some(frame) = buffer.get(..count) else { return };
-            // A tap that is down refuses frames: they are lost, as on a cable.
+            // A tap that is down rejects frames, which are then dropped.
             let _ = to.send(frame);
         }
     });

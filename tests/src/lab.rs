@@ -1,4 +1,4 @@
-//! A fleet made by `deploy/lab.sh`, for as long as this value lives.
+//! A test cluster in network namespaces, created by `deploy/lab.sh` and removed on drop.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -11,14 +11,14 @@ use serde_json::Value;
 use crate::deadline::{eventually, within};
 use crate::netns::run;
 
-/// Within which digests are equal. Objects are within seconds; that a delete is forgotten is confirmed by every host, in
-/// rounds of ten seconds.
+/// The timeout for digests to converge. Objects converge in seconds, but collecting a tombstone needs every host's
+/// confirmation, in rounds of ten seconds.
 const AGREEMENT: Duration = Duration::from_secs(90);
 
-/// Names the folder of the binaries that a lab is made with.
+/// The environment variable that names the folder of a lab's binaries.
 pub const BINARIES: &str = "FABRIC_BIN";
 
-/// What joins the hosts.
+/// The network between the hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Underlay {
     /// A bridge, tunnels over IPv4.
@@ -30,7 +30,7 @@ pub enum Underlay {
 }
 
 impl Underlay {
-    /// As `lab.sh up --underlay` takes it.
+    /// The value for `lab.sh up --underlay`.
     fn as_str(self) -> &'static str {
         match self {
             Self::Ipv4 => "ipv4",
@@ -43,54 +43,46 @@ impl Underlay {
 /// A workload of the lab.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Workload {
-    /// As `red-web-1`.
+    /// Such as `red-web-1`.
     pub name: String,
-    /// Its network namespace.
     pub netns: String,
-    /// Its domain.
     pub domain: String,
-    /// The host it runs on.
     pub host: String,
-    /// Its MAC address.
     pub mac: [u8; 6],
-    /// Its IPv4 address.
     pub ipv4: IpAddr,
-    /// Its IPv6 address.
     pub ipv6: IpAddr,
 }
 
 impl Workload {
-    /// Both addresses.
     #[must_use]
     pub fn addresses(&self) -> [IpAddr; 2] {
         [self.ipv4, self.ipv6]
     }
 
-    /// Its MAC address as tools write it.
+    /// The MAC address in colon notation.
     #[must_use]
     pub fn mac_text(&self) -> String {
         mac_text(self.mac)
     }
 }
 
-/// A running fleet.
+/// A running cluster.
 #[derive(Debug)]
 pub struct Lab {
     /// Prefix of its namespaces.
     pub id: String,
     /// Names of its hosts.
     pub hosts: Vec<String>,
-    /// Its workloads.
     pub workloads: Vec<Workload>,
 }
 
 impl Lab {
-    /// Makes it under a name that no other run has. What `lab.sh` prints is shown.
+    /// Starts a lab under a name that is unique to this process. The output of `lab.sh` is not captured.
     pub fn up(name: &str, hosts: usize, underlay: Underlay) -> Result<Self> {
         Self::up_with(None, name, hosts, underlay)
     }
 
-    /// The same with the binaries in a folder instead of those that the environment names.
+    /// Like [`Lab::up`], optionally with the binaries of another folder.
     pub fn up_with(binaries: Option<&Path>, name: &str, hosts: usize, underlay: Underlay) -> Result<Self> {
         Self::start(binaries, name, hosts, &["--underlay", underlay.as_str()])
     }
@@ -182,7 +174,7 @@ impl Lab {
         run(self.script().args(["start", host, "--bin"]).arg(tested()?)).map(drop)
     }
 
-    /// Restarts a daemon so that it speaks wire versions up to `newest`.
+    /// Restarts a daemon with its wire version limited to `newest`.
     pub fn limit_version(&self, host: &str, newest: u16) -> Result<()> {
         let path = self.host_folder(host).join("config.toml");
         let text = std::fs::read_to_string(&path)?;
@@ -204,7 +196,7 @@ impl Lab {
         Path::new("/run/fabric-lab").join(&self.id).join(host)
     }
 
-    /// The folder of the binaries that run in it.
+    /// The folder of the binaries that the lab runs.
     pub fn binaries(&self) -> Result<PathBuf> {
         let file = Path::new("/run/fabric-lab").join(&self.id).join("bin");
         Ok(std::fs::read_to_string(file)?.trim_end().into())
@@ -223,13 +215,13 @@ impl Lab {
         self.workloads.iter().filter(move |w| w.domain == domain)
     }
 
-    /// `fabricctl` on a host, not run yet.
+    /// Builds a `fabricctl` command for a host.
     #[must_use]
     pub fn fabricctl(&self, host: &str) -> Command {
         self.program(host, "fabricctl")
     }
 
-    /// A program inside a host, not run yet.
+    /// Builds a command that runs a program on a host.
     #[must_use]
     pub fn program(&self, host: &str, program: &str) -> Command {
         let mut command = self.script();
@@ -237,17 +229,17 @@ impl Lab {
         command
     }
 
-    /// Runs `fabricctl` on a host whatever its exit code.
+    /// Runs `fabricctl` on a host without checking its exit code.
     pub fn try_ctl(&self, host: &str, arguments: &[&str]) -> Result<Output> {
         Ok(self.fabricctl(host).args(arguments).output()?)
     }
 
-    /// Runs `fabricctl` on a host; a refusal is an error.
+    /// Runs `fabricctl` on a host, and fails on a non-zero exit code.
     pub fn ctl(&self, host: &str, arguments: &[&str]) -> Result<()> {
         run(self.fabricctl(host).args(arguments)).map(drop)
     }
 
-    /// The JSON answer of `fabricctl`.
+    /// Runs `fabricctl -o json` on a host, and parses the output.
     pub fn json(&self, host: &str, arguments: &[&str]) -> Result<Value> {
         let output = run(self.fabricctl(host).args(arguments).args(["-o", "json"]))?;
         serde_json::from_slice(&output.stdout).with_context(|| format!("{arguments:?} on {host}"))
@@ -261,7 +253,7 @@ impl Lab {
         Ok(self.fabricctl(host).args(["apply", "--wait", "-f", path]).output()?)
     }
 
-    /// Applies a manifest that must be taken.
+    /// Applies a manifest, and fails if it is rejected.
     pub fn must_apply(&self, host: &str, manifest: &str) -> Result<()> {
         let output = self.apply(host, manifest)?;
         ensure!(
@@ -283,20 +275,20 @@ impl Lab {
             .to_owned())
     }
 
-    /// Waits until every other host that is in `watchers` sees `peer` in a state.
+    /// Waits until every host in `watchers` sees `peer` in a state.
     pub fn wait_peer(&self, watchers: &[&str], peer: &str, state: &str) -> Result<()> {
         for host in watchers {
             eventually(format!("{host} sees {peer} {state}"), || {
                 match self.peer_state(host, peer)? {
                     seen if seen == state => Ok(()),
-                    seen => bail!("sees it {seen}"),
+                    seen => bail!("its state is {seen}"),
                 }
             })?;
         }
         Ok(())
     }
 
-    /// Digests of everything replicated, as a host has it: by domain, and of the cluster's own records.
+    /// A host's digests of all replicated data: one per domain, and one of the cluster's own records.
     pub fn digests(&self, host: &str) -> Result<Value> {
         let status = self.json(host, &["status"])?;
         let domains = status["domains"].as_array().context("status has no domains")?;
@@ -310,7 +302,7 @@ impl Lab {
         Ok(Value::Object(all))
     }
 
-    /// Waits until these hosts have equal digests; which they are.
+    /// Waits until these hosts have equal digests, and returns them.
     pub fn converged(&self, hosts: &[&str]) -> Result<Value> {
         within(AGREEMENT, "equal digests", || {
             let mut seen = hosts
@@ -326,14 +318,14 @@ impl Lab {
         })
     }
 
-    /// What these hosts agree on, once they do: all objects with their versions, as the first of them shows it. Digests
-    /// change with facts as well: hosts tell each other which deletes they have seen.
+    /// Waits for convergence, and returns the first host's objects with their versions. Digests are unsuitable for
+    /// detecting writes, because they also change with facts such as acknowledged deletions.
     pub fn agreed(&self, hosts: &[&str]) -> Result<Value> {
         self.converged(hosts)?;
         self.objects(hosts.first().context("no hosts")?)
     }
 
-    /// All objects without what differs from answer to answer.
+    /// All objects, without their volatile status fields.
     pub fn objects(&self, host: &str) -> Result<Value> {
         let mut all = Vec::new();
         for kind in ["domains", "networks", "endpoints", "routers", "policies"] {
@@ -353,10 +345,10 @@ impl Lab {
         Ok(Value::Array(all))
     }
 
-    /// How many packets a host dropped for a reason, whoever sent them.
+    /// The number of packets that a host dropped for a reason, summed over all senders.
     pub fn dropped(&self, host: &str, reason: &str) -> Result<u64> {
         let drops = self.json(host, &["drops"])?;
-        let lines = drops.as_array().context("drops is no list")?;
+        let lines = drops.as_array().context("drops is not a list")?;
         Ok(lines
             .iter()
             .filter(|line| line["reason"] == reason)
@@ -401,15 +393,15 @@ pub fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// `02:00:00:00:00:01`.
+/// Parses a MAC address such as `02:00:00:00:00:01`.
 pub fn parse_mac(text: &str) -> Result<[u8; 6]> {
     let octets: Option<Vec<u8>> = text.split(':').map(|part| u8::from_str_radix(part, 16).ok()).collect();
     octets
         .and_then(|o| o.try_into().ok())
-        .with_context(|| format!("{text:?} is no MAC address"))
+        .with_context(|| format!("{text:?} is not a MAC address"))
 }
 
-/// As [`parse_mac`] reads it.
+/// The inverse of [`parse_mac`].
 #[must_use]
 pub fn mac_text(mac: [u8; 6]) -> String {
     mac.map(|octet| format!("{octet:02x}")).join(":")

@@ -1,28 +1,28 @@
-//! What the scenario tests share. A scenario is a module under `scenarios/` that makes one fleet with
-//! `deploy/lab.sh` under a name of its own, runs its steps on it in order and removes it, also when steps fail.
+//! The harness of the scenario tests. A scenario is a module under `scenarios/` that starts a uniquely named cluster
+//! with `deploy/lab.sh`, runs its steps on it in order, and removes it even if steps fail.
 //!
-//! | module | what |
+//! | module | purpose |
 //! |---|---|
-//! | [`scenario`] | **start here**: the steps of a scenario and how they are run and counted |
+//! | [`scenario`] | **start here**: defines, runs and reports the steps of a scenario |
 //! | [`runner`] | running scenarios side by side |
-//! | [`lab`] | a fleet: its hosts and workloads, `fabricctl` on its hosts |
-//! | [`netns`] | doing something inside a network namespace |
-//! | [`deadline`] | waiting for a condition, with an end |
+//! | [`lab`] | a test cluster: its hosts and workloads, and `fabricctl` on its hosts |
+//! | [`netns`] | running code and commands in a network namespace |
+//! | [`deadline`] | polling for a condition, with a timeout |
 //! | [`flow`] | TCP and UDP between two workloads |
-//! | [`numbered`] | datagrams of which it shows if one is lost |
-//! | [`load`] | ten thousand flows between two workloads that go on all the time |
-//! | [`places`] | many workloads on interfaces that outlive their endpoints, and who answers for which address |
-//! | [`chatter`] | workloads that all talk to each other, and what they hear |
-//! | [`api`] | calls of a daemon by its socket |
-//! | [`clients`] | clients that write through the API all the time, and what was acknowledged |
-//! | [`fault`] | a daemon that stands still, a host without its pins and links, what another build leaves |
-//! | [`dice`] | numbers from a seed |
-//! | [`capture`], [`tshark`] | what an interface saw, what Wireshark makes of it |
-//! | [`frame`], [`wire`] | making frames, sending them |
-//! | [`stage`] | a lab as the address book of crafted frames |
-//! | [`guest`] | a tap with segmentation offload and a machine behind it |
+//! | [`numbered`] | sequence-numbered datagrams that reveal packet loss |
+//! | [`load`] | ten thousand continuous flows between two workloads |
+//! | [`places`] | many workloads whose interfaces outlive their endpoints, to see which one answers for an address |
+//! | [`chatter`] | all-to-all traffic, with a record of what each workload receives |
+//! | [`api`] | API calls over a daemon's Unix socket |
+//! | [`clients`] | continuous API writes, with a record of the acknowledged ones |
+//! | [`fault`] | pausing a daemon, wiping a host's kernel state, simulating another build's pins |
+//! | [`dice`] | seeded random numbers |
+//! | [`capture`], [`tshark`] | packet capture, and dissection with Wireshark |
+//! | [`frame`], [`wire`] | building and sending raw frames |
+//! | [`stage`] | a lab's addresses for crafted frames, and frame injection |
+//! | [`guest`] | a simulated VM behind a tap with segmentation offload |
 //! | [`machine`] | QEMU with a tap, which can be killed and started again |
-//! | [`peer`] | a daemon of its own, outside a lab |
+//! | [`peer`] | a standalone daemon outside a lab |
 //! | [`tenant`], [`vm`] | a domain for one test, and guests in it that can migrate |
 //! | [`sandbox`] | system daemons with a private `/etc` and host name |
 //! | [`cni`], [`dhcp`] | direct calls of the CNI plugin and the DHCP server |

@@ -1,6 +1,6 @@
-//! Ten thousand flows between two workloads, each of which goes on all the time: datagrams with sequence numbers and their
-//! echoes, datagrams that only who was asked once sends, and TCP connections that exchange a few bytes. Nothing is sent
-//! again by this: what does not come in time is lost.
+//! Ten thousand continuous flows between two workloads: sequence-numbered UDP echoes, UDP streams from the server after
+//! a single request, and TCP connections that exchange a few bytes. The application never retransmits, so a late
+//! message counts as lost.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -18,28 +18,27 @@ use crate::deadline::eventually;
 use crate::flow::End;
 use crate::netns::inside;
 
-/// Where the server echoes datagrams: every socket of the client has a flow to each.
+/// The server's first UDP echo port. Every client socket has a flow to each echo port.
 pub const FIRST_PORT: u16 = 9000;
 const PORTS: u16 = 30;
 const SOCKETS: usize = 300;
-/// Where it is asked once, and speaks from then on: nothing but their connections lets these datagrams pass.
+/// The port from which the server streams after a single request. Only conntrack entries let these datagrams pass.
 pub const ANSWERS_PORT: u16 = FIRST_PORT + PORTS;
 const ANSWERS: usize = 100;
-/// Where it takes connections.
 pub const TCP_PORT: u16 = 8000;
 const CONNECTIONS: usize = 1000;
-/// Flows in all.
+/// The total number of flows.
 pub const FLOWS: usize = SOCKETS * PORTS as usize + ANSWERS + CONNECTIONS;
-/// Between two rounds: daemons shall have a processor for themselves now and then.
+/// The pause between rounds, which leaves CPU time for the daemons.
 const REST: Duration = Duration::from_millis(250);
-/// When a datagram counts as lost, and a connection as stuck.
+/// After this time a datagram counts as lost, and a connection as stuck.
 const LOST: Duration = Duration::from_secs(10);
-/// How long a server waits before it looks whether it is over.
+/// How often an idle server checks the stop flag.
 const LOOK: Duration = Duration::from_millis(300);
-/// What is on its way to one port meanwhile.
+/// The receive buffer size, which must hold all datagrams in flight to one port.
 const BUFFER: usize = 4 << 20;
 
-/// Flows that go on until this is dropped.
+/// The running flows. They stop on drop.
 #[derive(Debug)]
 pub struct Load {
     shared: Arc<Shared>,
@@ -49,9 +48,9 @@ pub struct Load {
 #[derive(Debug, Default)]
 struct Shared {
     over: AtomicBool,
-    /// Rounds of the three kinds: a packet on every flow of the kind, and its answer.
+    /// Completed rounds for each of the three kinds of flow. A round is one exchange on every flow of that kind.
     rounds: [AtomicU64; 3],
-    /// The first thing that went wrong.
+    /// The first error.
     wrong: OnceLock<String>,
 }
 
@@ -64,12 +63,12 @@ impl Shared {
         self.rounds.each_ref().map(|count| count.load(Ordering::SeqCst))
     }
 
-    /// Goes through round after round of a kind until it is over or something is wrong.
+    /// Runs rounds for one kind of flow until the load is stopped or a round fails.
     fn rounds(&self, kind: usize, mut round: impl FnMut(u64) -> Result<()>) {
         let mut number = 0;
         while !self.is_over() {
             if let Err(error) = round(number) {
-                // Only the first counts.
+                // Only the first error is kept.
                 let _ = self.wrong.set(format!("round {number}: {error:#}"));
                 return;
             }
@@ -80,7 +79,7 @@ impl Shared {
 }
 
 impl Load {
-    /// Starts the flows; every one has had an answer when this returns.
+    /// Starts the flows, and waits until each has had a reply.
     pub fn start(client: &End, server: &End) -> Result<Self> {
         let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
         setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
@@ -91,11 +90,11 @@ impl Load {
         load.echoes(client, server)?;
         load.answers(client, server)?;
         load.connections(client, server)?;
-        load.goes_on("every flow begins")?;
+        load.goes_on("all flows start")?;
         Ok(load)
     }
 
-    /// Waits until every flow made two rounds from here on: the second one began after the call.
+    /// Waits until every flow has completed two more rounds, so that one whole round began after this call.
     pub fn goes_on(&self, what: &str) -> Result<()> {
         let before = self.shared.counts();
         let wrong = eventually(what, || {
@@ -139,7 +138,7 @@ impl Load {
         let mut to = Vec::new();
         for ear in &ears {
             ear.send_to(b"speak", (server.address, ANSWERS_PORT))?;
-            to.push(mouth.recv_from(&mut [0; 8]).context("nobody asks")?.1);
+            to.push(mouth.recv_from(&mut [0; 8]).context("no request arrived")?.1);
         }
         self.spawn(move |shared| speak(&mouth, &to, shared));
         self.spawn(move |shared| {
@@ -176,7 +175,7 @@ impl Drop for Load {
     }
 }
 
-/// As large a buffer as it goes: this is no test of buffers.
+/// Binds a socket with a large receive buffer, so that an overflow is not mistaken for packet loss.
 fn bound(end: &End, port: u16, patience: Duration) -> Result<UdpSocket> {
     let socket = inside(&end.netns, || Ok(UdpSocket::bind((end.address, port))?))?;
     setsockopt(&socket, sockopt::RcvBufForce, &BUFFER)?;
@@ -201,7 +200,7 @@ fn echo(socket: &UdpSocket, shared: &Shared) {
     }
 }
 
-/// One datagram to each port, and its echo.
+/// Sends one datagram to each echo port, and waits for all echoes.
 fn ask_all(socket: &UdpSocket, to: IpAddr, number: u64) -> Result<()> {
     let mut left: BTreeSet<u16> = (FIRST_PORT..ANSWERS_PORT).collect();
     for port in &left {
@@ -214,7 +213,7 @@ fn ask_all(socket: &UdpSocket, to: IpAddr, number: u64) -> Result<()> {
         let seen = u64::from_be_bytes(buffer);
         ensure!(
             seen == number && left.remove(&from.port()),
-            "{seen} came once more from {from}"
+            "duplicate or stale echo {seen} from {from}"
         );
     }
     Ok(())
@@ -232,12 +231,13 @@ fn speak(mouth: &UdpSocket, to: &[SocketAddr], shared: &Shared) {
     }
 }
 
-/// The next datagram has this number.
+/// Checks that the next datagram has this sequence number.
 fn expect(ear: &UdpSocket, number: u64) -> Result<()> {
     let mut buffer = [0; 8];
-    ear.recv(&mut buffer).context("nothing more is said")?;
+    ear.recv(&mut buffer)
+        .context("the server's datagrams stopped arriving")?;
     let said = u64::from_be_bytes(buffer);
-    ensure!(said == number, "{said} was said, not {number}");
+    ensure!(said == number, "received {said}, expected {number}");
     Ok(())
 }
 
@@ -247,18 +247,18 @@ fn echo_bytes(stream: &mut TcpStream) -> Result<()> {
     Ok(stream.write_all(&buffer)?)
 }
 
-/// A number on every connection, and back.
+/// Sends a sequence number on every connection, and checks the echoes.
 fn exchange(streams: &mut [TcpStream], number: u64) -> Result<()> {
     thread::sleep(REST);
     for stream in &mut *streams {
         stream
             .write_all(&number.to_be_bytes())
-            .context("a connection takes nothing")?;
+            .context("writing to a connection")?;
     }
     for stream in streams {
         let mut buffer = [0; 8];
-        stream.read_exact(&mut buffer).context("a connection gives nothing")?;
-        ensure!(buffer == number.to_be_bytes(), "other bytes came: {buffer:?}");
+        stream.read_exact(&mut buffer).context("reading from a connection")?;
+        ensure!(buffer == number.to_be_bytes(), "wrong echo: {buffer:?}");
     }
     Ok(())
 }

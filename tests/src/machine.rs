@@ -1,5 +1,5 @@
-//! A virtual machine as a host sees it: QEMU with a tap that it makes itself. There is no processor in it; what its network
-//! card would send and receive, the test does, over sockets that QEMU's hub joins with the tap.
+//! A QEMU process that creates its own tap, as a real VM does. It has no CPU: the test sends and receives the guest's
+//! frames over a socket that a QEMU hub connects to the tap.
 
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
@@ -10,12 +10,12 @@ use anyhow::{Context as _, Result};
 
 use crate::netns::command;
 
-/// Longest frame of a guest.
+/// The largest frame of a guest.
 const LONGEST: usize = 9216;
-/// How long a frame is waited for before it counts as not sent.
+/// The receive timeout.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// A machine that can be started and killed again and again.
+/// A VM that can be started and killed repeatedly.
 #[derive(Debug)]
 pub struct Machine {
     host: String,
@@ -26,7 +26,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// A machine that is off; its tap will be in the namespace `host`.
+    /// Creates a stopped VM whose tap will be in the namespace `host`.
     pub fn new(host: impl Into<String>, tap: &str) -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let card = UnixDatagram::bind(folder.path().join("card"))?;
@@ -44,7 +44,7 @@ impl Machine {
         self.folder.path().join("qemu")
     }
 
-    /// Switches it on: the tap is made.
+    /// Starts QEMU, which creates the tap. Kills a running instance first.
     pub fn start(&mut self) -> Result<()> {
         self.kill()?;
         let dgram = format!(
@@ -62,7 +62,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Kills it (SIGKILL): the kernel takes the tap away.
+    /// Kills QEMU with SIGKILL, so that the kernel deletes the tap.
     pub fn kill(&mut self) -> Result<()> {
         if let Some(mut qemu) = self.qemu.take() {
             qemu.kill()?;
@@ -72,13 +72,13 @@ impl Machine {
         Ok(())
     }
 
-    /// Sends a frame as its network card would.
+    /// Sends a frame from the guest.
     pub fn send(&self, frame: &[u8]) -> Result<()> {
         let sent = self.card.send_to(frame, self.qemu_socket());
         sent.map(drop).context("the machine's network card")
     }
 
-    /// The next frame that its network card gets; nothing if none comes for a second.
+    /// The next frame for the guest, or `None` after one second.
     pub fn receive(&self) -> Result<Option<Vec<u8>>> {
         let mut frame = vec![0; LONGEST];
         match self.card.recv(&mut frame) {

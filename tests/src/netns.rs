@@ -1,4 +1,4 @@
-//! Network namespaces by name: entering one on a thread of its own, running commands in one, making one for a while.
+//! Creates named network namespaces, and runs closures and commands in them.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use std::thread;
 use anyhow::{Context as _, Result, bail};
 use nix::sched::{CloneFlags, setns};
 
-/// A namespace that was made here and goes when this value goes.
+/// A namespace that is deleted on drop.
 #[derive(Debug)]
 pub struct Netns {
     /// Its name under `/run/netns`.
@@ -16,7 +16,7 @@ pub struct Netns {
 }
 
 impl Netns {
-    /// Makes it, with its loopback interface up. There must be none of that name.
+    /// Creates the namespace, with loopback up. Fails if the name is taken.
     pub fn make(name: impl Into<String>) -> Result<Self> {
         let made = Self { name: name.into() };
         run(Command::new("ip").args(["netns", "add", &made.name]))?;
@@ -73,7 +73,7 @@ pub fn command(name: &str, program: &str) -> Command {
     command
 }
 
-/// Runs a command to its end; anything but success is an error with what it wrote.
+/// Runs a command to completion. A non-zero exit becomes an error that includes its stderr.
 pub fn run(command: &mut Command) -> Result<Output> {
     let output = command.output().with_context(|| format!("{command:?}"))?;
     if !output.status.success() {

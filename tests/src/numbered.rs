@@ -1,4 +1,4 @@
-//! Datagrams with numbers from one workload to another, one every two milliseconds: which are lost shows.
+//! Detects packet loss between two workloads by sending a sequence-numbered datagram every two milliseconds.
 
 use std::collections::BTreeSet;
 use std::net::UdpSocket;
@@ -15,11 +15,11 @@ use crate::lab::Workload;
 use crate::netns::inside;
 use crate::scenario::say;
 
-/// Between two datagrams.
+/// The interval between datagrams.
 const PACE: Duration = Duration::from_millis(2);
-/// When nothing more is on its way.
+/// After this long without a datagram, none is assumed to be in flight.
 const SILENCE: Duration = Duration::from_secs(2);
-/// How many are sent at least: fewer would show nothing.
+/// The minimum number of datagrams for a meaningful result.
 const MIN: u64 = 500;
 
 /// Datagrams that are sent until [`Numbered::stop`].
@@ -31,7 +31,6 @@ pub struct Numbered {
 }
 
 impl Numbered {
-    /// Starts them.
     pub fn start(from: &Workload, to: &Workload) -> Result<Self> {
         let bound = |w: &Workload| inside(&w.netns, || Ok(UdpSocket::bind((w.ipv4, 0))?));
         let (mouth, ear) = (bound(from)?, bound(to)?);
@@ -50,7 +49,7 @@ impl Numbered {
             }
             Ok(number)
         });
-        // It ends when nothing came for long after the last one was sent; each number is counted once.
+        // Counts distinct numbers. Exits on the first read timeout after the stop.
         let stopped = stop.clone();
         let receiver = thread::spawn(move || {
             let (mut buffer, mut seen) = ([0; 8], BTreeSet::new());
@@ -66,7 +65,7 @@ impl Numbered {
         Ok(Self { stop, sender, receiver })
     }
 
-    /// Ends them; how many were sent, and how many arrived.
+    /// Stops sending, and returns the numbers of datagrams sent and received.
     pub fn stop(self) -> Result<(u64, u64)> {
         self.stop.store(true, Ordering::SeqCst);
         let panicked = |_| anyhow::anyhow!("a thread panicked");
@@ -74,7 +73,7 @@ impl Numbered {
         Ok((sent, self.receiver.join().map_err(panicked)?))
     }
 
-    /// Ends them; an error, unless all arrived.
+    /// Stops sending, and fails if any datagram was lost.
     pub fn all_arrived(self) -> Result<()> {
         let (sent, received) = self.stop()?;
         say(format!("{received} of {sent} datagrams"));

@@ -1,4 +1,4 @@
-//! A `fabric-node` outside a lab, for what a lab cannot show: other clusters, refused joins.
+//! A standalone `fabric-node`, for cases that a lab cannot cover, such as other clusters and refused joins.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use crate::deadline::eventually;
 use crate::netns::command;
 
-/// A folder for one node, and the namespace it runs in. A daemon that was started ends with it.
+/// A node's folder and namespace. Its daemon is killed on drop.
 #[derive(Debug)]
 pub struct Peer {
     netns: String,
@@ -19,7 +19,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Makes the configuration; nothing runs. `listen` is `ADDRESS:PORT`.
+    /// Writes the configuration without starting the daemon. `listen` is `ADDRESS:PORT`.
     pub fn new(netns: &str, binaries: &Path, name: &str, listen: &str) -> Result<Self> {
         let folder = TempDir::new()?;
         let at = folder.path().display();
@@ -49,7 +49,7 @@ impl Peer {
         self.folder.path()
     }
 
-    /// The JSON answer of `fabricctl`; a refusal is an error.
+    /// Runs `fabricctl -o json`, and parses the output. Fails on a non-zero exit code.
     pub fn json(&self, arguments: &[&str]) -> Result<serde_json::Value> {
         let output = self.ctl(&[arguments, &["-o", "json"]].concat())?;
         ensure!(
@@ -60,7 +60,7 @@ impl Peer {
         Ok(serde_json::from_slice(&output.stdout)?)
     }
 
-    /// Runs `fabric-node` with these arguments to its end.
+    /// Runs `fabric-node` with these arguments to completion.
     pub fn node(&self, arguments: &[&str]) -> Result<Output> {
         Ok(self.command(arguments).output()?)
     }
@@ -106,14 +106,14 @@ impl Peer {
         Ok(())
     }
 
-    /// Runs `fabricctl` for it.
+    /// Runs `fabricctl` against this node.
     pub fn ctl(&self, arguments: &[&str]) -> Result<Output> {
         let mut command = Command::new(self.binaries.join("fabricctl"));
         command.env("FABRIC_API", format!("unix:{}/api.sock", self.folder.path().display()));
         Ok(command.args(arguments).output()?)
     }
 
-    /// A join token of its cluster.
+    /// Creates a join token for this node's cluster.
     pub fn token(&self) -> Result<String> {
         let output = self.ctl(&["token", "create", "-o", "json"])?;
         ensure!(

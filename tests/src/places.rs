@@ -1,6 +1,6 @@
-//! Many workloads, each in a namespace and on an interface of its own that stay when its endpoint is taken away, so that a
-//! packet which still comes there is seen. All of them answer; some ask all addresses all the time. A question says at which
-//! moment it was asked, a number that the test raises, and an answer says from which place it comes.
+//! Many workloads whose namespaces and interfaces outlive their endpoints, so that misdelivered packets are noticed.
+//! All answer UDP probes, and some send them continuously. A probe carries an epoch, a counter that the test
+//! increments, and a reply also carries the index of the workload that sent it.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -14,55 +14,53 @@ use anyhow::{Context as _, Result};
 
 use crate::netns::{inside, run};
 
-/// Where all places answer.
+/// The port on which every workload answers probes.
 const PORT: u16 = 7300;
-/// Between two rounds of questions.
+/// The interval between rounds of probes.
 const ROUND: Duration = Duration::from_millis(500);
-/// After which a listener looks whether it is over.
+/// How often an idle receiver checks the stop flag.
 const LOOK: Duration = Duration::from_millis(300);
 
-/// A workload's namespace and the interface of the host that leads to it.
+/// A workload's namespace and its host-side interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
-    /// Its namespace.
     pub netns: String,
     /// The namespace of its host.
     pub host: String,
     /// The host's side of its interface.
     pub interface: String,
-    /// Its MAC address, as tools write it.
+    /// The MAC address in colon notation.
     pub mac: String,
-    /// Its address, in a network of prefix length 16 whose gateway is the first one.
+    /// The IP address, in a /16 subnet whose first address is the router.
     pub address: Ipv4Addr,
 }
 
-/// That a place got a question, or an asker an answer.
+/// A received probe or reply. Workloads are identified by their index.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Seen {
-    /// The place of this number was asked.
+    /// A workload received a probe.
     Asked {
-        /// The moment of the question.
+        /// The epoch of the probe.
         moment: u64,
-        /// The number of the place.
+        /// The workload that received it.
         place: u32,
     },
-    /// An address answered.
+    /// A prober received a reply.
     Answered {
-        /// The moment of the question.
+        /// The epoch of the probe.
         moment: u64,
-        /// The number of the place that asked.
+        /// The workload that sent the probe.
         by: u32,
-        /// The address that was asked.
+        /// The probed address.
         address: Ipv4Addr,
-        /// The number of the place that answered.
+        /// The workload that replied.
         place: u32,
     },
 }
 
-/// Places that answer and ask until this is dropped; their namespaces go with it. A place's number is its index.
+/// The running workloads. Dropping this stops them and deletes their namespaces.
 #[derive(Debug)]
 pub struct Places {
-    /// All of them.
     pub all: Vec<Place>,
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
@@ -86,7 +84,7 @@ impl Shared {
 }
 
 impl Places {
-    /// Makes them; all answer to whatever reaches them.
+    /// Creates the workloads, and starts a responder in each.
     pub fn make(all: Vec<Place>) -> Result<Self> {
         let lines = all.iter().map(|place| format!("netns add {}\n", place.netns));
         batch(&[], &lines.collect::<String>())?;
@@ -114,7 +112,7 @@ impl Places {
 
     fn answers(&mut self, number: usize) -> Result<()> {
         let place = &self.all[number];
-        // Whoever learned a neighbour asks soon whether it still is the same one.
+        // Revalidate neighbour entries quickly, because addresses move to new MAC addresses.
         inside(&place.netns, || {
             for (name, value) in [("base_reachable_time_ms", "1000"), ("delay_first_probe_time", "1")] {
                 std::fs::write(format!("/proc/sys/net/ipv4/neigh/eth0/{name}"), value).context(name)?;
@@ -134,7 +132,7 @@ impl Places {
         Ok(())
     }
 
-    /// Has the place of this number ask all of these addresses from here on.
+    /// Makes the workload at this index probe these addresses continuously.
     pub fn asks(&mut self, number: usize, addresses: &[Ipv4Addr]) -> Result<()> {
         let mouth = bound(&self.all[number], 0)?;
         let ear = mouth.try_clone()?;
@@ -146,12 +144,12 @@ impl Places {
         Ok(())
     }
 
-    /// Begins the next moment; which it is.
+    /// Starts the next epoch and returns its number.
     pub fn next(&self) -> u64 {
         self.shared.moment.fetch_add(1, Ordering::SeqCst) + 1
     }
 
-    /// All that was seen since this was called last.
+    /// Takes the probes and replies received since the last call.
     #[must_use]
     pub fn seen(&self) -> BTreeSet<Seen> {
         std::mem::take(&mut *self.shared.seen.lock().unwrap_or_else(PoisonError::into_inner))
@@ -173,7 +171,7 @@ impl Drop for Places {
     }
 }
 
-/// Has `ip` do all of these lines.
+/// Runs these lines with `ip -batch`.
 fn batch(options: &[&str], lines: &str) -> Result<()> {
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(file.path(), lines)?;
@@ -196,7 +194,7 @@ fn answer(socket: &UdpSocket, place: u32, shared: &Shared) {
             moment: u64::from_be_bytes(moment),
             place,
         });
-        // Who was detached meanwhile has no way to anybody.
+        // Sending fails if the workload has just been detached.
         let _ = socket.send_to(&[&moment[..], &place.to_be_bytes()].concat(), from);
     }
 }
@@ -205,7 +203,7 @@ fn ask(mouth: &UdpSocket, addresses: &[Ipv4Addr], shared: &Shared) {
     while !shared.is_over() {
         for address in addresses {
             let moment = shared.moment.load(Ordering::SeqCst);
-            // Who is attached nowhere has no way to anybody.
+            // Sending fails while the workload is detached.
             let _ = mouth.send_to(&moment.to_be_bytes(), (*address, PORT));
         }
         thread::sleep(ROUND);

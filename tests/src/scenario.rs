@@ -1,7 +1,7 @@
-//! The steps of a scenario: ordered, on one lab, each counted as a test of its own.
+//! Runs a scenario's steps in order on one lab, and reports each as a separate test.
 //!
-//! Without root nothing of it can run: the steps are then shown as ignored, loudly, and with
-//! `CI` or `FABRIC_REQUIRE_PRIVILEGED` set the program fails instead.
+//! The steps need root. Without it they are reported as ignored, with a warning, or the program fails if `CI` or
+//! `FABRIC_REQUIRE_PRIVILEGED` is set.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -11,17 +11,17 @@ use libtest_mimic::{Arguments, Failed, Trial};
 
 use crate::lab::{Lab, Underlay};
 
-/// What a step does with its subject.
+/// The body of a step. `S` is the scenario's fixture.
 type Action<S> = fn(&S) -> Result<()>;
 
-/// A step: its name and what it does. A failed one does not stop those after it.
+/// A named step. Later steps still run if it fails.
 #[derive(Debug)]
 pub struct Step<S> {
     name: String,
     run: Action<S>,
 }
 
-/// Makes a step; its name says what holds after it.
+/// Creates a step. The name should state the expected behaviour.
 #[must_use]
 pub fn step<S>(name: &'static str, run: Action<S>) -> Step<S> {
     Step {
@@ -44,7 +44,7 @@ pub fn seed() -> Result<u64> {
     std::env::var("FABRIC_SEED").map_or(Ok(0), |seed| seed.parse().context("FABRIC_SEED"))
 }
 
-/// Says what a step is doing.
+/// Prints a step's progress.
 pub fn say(what: impl std::fmt::Display) {
     eprintln!("    {what}");
 }
@@ -55,7 +55,7 @@ pub fn on_lab(name: &'static str, hosts: usize, underlay: Underlay, steps: Vec<S
     on(name, || Lab::up(name, hosts, underlay), steps)
 }
 
-/// Runs a scenario on whatever `make` makes; it is dropped after the last step.
+/// Runs a scenario on the fixture that `make` returns, and drops the fixture after the last step.
 #[must_use]
 pub fn on<S: Send + Sync + 'static>(
     name: &'static str,
@@ -91,7 +91,7 @@ pub fn on<S: Send + Sync + 'static>(
             (step.run)(&subject).map_err(|error| Failed::from(format!("{error:#}")))
         })
     });
-    // The last handle must go here, whatever the runner does with its own.
+    // Keep a reference until the steps have run, so that the fixture is dropped here.
     let trials = trials.collect();
     let conclusion = libtest_mimic::run(&arguments, trials);
     drop(subject);

@@ -1,4 +1,4 @@
-//! A lab as the address book of crafted frames: who is who, and where frames are put in.
+//! Looks up a lab's addresses for crafted frames, and injects frames that must be dropped.
 
 use std::net::IpAddr;
 use std::process::Command;
@@ -12,10 +12,10 @@ use crate::lab::{Lab, Workload};
 use crate::netns::run;
 use crate::wire::{mac_of, send_frames};
 
-/// How many copies of a frame are sent: a count must rise by that many.
+/// The number of copies sent of each frame. The drop counter must rise by at least as much.
 pub const COPIES: u64 = 3;
 
-/// A workload as one end of a frame.
+/// A workload's MAC and IPv4 address.
 #[must_use]
 pub fn ipv4(workload: &Workload) -> Station {
     Station {
@@ -24,7 +24,7 @@ pub fn ipv4(workload: &Workload) -> Station {
     }
 }
 
-/// As [`ipv4`], with its other address.
+/// A workload's MAC and IPv6 address.
 #[must_use]
 pub fn ipv6(workload: &Workload) -> Station {
     Station {
@@ -33,7 +33,7 @@ pub fn ipv6(workload: &Workload) -> Station {
     }
 }
 
-/// A host's end of tunnels.
+/// A host's underlay MAC address and tunnel address.
 pub fn host(lab: &Lab, name: &str) -> Result<Station> {
     let netns = lab.netns(name);
     let mac = mac_of(&netns, "eth0")?;
@@ -54,7 +54,7 @@ pub fn vni(lab: &Lab, domain: &str, network: &str) -> Result<u32> {
     Ok(u32::try_from(vni)?)
 }
 
-/// The one object of an answer, which may be a list of it.
+/// Unwraps a response that is a single object or a list of one.
 pub fn one(answer: Value) -> Result<Value> {
     match answer {
         Value::Array(mut list) if list.len() == 1 => Ok(list.remove(0)),
@@ -69,7 +69,7 @@ pub fn host_side(lab: &Lab, workload: &Workload) -> Result<(String, [u8; 6])> {
     let eth0 = inner.iter().find(|link| link["ifname"] == "eth0").context("no eth0")?;
     let netns = lab.netns(&workload.host);
     let outer = links(&netns)?;
-    // An interface's link index is its other end's index, in the other end's namespace.
+    // A veth's `link_index` is the index of its peer in the peer's namespace.
     let peer = outer
         .iter()
         .find(|link| link["ifindex"] == eth0["link_index"])
@@ -85,12 +85,12 @@ pub fn links(netns: &str) -> Result<Vec<Value>> {
     Ok(serde_json::from_slice(&output.stdout)?)
 }
 
-/// Where a frame is put in, and which host must drop it.
+/// Where a frame is injected, which determines the host that must drop it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum From<'a> {
-    /// Out of a workload.
+    /// Sent by a workload to its host.
     Workload(&'a Workload),
-    /// Off the underlay, to a host.
+    /// Sent from the underlay to this host.
     Underlay(&'a str),
 }
 

@@ -1,7 +1,7 @@
-//! A domain of its own for one test, so that many tests can share a lab.
+//! A separate domain for each test, so that many tests can share a lab.
 //!
-//! The network `lan` is 10.1.0.0/24 and fd01::/64, and `back` is 10.2.0.0/24 and fd02::/64. Every `extra` argument holds
-//! further fields of the spec, in YAML flow style.
+//! The network `lan` is 10.1.0.0/24 and fd01::/64, and `back` is 10.2.0.0/24 and fd02::/64. Every `extra` argument
+//! holds further fields of the spec, in YAML flow style.
 
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv6Addr};
@@ -18,7 +18,6 @@ use crate::netns::run;
 /// A domain in a lab.
 #[derive(Debug, Clone, Copy)]
 pub struct Tenant<'a> {
-    /// The lab.
     pub lab: &'a Lab,
     /// The domain's name.
     pub domain: &'a str,
@@ -33,7 +32,7 @@ impl<'a> Tenant<'a> {
         Ok(tenant)
     }
 
-    /// Applies objects and waits until they are in force.
+    /// Applies objects and waits until the hosts have programmed them.
     pub fn apply(&self, objects: &[Object]) -> Result<()> {
         self.write("", objects)
     }

@@ -1,4 +1,4 @@
-//! What Wireshark makes of captured frames: an independent reader of every protocol.
+//! Dissects captured frames with Wireshark, as an independent check of every protocol.
 
 use std::process::Command;
 
@@ -7,28 +7,28 @@ use anyhow::{Context as _, Result};
 use crate::capture::Captured;
 use crate::netns::run;
 
-/// Per frame: what it is, how bad what Wireshark says about it is, and in words.
+/// The output fields per frame: its protocols, and the severity and text of Wireshark's expert info.
 const FIELDS: [&str; 3] = ["frame.protocols", "_ws.expert.severity", "_ws.expert.message"];
-/// Of `_ws.expert.severity`: malformed frames and wrong checksums.
+/// The `_ws.expert.severity` of malformed frames and bad checksums.
 const ERROR: u32 = 0x80_0000;
-/// What workloads say by ports of tests is no protocol.
+/// Decodes the tests' UDP port as plain data.
 const DATA: &str = "udp.port==7200,data";
 
-/// Whether sums of transport headers are looked at: a device that never sends may leave them to nobody.
+/// Which checksums to verify. Virtual devices may never fill in offloaded transport checksums.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Checksums {
-    /// Those of IP and of UDP and TCP.
+    /// IP, UDP and TCP checksums.
     All,
-    /// Those of IP.
+    /// Only IP header checksums.
     Ip,
 }
 
 /// A frame as Wireshark sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dissected {
-    /// Its headers' names, from the outermost on, with colons between.
+    /// The protocol names, outermost first, separated by colons.
     pub protocols: String,
-    /// What is wrong with it, if anything is.
+    /// Wireshark's error message, if any.
     pub wrong: Option<String>,
 }
 

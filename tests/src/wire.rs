@@ -1,4 +1,4 @@
-//! Sending frames as they are, out of an interface.
+//! Sends raw frames from an interface.
 
 use std::os::fd::AsRawFd as _;
 

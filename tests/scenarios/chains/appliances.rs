@@ -20,8 +20,8 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
         step("appliance_filters_between_neighbours_over_geneve", |lab| {
             placements(&Site::with(lab, "near", "fab3", "geneve")?)
         }),
-        step("appliance_instance_that_dies_is_replaced", failover),
-        step("appliance_without_a_healthy_instance_has_its_fail_mode", fail_modes),
+        step("dead_appliance_instance_is_replaced", failover),
+        step("fail_mode_applies_without_a_healthy_appliance_instance", fail_modes),
         step("appliance_cannot_inject_frames", unsolicited),
     ]
 }

@@ -1,4 +1,4 @@
-//! A function's author: a folder outside the checkout, and a signing key.
+//! A function developer's environment: a folder outside the checkout, and a signing key.
 
 use std::fs;
 use std::path::PathBuf;

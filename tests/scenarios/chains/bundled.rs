@@ -21,8 +21,8 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
         step("rate_limit_drops_what_exceeds_the_burst", rate_limit),
         step("dscp_mark_marks_both_directions", dscp_mark),
         step("mirror_copies_to_any_host", mirror),
-        step("dns_filter_judges_queries_to_a_server", dns_server),
-        step("dns_filter_judges_queries_to_the_built_in_resolver", dns_resolver),
+        step("dns_filter_filters_queries_to_a_server", dns_server),
+        step("dns_filter_filters_queries_to_the_built_in_resolver", dns_resolver),
     ]
 }
 
@@ -142,7 +142,7 @@ fn judges(site: &Site<'_>, servers: [IpAddr; 2]) -> Result<()> {
         dig("+tcp +keepopen", &ALLOWED, "10.9.9.9")?;
         dig("+notcp", &BLOCKED, "NXDOMAIN")?;
         dig("+tcp", &BLOCKED, "connection reset")?;
-        // An allowed query does not clear the rest of its connection.
+        // An allowed query does not exempt later queries on its connection.
         contains(
             &dig("+tcp +keepopen ads.test", &["bad.test"], "connection reset")?,
             &["10.9.9.9"],

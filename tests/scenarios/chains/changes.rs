@@ -10,13 +10,13 @@ use fabric_tests::scenario::{Step, say, step, tiered};
 
 use super::site::{ENDS, Site};
 
-/// Between two rounds of numbered messages.
+/// The interval between rounds of numbered messages.
 const PACE: Duration = Duration::from_micros(500);
 
 pub(super) fn steps() -> Vec<Step<Lab>> {
     vec![
-        step("changes_lose_no_packet_and_show_no_half_chain", atomic),
-        step("flow_state_survives_reconfiguration_but_not_another_package", state),
+        step("chain_changes_are_atomic_and_lossless", atomic),
+        step("flow_state_survives_reconfiguration_but_not_a_new_package", state),
     ]
 }
 

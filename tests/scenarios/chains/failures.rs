@@ -1,4 +1,4 @@
-//! Every way in which a function can fail ends in its step's fail mode.
+//! Every kind of function failure triggers the fail mode of its chain step.
 
 use std::fs;
 
@@ -28,7 +28,7 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
 
 fn invalid(lab: &Lab) -> Result<()> {
     let site = Site::stamped(lab, "invalid")?;
-    // The last one is too short for its edit.
+    // The last message is too short for the edit that it requests.
     for text in ["junk.", "fake.", "edit..."] {
         both_modes(&site, text).context(text)?;
     }

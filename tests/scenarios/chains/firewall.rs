@@ -35,7 +35,7 @@ impl Firewall {
         sysctl(&netns.name, "ipv6/conf/default/addr_gen_mode", "1")?;
         netns.ip("link add br0 up type bridge mcast_snooping 0 nf_call_iptables 1 nf_call_ip6tables 1")?;
         run(command(&netns.name, "nft").arg(RULES))?;
-        // A connection that returns from another instance is ahead of its old entry.
+        // A connection that moves back from another instance has sequence numbers beyond its old entry's window.
         sysctl(&netns.name, "netfilter/nf_conntrack_tcp_be_liberal", "1")?;
         for side in ["in", "out"] {
             let (port, outer) = (format!("{name}-{side}"), tenant.lab.netns(host));

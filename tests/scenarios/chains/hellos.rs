@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::author::Author;
 
 pub(super) fn steps() -> Vec<Step<Lab>> {
-    vec![step("sni_filter_judges_every_split_of_a_hello", splits)]
+    vec![step("sni_filter_handles_every_split_of_a_client_hello", splits)]
 }
 
 /// The sequence numbers wrap within the hello.

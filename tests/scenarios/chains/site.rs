@@ -1,4 +1,4 @@
-//! A domain that trusts one author, with a client and a server.
+//! The fixture of the chain tests: a domain that trusts one signer, with a client and a server.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -19,7 +19,7 @@ use super::connection::Connection;
 
 pub(super) const CLIENT: Nic = Nic::lan("client", 11);
 pub(super) const SERVER: Nic = Nic::back("server", 12);
-/// The two endpoints whose chains see a connection from the client to the server, with its direction there.
+/// The two endpoints at which a chain can see a client-to-server connection, each with the chain's direction.
 pub(super) const ENDS: [(Nic, &str); 2] = [(CLIENT, "egress"), (SERVER, "ingress")];
 
 pub(super) struct Site<'a> {
@@ -215,7 +215,7 @@ impl<'a> Site<'a> {
 
 impl Drop for Site<'_> {
     fn drop(&mut self) {
-        // A domain that stays only slows down the later steps.
+        // Best effort: a leftover domain only slows down the later steps.
         if std::env::var_os("FABRIC_KEEP").is_none() {
             let _ = self
                 .tenant

@@ -16,8 +16,8 @@ use super::site::{CLIENT, ENDS, SERVER, Site, refused};
 
 pub(super) fn steps() -> Vec<Step<Lab>> {
     vec![
-        step("sni_filter_follows_its_lists", lists),
-        step("sni_filter_reads_hellos_of_several_segments", segments),
+        step("sni_filter_applies_allow_and_deny_lists", lists),
+        step("sni_filter_reads_multi_segment_client_hellos", segments),
         step("sni_filter_works_through_gateways_and_load_balancers", translated),
     ]
 }
@@ -47,7 +47,7 @@ fn lists(lab: &Lab) -> Result<()> {
     for quic in Connection::udp(client, &site.server.netns, 443)? {
         site.drops("function", || quic.client.send("hello"))?;
     }
-    // curl sends no name for an address.
+    // curl sends no SNI for an IP address.
     let [ip, _] = SERVER.addresses();
     curl(client, ip, "10.2.0.12")?;
     site.egress("{function: builtin/tls-sni-filter, config: {allow: ['*.shop.test'], deny: [ads.shop.test]}}")?;

@@ -1,4 +1,5 @@
-//! A chain is in force after a restart, a reboot, a migration, a restore and on a node that joins later.
+//! A chain stays in effect after a restart, a reboot, a migration and a restore, and applies on a node that joins
+//! later.
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;

@@ -86,7 +86,7 @@ fn replies(site: &Site<'_>) -> Result<()> {
     })
 }
 
-/// All steps write to the same bytes, so the last one shows.
+/// All steps write to the same bytes, so the receiver sees the last step's tag.
 fn order(lab: &Lab) -> Result<()> {
     let site = Site::stamped(lab, "order")?;
     let tagged = |tag| format!("{{function: stamp, config: {{tag: {tag}}}}},");

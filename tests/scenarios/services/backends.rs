@@ -1,4 +1,4 @@
-//! Health checks, draining and other backend changes redirect new connections and break no open one.
+//! Health checks, draining and other backend changes redirect new connections without breaking open ones.
 
 use std::net::Ipv4Addr;
 
@@ -48,7 +48,7 @@ fn http_checks(site: &Site<'_>) -> Result<()> {
     site.shows("describe loadbalancer web", &["10.2.0.12", "unhealthy"])?;
     set_healthy(&site.vms[1], true)?;
     states(site, ["healthy"; 3])?;
-    // A young cluster also compiles for other reasons, such as address claims.
+    // Retry, because a new cluster also compiles for other reasons, such as address claims.
     eventually("a health change without a compilation", || flap(site))?;
     site.vms.iter().try_for_each(|vm| set_healthy(vm, false))?;
     states(site, ["unhealthy"; 3])?;

@@ -1,4 +1,4 @@
-//! Persistent HTTP connections, which show whether an event resets or stalls any of them.
+//! Persistent HTTP connections, used to detect whether an event resets or stalls any of them.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read as _, Write as _};

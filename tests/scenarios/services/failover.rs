@@ -70,7 +70,7 @@ impl Load<'_> {
         Ok(())
     }
 
-    /// The datapath of a node without a daemon goes on answering probes, whatever becomes of its link.
+    /// A node without a daemon keeps answering probes from its datapath, even after its external link fails.
     fn stopped_daemon<T>(&self, link: impl Fn(&'static str) -> Result<T>) -> Result<()> {
         self.event("the daemon is killed and the link cut", "fab2", || {
             self.world.lab.sh(&["kill", "fab1"])?;
@@ -87,10 +87,10 @@ impl Load<'_> {
         let nft = |command: &str| output(&self.world.lab.netns("underlay"), &format!("nft {command}")).map(drop);
         let cut = |rule| nft(&format!("add rule bridge fabric_lab cut {rule} drop"));
         let heal = || nft("flush chain bridge fabric_lab cut");
-        self.event("the gateway nodes lose each other", "fab1", || {
+        self.event("the gateway nodes are partitioned from each other", "fab1", || {
             cut("iifname != fab3 oifname != fab3")
         })?;
-        self.event("they find each other", "fab1", heal)?;
+        self.event("the partition heals", "fab1", heal)?;
         self.event("the underlay is cut", "fab2", || {
             cut("iifname fab1")?;
             cut("oifname fab1")?;

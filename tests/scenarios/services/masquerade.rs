@@ -15,9 +15,9 @@ use super::world::{NEXT_HOP, REMOTE, World};
 
 pub(super) fn steps() -> Vec<Step<World>> {
     vec![
-        step("mode_host_keeps_ports_for_each_domain", shares),
+        step("mode_host_reserves_ports_for_each_domain", shares),
         step("mode_host_and_the_kernel_never_take_each_others_ports", kernel),
-        step("mode_host_takes_replies_on_every_next_hop", multipath),
+        step("mode_host_accepts_replies_from_every_next_hop", multipath),
         step("mode_host_follows_the_route_to_a_backup_uplink", backup_uplink),
     ]
 }
@@ -30,7 +30,7 @@ fn masqueraded<'a>(world: &'a World, name: &str) -> Result<Site<'a>> {
     Ok(site)
 }
 
-/// The second domain arrives when the first has taken all that it can.
+/// The second domain starts after the first has exhausted its share of the ports.
 fn shares(world: &World) -> Result<()> {
     let busy = masqueraded(world, "busy")?;
     let flows: Vec<_> = (0..4600)

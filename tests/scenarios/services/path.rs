@@ -1,4 +1,4 @@
-//! What a path through a gateway or a load balancer must carry, in both address families.
+//! Connectivity checks for a path through a gateway or a load balancer, in both address families.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
@@ -100,7 +100,7 @@ impl Path<'_> {
                     if from.take_error()?.is_some() {
                         from.send(&vec![7; size])?;
                     }
-                    ensure!(to.recv(&mut [0; 4000])? == size, "another size arrived");
+                    ensure!(to.recv(&mut [0; 4000])? == size, "a datagram of the wrong size arrived");
                     Ok(())
                 })?;
             }

@@ -1,4 +1,4 @@
-//! What a gateway must drop or refuse.
+//! Traffic that a gateway must drop, and configurations that it must refuse.
 
 use std::net::IpAddr;
 
@@ -99,7 +99,8 @@ fn policy(site: &Site<'_>) -> Result<()> {
     Connections::default().open(remote, site.public(), 80, 2).map(drop)
 }
 
-/// Another gateway's address, a node's, the next hop and one of a subnet.
+/// An SNAT address is refused if another gateway, a node or the next hop has it, or if it lies in one of the domain's
+/// subnets.
 fn clashes(site: &Site<'_>) -> Result<()> {
     let other = Site::start(site.world, "clash", "vxlan", &[])?;
     for address in [&site.snat()[0].to_string(), "192.0.2.2", "203.0.113.1", "10.1.0.50"] {

@@ -77,7 +77,7 @@ fn gratuitous_arp(world: &World) -> Result<()> {
     let flow = udp(&site.vms[0].netns, (external(252)[0], PORT))?;
     eventually("the first reply", || query(&flow))?;
     for mac in ["02:00:00:00:0e:fc", "02:00:00:00:0e:fd"] {
-        // Meanwhile the node confirms the present address.
+        // Gives the gateway node time to confirm the current MAC address.
         repeatedly(Duration::from_secs(2), || {
             eventually("a reply", || query(&flow)).map(drop)
         })?;
@@ -108,7 +108,7 @@ fn priority_tags(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// A router that is starting would take an ARP request from 0.0.0.0 for a conflict.
+/// A booting router would treat an ARP request from 0.0.0.0 as an address conflict.
 fn silent_hop(world: &World) -> Result<()> {
     let site = Site::start(world, "silent", "vxlan", &[])?;
     for hops in ["203.0.113.249".to_owned(), format!("{}, 203.0.113.249", NEXT_HOP[0])] {
@@ -121,7 +121,7 @@ fn silent_hop(world: &World) -> Result<()> {
             let capture = Capture::start(&world.upstream.name, "br0")?;
             let asked = "arp dst host 203.0.113.249";
             eventually("five requests", || {
-                capture.so_far(asked)?.get(4).map(drop).context("fewer")
+                capture.so_far(asked)?.get(4).map(drop).context("fewer than five")
             })?;
             capture.stop()?.must_lack(&format!("{asked} and arp src host 0.0.0.0"))
         })?;

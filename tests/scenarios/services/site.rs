@@ -129,7 +129,7 @@ impl<'a> Site<'a> {
         self.path(&self.world.remote, REMOTE, vm, destination)
     }
 
-    /// From anywhere to a guest, which sees `source`.
+    /// From any namespace to a guest, which sees `source`.
     pub(super) fn path(&self, from: &'a Netns, source: Dual, vm: &'a Vm<'_>, destination: Dual) -> Path<'a> {
         Path {
             from,

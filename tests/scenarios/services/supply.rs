@@ -1,4 +1,4 @@
-//! The supply of SNAT ports: bursts, and reuse while the server is in TIME-WAIT.
+//! SNAT port allocation under bursts, and port reuse while the server is in TIME-WAIT.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -21,7 +21,8 @@ pub(super) fn steps() -> Vec<Step<World>> {
     ]
 }
 
-/// More flows than the 32 blocks that an endpoint takes without need. Each datagram is sent once.
+/// Opens more flows than fit in the 32 port blocks that an endpoint may allocate just to delay port reuse. Each
+/// datagram is sent once.
 fn burst(world: &World) -> Result<()> {
     const FLOWS: usize = 4500;
     let site = Site::start(world, "burst", "vxlan", &["fab3"])?;
@@ -63,7 +64,7 @@ fn time_wait(world: &World) -> Result<()> {
                 let mut stream = TcpStream::connect_timeout(&(ip, PORT).into(), DEADLINE)?;
                 stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
                 stream.read_to_end(&mut Vec::new())?;
-                // The pace of the load: a port is safe to reuse after half a second.
+                // Paces the load, because a port is only safe to reuse after half a second.
                 std::thread::sleep(std::time::Duration::from_millis(15));
             }
             Ok(())

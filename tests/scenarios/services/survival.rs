@@ -45,7 +45,7 @@ fn survive(world: &World) -> Result<()> {
     connections.exchange().map(drop)
 }
 
-/// The gateway node or the guests' host, and whether it finds the maps of another build.
+/// The node to restart (the gateway node or the guests' host), and whether to simulate an upgrade.
 const RESTARTS: [(&str, bool); 4] = [("fab1", false), ("fab3", true), ("fab1", true), ("fab3", false)];
 
 fn restart(world: &World, host: &str, upgrade: bool, connections: &Connections) -> Result<()> {

@@ -22,7 +22,7 @@ pub(super) type Dual = [IpAddr; 2];
 pub(super) const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
 pub(super) const NEXT_HOP: Dual = external(1);
 pub(super) const REMOTE: Dual = wan(2);
-/// Also the remote machine, over a route with an MTU of 1300.
+/// A second address of the remote machine, reached over a route with an MTU of 1300.
 pub(super) const NARROW: Dual = wan(3);
 
 pub(super) struct World {

@@ -1,4 +1,4 @@
-//! The commands that kubectl users expect, and input as people provide it.
+//! The commands that kubectl users expect, and tolerance for common variations in input.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -73,7 +73,7 @@ pub(super) fn prune(lab: &Lab) -> Result<()> {
         &["red/web-1 on fab1", "loses connectivity"],
     )?;
 
-    // This is what an interrupted apply leaves.
+    // An interrupted apply leaves this policy behind.
     shell.apply(&document(
         "SecurityPolicy",
         "hedge",

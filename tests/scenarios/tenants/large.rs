@@ -1,4 +1,4 @@
-//! Applies of more than one batch.
+//! Applying manifests that need more than one batch.
 
 use std::net::UdpSocket;
 use std::thread;

@@ -24,14 +24,14 @@ pub(crate) fn main() -> ExitCode {
         step("a_directory_is_applied_compared_and_deleted", commands::directory),
         step("prune_deletes_only_unlisted_objects_of_the_domain", commands::prune),
         step("objects_fields_and_nodes_are_listed", commands::lists),
-        step("ordinary_spellings_of_commands_work", commands::spellings),
+        step("alternative_command_spellings_work", commands::spellings),
         step("watch_prints_changes", commands::watch),
         step("an_export_applies_unchanged", commands::export),
         step("an_unmatched_selector_warns", commands::selector),
         step("a_utf16_manifest_is_read", commands::utf16),
         step("a_large_apply_is_validated_before_it_is_written", large::apply),
-        step("a_large_relabelling_opens_no_traffic", large::relabel),
-        step("a_wrapped_token_joins", commands::token),
+        step("a_large_relabelling_never_allows_denied_traffic", large::relabel),
+        step("a_line_wrapped_token_is_accepted", commands::token),
     ];
     on("tenants", || Lab::pair("tenants", Underlay::Ipv4), steps)
 }

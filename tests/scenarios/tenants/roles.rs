@@ -1,4 +1,4 @@
-//! The limits of an editor, and revocation.
+//! The limits of the editor role, and certificate revocation.
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;

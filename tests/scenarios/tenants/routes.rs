@@ -49,7 +49,7 @@ pub(super) fn walk(lab: &Lab) -> Result<()> {
                 .check(&shell, &server, access)
                 .with_context(|| format!("{access:?}: {} {}", operation.method, operation.path))?;
         }
-        // The lists are filtered rather than empty, and have something to hide.
+        // Each list must show the user's own domain, and the other domain only to an admin.
         for list in ["get all", "drops"] {
             let text = shell.exits(0, &format!("{list} -o json"), &["\"red\""])?;
             ensure!(text.contains("blue") == (access == Access::Admin), "{access:?}: {text}");

@@ -1,4 +1,4 @@
-//! Further MAC addresses behind one endpoint: nested guests, and bare-metal machines on a switch.
+//! Additional MAC addresses behind one endpoint: nested guests, and bare-metal machines on a switch.
 
 use std::net::IpAddr;
 
@@ -50,7 +50,7 @@ fn machine(switch: &Vm<'_>, nic: Nic) -> Result<Netns> {
         "link add name {} up type veth peer name eth0 netns {}",
         nic.name, netns.name
     ))?;
-    // Its repeated MLD reports are then over before it is connected.
+    // Makes it finish repeating its MLD reports before it is connected.
     sysctl(&netns.name, "ipv6/conf/eth0/mldv2_unsolicited_report_interval", "1")?;
     configure(&netns, nic)?;
     switch.plug(nic.name)?;

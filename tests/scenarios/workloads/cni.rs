@@ -19,7 +19,7 @@ use super::{FAR, output, without_fab3};
 pub(super) fn steps() -> Vec<Step<Lab>> {
     vec![
         step("cni_connects_a_podman_container", podman),
-        step("cni_speaks_every_version", versions),
+        step("cni_supports_every_version", versions),
         step("cni_reports_errors_and_leaves_nothing_behind", errors),
         step("cni_check_notices_damage_and_del_still_succeeds", check),
         step("cni_gc_removes_only_its_own_stale_endpoints", gc),

@@ -1,4 +1,4 @@
-//! What container runtimes do besides ADD and DEL: crash, ask for limits, fill a subnet, and call the netavark plugin.
+//! Container runtime cases beyond ADD and DEL: crashes, unsupported options, a full subnet, and the netavark plugin.
 
 use std::io::{Seek as _, Write as _};
 

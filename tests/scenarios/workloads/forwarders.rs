@@ -1,4 +1,4 @@
-//! The resolver beside dnsmasq, with the same forwarders. Those are slow, dead, lossy, truncating or ignorant of EDNS.
+//! DNS forwarding: compares the resolver with dnsmasq, and tests slow, dead, lossy, truncating and non-EDNS forwarders.
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::lab::Lab;

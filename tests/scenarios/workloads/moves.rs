@@ -1,4 +1,4 @@
-//! Connections keep working, and keep their direction for policy, when either end moves from fab3 to fab2.
+//! Connections keep working, and policy still knows their initiator, when either end moves from fab3 to fab2.
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
@@ -97,7 +97,7 @@ struct Pair<'a> {
     tenant: Tenant<'a>,
     vms: [Vm<'a>; 2],
     moving: Side,
-    /// Each with the side that speaks first after a move.
+    /// Each session, with the side that sends first after a move.
     sessions: Vec<(Side, Session)>,
 }
 
@@ -133,7 +133,7 @@ impl<'a> Pair<'a> {
         &self.vms[self.moving as usize]
     }
 
-    /// Opens a session for each address family, first speaker and protocol.
+    /// Opens a session for each combination of address family, first sender and protocol.
     fn connect(&mut self) -> Result<()> {
         let [client, server] = &self.vms;
         for ip in SERVER.addresses() {

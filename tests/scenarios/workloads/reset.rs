@@ -41,7 +41,7 @@ fn stray(lab: &Lab) -> Result<()> {
             sessions.push(session);
         }
     }
-    // The silence is the input: the conntrack entry of a closed connection expires after 10 s.
+    // The idle time is the test: a conntrack entry wrongly marked as closed would expire after 10 s.
     sleep(Duration::from_secs(tiered(12, 70)));
     sessions.iter().try_for_each(|session| session.exchange(Side::Server))
 }

@@ -1,4 +1,4 @@
-//! An open TCP connection or UDP flow that is silent until a test makes one end speak.
+//! An open TCP connection or UDP flow that stays idle until a test makes one end send.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};

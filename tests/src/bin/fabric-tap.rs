@@ -1,7 +1,6 @@
-//! Plays a virtual machine: the device model of a hypervisor without one. It owns a tap in the host's namespace, as QEMU
-//! would, and joins it to a network card in a "guest" namespace, whose kernel is the guest's TCP stack. Frames cross with
-//! their virtio-net headers untouched, so segmentation and checksums stay offloaded in both directions as they are with
-//! a virtio guest (virtio 1.2 section 5.1.6).
+//! Simulates a hypervisor's virtio-net device. Like QEMU it owns a tap in the host's namespace, and connects it to an
+//! interface in a "guest" namespace, which provides the guest's TCP stack. Frames keep their virtio-net headers, so
+//! segmentation and checksums stay offloaded in both directions, as with a virtio guest (virtio 1.2 section 5.1.6).
 //!
 //! ```text
 //!   fabric ── tap0 ══fd══ fabric-tap ══fd══ eth0 ── kernel of the guest namespace
@@ -17,7 +16,7 @@ use clap::Parser;
 use nix::sched::{CloneFlags, setns};
 use tun_rs::{DeviceBuilder, Layer, SyncDevice};
 
-/// Largest frame that crosses: a virtio-net header, an Ethernet header and a 64 kB super-packet.
+/// The largest frame: a virtio-net header, an Ethernet header and a 64 kB GSO packet.
 const FRAME_MAX: usize = 12 + 14 + 65_536;
 
 /// Joins a tap on this host to a network card in a guest namespace, with TSO and checksum offload.
@@ -52,7 +51,7 @@ fn main() -> Result<()> {
     forward(&tap, &card).context("host to guest")?;
     outward
         .join()
-        .map_err(|_| anyhow::anyhow!("the thread from guest to host ended"))?
+        .map_err(|_| anyhow::anyhow!("the guest-to-host thread panicked"))?
         .context("guest to host")
 }
 
@@ -67,7 +66,7 @@ fn tap(name: &str, mtu: u16) -> io::Result<SyncDevice> {
     Ok(device)
 }
 
-/// The guest's card: a tap made in the guest's namespace by a thread that enters it and ends there.
+/// Creates the guest's interface: a tap, opened by a temporary thread inside the guest's namespace.
 fn card(arguments: &Arguments) -> Result<SyncDevice> {
     thread::scope(|scope| {
         let made = scope.spawn(|| -> Result<SyncDevice> {
@@ -78,7 +77,7 @@ fn card(arguments: &Arguments) -> Result<SyncDevice> {
             Ok(device)
         });
         made.join()
-            .map_err(|_| anyhow::anyhow!("the thread that made the card ended"))?
+            .map_err(|_| anyhow::anyhow!("the thread that creates the guest's interface panicked"))?
     })
 }
 
@@ -98,8 +97,8 @@ fn parse_mac(text: &str) -> Result<[u8; 6]> {
         .with_context(|| format!("{text:?} is not a MAC address"))
 }
 
-/// Carries frames one way until a device is gone. A device that is down (EIO) or that finds a frame ill-formed (EINVAL)
-/// refuses it: it is lost, as on a cable that is not plugged in.
+/// Forwards frames in one direction until a device disappears. Drops frames that the receiving device rejects because
+/// it is down (EIO) or they are malformed (EINVAL).
 fn forward(from: &SyncDevice, to: &SyncDevice) -> io::Result<()> {
     let mut frame = vec![0; FRAME_MAX];
     loop {

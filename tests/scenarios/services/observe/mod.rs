@@ -25,7 +25,7 @@ pub(super) fn steps() -> Vec<Step<World>> {
         step("a_dry_run_lists_the_connections_that_it_cuts", flows::what_if),
         step("the_flow_log_has_every_connection", flows::log),
         step("a_capture_is_readable_and_bounded", capture::capture),
-        step("a_silent_host_makes_results_partial", flows::partial),
+        step("an_unresponsive_host_makes_results_partial", flows::partial),
     ]
 }
 

@@ -1,4 +1,4 @@
-//! Changes by a node's API, and what they do to traffic.
+//! Measures the rate of API writes, and the time until a policy change affects traffic.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// Between two questions; the times are as exact as that.
+/// The interval between probes, and so the resolution of the measurement.
 const PACE: Duration = Duration::from_micros(500);
-/// Silence that shows that the far end is denied.
+/// After this long without a reply, the traffic counts as denied.
 const SILENCE: Duration = Duration::from_millis(200);
-/// A change that takes longer is a failure.
+/// The timeout of a change.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Prints a line of milliseconds for each time.
+/// Denies and allows traffic repeatedly. Prints the milliseconds from each allowing write to the first reply.
 pub(crate) fn first(to: SocketAddr, api: &Path, [allow, deny]: [&Path; 2], times: u32) -> Result<()> {
     let (allow, deny) = (read(allow)?, read(deny)?);
     for _ in 0..times {
@@ -31,7 +31,7 @@ pub(crate) fn first(to: SocketAddr, api: &Path, [allow, deny]: [&Path; 2], times
             let arrived = answer(&socket);
             written
                 .join()
-                .unwrap_or_else(|_| bail!("the thread that writes ended"))
+                .unwrap_or_else(|_| bail!("the writer thread panicked"))
                 .context("allowing")?;
             Ok((arrived? - began).as_secs_f64() * 1e3)
         })?;
@@ -40,7 +40,7 @@ pub(crate) fn first(to: SocketAddr, api: &Path, [allow, deny]: [&Path; 2], times
     Ok(())
 }
 
-/// Prints how many changes there were per second.
+/// Applies the manifests of a folder at a target rate, and prints the achieved changes per second.
 pub(crate) fn changes(api: &Path, folder: &Path, rate: u32, seconds: u64, writers: usize) -> Result<()> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))? {
@@ -65,7 +65,7 @@ pub(crate) fn changes(api: &Path, folder: &Path, rate: u32, seconds: u64, writer
     Ok(())
 }
 
-/// Writes whichever manifest is due next until time is over; how many it wrote.
+/// Applies each next manifest when it is due, until the time is up. Returns the number applied.
 fn write_in_turn(
     api: &Path,
     manifests: &[String],
@@ -86,12 +86,12 @@ fn write_in_turn(
     }
 }
 
-/// Asks until an answer comes; when that was.
+/// Sends probes until one is answered, and returns the time of the reply.
 fn answer(socket: &UdpSocket) -> Result<Instant> {
     socket.set_read_timeout(Some(PACE))?;
     let end = now() + LIMIT;
     while now() < end {
-        // Refused on its way, or lost: the next one may get there.
+        // A failed send is retried by the next probe.
         drop(socket.send(b"?"));
         if socket.recv(&mut [0; 64]).is_ok() {
             return Ok(now());
@@ -100,7 +100,7 @@ fn answer(socket: &UdpSocket) -> Result<Instant> {
     bail!("no answer within {LIMIT:?} after the change")
 }
 
-/// Asks until no answer comes any more.
+/// Sends probes until the replies stop.
 fn silence(socket: &UdpSocket) -> Result<()> {
     socket.set_read_timeout(Some(PACE))?;
     let (end, mut since) = (now() + LIMIT, now());
@@ -112,7 +112,7 @@ fn silence(socket: &UdpSocket) -> Result<()> {
             return Ok(());
         }
     }
-    bail!("there are answers {LIMIT:?} after they were denied")
+    bail!("replies still arrive {LIMIT:?} after the deny")
 }
 
 #[expect(clippy::disallowed_methods, reason = "it measures")]
@@ -124,7 +124,6 @@ fn read(path: &Path) -> Result<String> {
     fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))
 }
 
-/// Writes a manifest.
 pub(crate) fn apply(api: &Path, manifest: &str) -> Result<()> {
     fabric_tests::api::apply(api, manifest, LIMIT)
 }

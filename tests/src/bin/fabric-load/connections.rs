@@ -1,4 +1,4 @@
-//! TCP connections as fast as they come.
+//! Measures the maximum rate of new TCP connections.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -8,16 +8,17 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-/// A connection that takes longer is a failure.
+/// The timeout of each connect and read.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// The server closes first, so that it is not the client that runs out of ports.
+/// Accepts TCP connections and echoes UDP. The server closes first, so that TIME_WAIT does not use up the client's
+/// ports.
 pub(crate) fn serve(listen: SocketAddr) -> Result<()> {
     let listener = TcpListener::bind(listen).with_context(|| format!("listening on {listen}"))?;
     let echo = UdpSocket::bind(listen).with_context(|| format!("listening on {listen}"))?;
     thread::spawn(move || answer(&echo));
     loop {
-        // Who gave up before it was accepted is gone.
+        // Accept errors come from clients that have already given up.
         drop(listener.accept());
     }
 }
@@ -25,7 +26,7 @@ pub(crate) fn serve(listen: SocketAddr) -> Result<()> {
 fn answer(socket: &UdpSocket) {
     let mut datagram = [0; 64];
     loop {
-        // What cannot be received or answered was refused on its way.
+        // Socket errors only mean that a datagram was rejected in transit.
         if let Ok((length, from)) = socket.recv_from(&mut datagram) {
             drop(socket.send_to(&datagram[..length], from));
         }

@@ -1,11 +1,11 @@
-//! What `tests/bench.sh` needs of traffic and writes and cannot get from packages.
+//! The load generators of `tests/bench.sh` that no packaged tool provides.
 //!
-//! | module | what |
+//! | module | measures |
 //! |---|---|
-//! | [`connections`] | opening and closing TCP connections as fast as it can |
+//! | [`connections`] | the maximum rate of new TCP connections |
 //! | [`queries`] | DNS queries at a fixed rate, each from a new port |
-//! | [`change`] | writing to a node's API, and how long after it a first packet arrives |
-//! | [`spread`] | writing to a node's API, and how long after it all others show it |
+//! | [`change`] | the rate of API writes, and the time from a write to the first packet that it allows |
+//! | [`spread`] | the time from a write on one node until all others return it |
 //! | [`workloads`], [`migration`] | latencies of failover, DHCP, CNI and live migration |
 
 mod change;
@@ -21,24 +21,24 @@ use std::path::PathBuf;
 use anyhow::Result;
 use clap::Parser;
 
-/// Traffic for the benchmark. Rates and times go to standard output.
+/// Generates benchmark load. Prints rates and times to standard output.
 #[derive(Debug, Parser)]
 enum Command {
-    /// Accepts TCP connections and closes them; sends UDP datagrams back.
+    /// Accepts and closes TCP connections, and echoes UDP datagrams.
     Serve {
         /// Address and port.
         #[arg(long)]
         listen: SocketAddr,
     },
-    /// Opens a connection, waits for its end, and again; prints how many there were per second.
+    /// Opens TCP connections in a loop, each until the server closes it; prints connections per second.
     Connect {
         /// Address and port.
         #[arg(long)]
         to: SocketAddr,
-        /// For how long.
+        /// Duration in seconds.
         #[arg(long, default_value_t = 2)]
         seconds: u64,
-        /// How many at a time.
+        /// Number of concurrent connections.
         #[arg(long, default_value_t = 4)]
         threads: usize,
     },
@@ -54,25 +54,25 @@ enum Command {
         #[arg(long)]
         seconds: u32,
     },
-    /// Allows and denies again; prints for each time the milliseconds from the call to the first answer.
+    /// Alternately denies and allows traffic; prints the milliseconds from each allowing write to the first reply.
     First {
-        /// Address and port of a `serve` that answers only while it is allowed.
+        /// Address and port of a `serve` process that the manifests allow and deny.
         #[arg(long)]
         to: SocketAddr,
         /// The API's Unix socket.
         #[arg(long)]
         api: PathBuf,
-        /// Manifest that allows.
+        /// Manifest that allows the traffic.
         #[arg(long)]
         allow: PathBuf,
-        /// Manifest that denies.
+        /// Manifest that denies the traffic.
         #[arg(long)]
         deny: PathBuf,
-        /// How many times.
+        /// Number of measurements.
         #[arg(long, default_value_t = 100)]
         times: u32,
     },
-    /// Writes manifests in turns, at an even rate; prints how many there were per second.
+    /// Applies manifests round-robin at a constant rate; prints the achieved changes per second.
     Changes {
         /// The API's Unix socket.
         #[arg(long)]
@@ -80,25 +80,25 @@ enum Command {
         /// A folder of manifests.
         #[arg(long)]
         manifests: PathBuf,
-        /// How many per second.
+        /// Target changes per second.
         #[arg(long, default_value_t = 30)]
         rate: u32,
-        /// For how long.
+        /// Duration in seconds.
         #[arg(long, default_value_t = 10)]
         seconds: u64,
-        /// How many at a time: an acknowledged one is on disk, which takes its time.
+        /// Number of concurrent writers. Each write blocks until it is on disk.
         #[arg(long, default_value_t = 8)]
         writers: usize,
     },
-    /// Writes again and again; prints for each time the milliseconds until all others show it.
+    /// Writes to one node repeatedly; prints the milliseconds until all other nodes return each write.
     Spread {
-        /// The Unix socket of the API that is written to.
+        /// The API socket of the node to write to.
         #[arg(long)]
         write: PathBuf,
-        /// Those of the others.
+        /// The API sockets of the nodes to read from.
         #[arg(long, required = true)]
         read: Vec<PathBuf>,
-        /// How many times.
+        /// Number of measurements.
         #[arg(long, default_value_t = 100)]
         times: u32,
     },
@@ -109,7 +109,7 @@ enum Command {
         /// The ID of a running lab with three hosts.
         #[arg(long)]
         lab: String,
-        /// How many times.
+        /// Number of rounds.
         #[arg(long)]
         rounds: usize,
         /// The number of connections, leases or attached endpoints.

@@ -1,7 +1,8 @@
 //! The pause that the network adds to a standby migration, and the connections that it loses.
 //!
-//! The client moves under default deny and the server speaks first, so a packet passes only once its conntrack entry has
-//! moved. UDP flows opened among the TCP connections measure the pause, which TCP's retransmission timer would round up.
+//! The client migrates under default deny and the server sends first, so a packet passes only once its conntrack entry
+//! has moved. UDP flows opened among the TCP connections measure the pause, which TCP's retransmission timer would
+//! round up.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -25,7 +26,7 @@ const SERVER: Nic = Nic::lan("server", 11);
 const CLIENT: Nic = Nic::lan("client", 12);
 const PORT: u16 = 5000;
 const PROBES: usize = 32;
-/// Stands for the copying of the guest's memory.
+/// Simulates the time to copy the guest's memory.
 const PRECOPY: Duration = Duration::from_secs(2);
 
 pub(crate) fn measure(lab: &Lab, rounds: usize, connections: usize) -> Result<()> {

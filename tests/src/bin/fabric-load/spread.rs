@@ -1,4 +1,4 @@
-//! How long a write on one node takes until all others show it.
+//! Measures replication latency: the time until a write on one node is visible on all others.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -10,10 +10,10 @@ use anyhow::{Context as _, Result, bail};
 
 use crate::change::apply;
 
-/// A write that takes longer is a failure.
+/// The timeout for a write to replicate.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Prints a line of milliseconds for each time: from the call to when the last of the others shows what was written.
+/// Prints, for each write, the milliseconds from the API call until the last of the other nodes returns it.
 pub(crate) fn spread(write: &Path, read: &[PathBuf], times: u32) -> Result<()> {
     apply(
         write,
@@ -30,7 +30,7 @@ pub(crate) fn spread(write: &Path, read: &[PathBuf], times: u32) -> Result<()> {
             let waits: Vec<_> = read.iter().map(|api| scope.spawn(|| shown(api, &label))).collect();
             let mut last = began;
             for wait in waits {
-                last = last.max(wait.join().unwrap_or_else(|_| bail!("a thread that reads ended"))?);
+                last = last.max(wait.join().unwrap_or_else(|_| bail!("a reader thread panicked"))?);
             }
             Ok(last)
         })?;
@@ -39,7 +39,7 @@ pub(crate) fn spread(write: &Path, read: &[PathBuf], times: u32) -> Result<()> {
     Ok(())
 }
 
-/// When a node shows this label.
+/// Polls a node until it returns this label, and returns that time.
 fn shown(api: &Path, label: &str) -> Result<Instant> {
     let (begun, wanted) = (now(), format!("\"{label}\""));
     while begun.elapsed() < LIMIT {

@@ -94,8 +94,8 @@ fn dhcp(lab: &Lab, rounds: usize, leases: usize) -> Result<()> {
     Ok(())
 }
 
-/// Each round adds a fifth as many containers again. They stay until the round ends, and each round uses the next host,
-/// so that the first three rounds cannot reuse an address.
+/// Each round adds containers equal to a fifth of `endpoints`. They stay until the round ends, and each round uses the
+/// next host, so that the first three rounds cannot reuse an address.
 fn cni(lab: &Lab, rounds: usize, endpoints: usize) -> Result<()> {
     let network = object("Network", "lan", "subnets: [10.1.0.0/16, 'fd01::/64']");
     let tenant = Tenant::create(lab, "cni", "allow", &[network, back(), router("")])?;
