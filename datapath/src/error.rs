@@ -38,7 +38,7 @@ pub enum Error {
         source: Box<ProgramError>,
     },
     /// The eBPF object lacks a part that this build needs.
-    #[error("the eBPF object has no {0}: it is of another build; install the package again")]
+    #[error("the eBPF object has no {0}: it belongs to another build; reinstall the package")]
     Part(&'static str),
     /// A map cannot be read or written.
     #[error("cannot {action} the eBPF map {table}: is something else removing pins?")]
@@ -51,7 +51,7 @@ pub enum Error {
         source: Box<MapError>,
     },
     /// The change cannot be applied incrementally.
-    #[error("the domain {0} has to be applied as a whole")]
+    #[error("the domain {0} needs a full update")]
     Whole(overlay::name::DomainName),
     /// A map is full.
     #[error("the eBPF map {table} is full: this host has more entries than the datapath can hold")]

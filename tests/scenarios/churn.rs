@@ -60,7 +60,7 @@ fn run(lab: &Lab, seed: u64) -> Result<()> {
     }
     watch.end()?;
     say(format!(
-        "{rounds} rounds: {passed} ways open, {denied} closed by a policy, {stood} of them during a change"
+        "{rounds} rounds: {passed} paths allowed, {denied} denied by a policy, {stood} of them during a change"
     ));
     ensure!(denied > 0, "no deny rule was exercised");
     Ok(())

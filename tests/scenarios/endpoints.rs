@@ -49,7 +49,7 @@ fn moves(lab: &Lab) -> Result<()> {
     let other = End::of(lab.workload("red-web-2")?, address);
     tcp(&other, &end(&home), 1000)?;
 
-    say("into a namespace that has an eth0 of its own");
+    say("move into a namespace that already has an eth0");
     run(command(&away.name, "ip").args(["link", "add", "eth0", "type", "veth", "peer", "name", "eth1"]))?;
     let refused = attach(lab, "fab2", "red/mover", &away)?;
     let words = String::from_utf8_lossy(&refused.stderr).into_owned();
@@ -61,7 +61,7 @@ fn moves(lab: &Lab) -> Result<()> {
     }
     tcp(&other, &end(&home), 1000)?;
 
-    say("many at once that cannot move are refused, and nothing else waits for them");
+    say("concurrent failing moves are all refused");
     std::thread::scope(|scope| {
         let tries = [(); 12].map(|()| scope.spawn(|| attach(lab, "fab2", "red/mover", &away)));
         for refused in tries {
@@ -73,7 +73,7 @@ fn moves(lab: &Lab) -> Result<()> {
     })?;
     tcp(&other, &end(&home), 1000)?;
 
-    say("into one that suits");
+    say("move into a suitable namespace");
     run(command(&away.name, "ip").args(["link", "del", "eth0"]))?;
     let moved = attach(lab, "fab2", "red/mover", &away)?;
     let said = String::from_utf8_lossy(&moved.stderr);
@@ -88,7 +88,7 @@ fn moves(lab: &Lab) -> Result<()> {
         Ok(())
     })?;
 
-    say("who deletes it is told whose workload that cuts off");
+    say("delete warns about the attached workload");
     let told = lab.json("fab3", &["delete", "endpoint", "mover", "-d", "red"])?;
     let warning = told["warnings"][0].as_str().unwrap_or_default();
     ensure!(
@@ -154,7 +154,7 @@ fn restart(lab: &Lab) -> Result<()> {
     lab.ctl("fab1", &["endpoint", "attach", "red/vm-2", "--interface", "vm2"])?;
     talk(&machine, own, ipv4(other), &socket)?;
 
-    say("another domain does not get its interface, now or when it is detached");
+    say("another domain cannot attach the same interface");
     lab.must_apply(
         "fab1",
         "{kind: Endpoint, domain: blue, name: vm-2, spec: {network: lan}}",

@@ -102,7 +102,7 @@ fn swapped(lab: &Lab) -> Result<()> {
     let built = Built::new()?;
     built.load(lab, "drop")?;
     must_drop(lab)?;
-    say("another domain is not asked");
+    say("the function does not apply to another domain");
     everything(lab.workload("blue-web-1")?, lab.workload("blue-web-2")?)?;
     built.load(lab, "pass")?;
     let (datagrams, passes) = (datagrams(lab)?, listed(lab)?);

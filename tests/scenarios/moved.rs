@@ -140,7 +140,7 @@ fn moved(site: &Site) -> Result<()> {
     for host in HOSTS {
         lab.sh(&["start", host])?;
     }
-    say("each looks for the others where they were");
+    say("each host tries its peers' old addresses");
     for host in HOSTS {
         let others: Vec<_> = HOSTS.into_iter().filter(|other| *other != host).collect();
         lab.wait_peer(&others, host, "dead")?;

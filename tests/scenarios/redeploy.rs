@@ -132,7 +132,7 @@ fn redeploy(lab: &Lab) -> Result<()> {
     settled(&places, 'a', &before)?;
     say(format!("{COUNT} addresses answer"));
     turn(lab)?;
-    say("deployed anew");
+    say("redeployed");
     settled(&places, 'b', &after)?;
     nothing_goes_astray(&places, &after)?;
     said_alike(lab)

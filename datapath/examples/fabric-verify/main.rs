@@ -23,7 +23,7 @@ const LOG_LINES: usize = 60;
 /// Why a program fails the check.
 #[derive(Debug, thiserror::Error)]
 enum Error {
-    #[error("it is no classifier")]
+    #[error("it is not a tc classifier")]
     Kind(#[source] ProgramError),
     #[error("the kernel refuses it")]
     Load(#[source] ProgramError),

@@ -12,7 +12,7 @@ use crate::error::Error;
 #[derive(Debug, thiserror::Error)]
 pub enum FunctionError {
     /// The domain is not installed on this host.
-    #[error("nothing of the domain {0} is on this host: attach one of its endpoints here first")]
+    #[error("the domain {0} is not active on this host: attach one of its endpoints here first")]
     NoDomain(DomainName),
     /// No such function.
     #[error(
@@ -45,7 +45,7 @@ pub enum FunctionError {
         source: io::Error,
     },
     /// The file is not a valid function object.
-    #[error("{path} is no function: {why}")]
+    #[error("{path} is not a valid function: {why}")]
     Object {
         /// The file.
         path: PathBuf,
@@ -81,7 +81,7 @@ pub enum Refusal {
     #[error("it has an instruction (code {0:#04x}) that is not supported: compile it with a current compiler")]
     Instruction(u8),
     /// It has a map with an unsupported type or flags.
-    #[error("its map {0} is of a kind that functions do not have: take a hash, an array, an LRU hash or a trie")]
+    #[error("its map {0} has an unsupported type: use a hash, an array, an LRU hash or a trie")]
     MapKind(String),
     /// It has a pinned map, which others could open.
     #[error("its map {0} is pinned: functions cannot share maps")]

@@ -190,7 +190,7 @@ impl Workbench<'_> {
                 (ready, None)
             }
             (Binding::Interface { name }, Bound::Namespace(..)) => {
-                return Err(Waiting(format!("{name} is no interface")));
+                return Err(Waiting(format!("{name} is not an interface")));
             }
         };
         // Snapshot the link after setup, to detect later changes.

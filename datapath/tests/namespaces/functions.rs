@@ -259,11 +259,11 @@ fn invalid_functions_are_rejected_with_a_reason() {
         (Object::new("write.o"), "writes packets"),
         (Object::new("store.o"), "the kernel's helper 9,"),
         (Object::new("redirect.o"), "the kernel's helper 23,"),
-        (Object::new("call.o"), "its map PROGRAMS is of a kind"),
+        (Object::new("call.o"), "its map PROGRAMS has an unsupported type"),
         (Object::new("pin.o"), "its map FLOWS is pinned"),
         (Object::new("large.o"), "the memory of its maps"),
-        (Object::of("text", b"not an object"), "is no function"),
-        (Object::of("part", &pass[..pass.len() / 2]), "is no function"),
+        (Object::of("text", b"not an object"), "is not a valid function"),
+        (Object::of("part", &pass[..pass.len() / 2]), "is not a valid function"),
         (Object::of("nameless", &nameless), "declares no licence"),
         (Object(std::env::temp_dir().join("fabric-no-such-file")), "cannot read"),
     ] {
@@ -294,7 +294,7 @@ fn invalid_functions_are_rejected_with_a_reason() {
     assert!(
         unknown
             .expect_err("the domain is not on this host")
-            .contains("nothing of the domain blue")
+            .contains("the domain blue is not active")
     );
     assert_eq!(names(&a), ["a", "b", "c", "d", "e", "f", "g", "h"]);
     assert!(web.pings("10.0.0.2", 56), "traffic passes eight functions");

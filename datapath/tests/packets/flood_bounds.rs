@@ -1,6 +1,6 @@
 //! Limits on flooding: egress and ingress policy, the sender's rate limit, and split horizon.
 
-use datapath_common::{LIMIT_BROADCAST, MemberKey, Reason, Rule};
+use datapath_common::{LIMIT_BROADCAST, Reason, Rule};
 use etherparse::ArpOperation;
 
 use crate::book::{
@@ -104,7 +104,6 @@ fn flooding_applies_egress_and_ingress_rules() {
         &strange(&DB, BROADCAST),
         Outcome::Dropped(Reason::EtherType),
     );
-    bench.put("RULES", MemberKey { set: 1, index: 0 }, ALLOW);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Unknown unicast, non-IP unicast, and ARP and ND for addresses that the datapath does not know.
 
-use datapath_common::{Port, Reason, mapped};
+use datapath_common::{Reason, mapped};
 use etherparse::ArpOperation;
 
 use crate::bench::{Bench, peer_b6};
@@ -327,8 +327,4 @@ fn nd_for_unknown_link_local_addresses_is_flooded() {
     );
     flooding(&mut bench);
     expect(&bench, "another address, flooded", &unknown, Outcome::Copies(ALL));
-    bench.port(Some(Port {
-        host_mac: WEB.mac,
-        ..book::port(RED, RED_DOMAIN)
-    }));
 }

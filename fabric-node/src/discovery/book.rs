@@ -46,7 +46,7 @@ impl Book {
         let why = match (node, entry::read(value)) {
             (None, _) => "it is no node's id",
             (Some(_), Err(why)) => why,
-            (Some(_), Ok(_)) if self.nodes.len() >= NODES_MAX => "a cluster has fewer nodes",
+            (Some(_), Ok(_)) if self.nodes.len() >= NODES_MAX => "too many entries",
             (Some(node), Ok(addresses)) => {
                 self.nodes.insert(node, addresses);
                 return;

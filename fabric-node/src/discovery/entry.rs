@@ -60,7 +60,7 @@ pub(super) fn read(value: &[u8]) -> Result<Vec<SocketAddr>, &'static str> {
     let dialable = entry.addresses.into_iter().filter(dialable);
     let addresses: Vec<_> = dialable.take(ADDRESSES_MAX).collect();
     if addresses.is_empty() {
-        return Err("nobody can be dialled there");
+        return Err("it has no usable address");
     }
     Ok(addresses)
 }

@@ -79,7 +79,7 @@ pub(crate) async fn complete(
             .membership
             .write_facts(Scope::Domain(domain.clone()), writes)
             .await?;
-        tracing::info!(%domain, endpoint = %name, "claimed an address that it lacked");
+        tracing::info!(%domain, endpoint = %name, "claimed a missing address");
     }
     Ok(())
 }

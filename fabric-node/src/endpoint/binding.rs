@@ -50,7 +50,7 @@ fn parse(how: Attach) -> Result<Binding, ApiError> {
         (None, Some(name)) if how.ifname.is_none() => Ok(Binding::Interface {
             name: interface_name(name)?,
         }),
-        (None, Some(_)) => Err(ApiError::bad_request("ifname goes with netns only")),
+        (None, Some(_)) => Err(ApiError::bad_request("ifname requires netns")),
         (None, None) | (Some(_), Some(_)) => Err(ApiError::bad_request("give exactly one of netns and interface")),
     }
 }
@@ -59,7 +59,7 @@ fn interface_name(name: String) -> Result<String, ApiError> {
     let odd = |c: char| c == '/' || c == ':' || c.is_whitespace() || c.is_control();
     if name.is_empty() || name.len() > NAME_MAX || name.contains(odd) || name == "." || name == ".." {
         return Err(ApiError::bad_request(format!(
-            "{name:?} is no interface name: 1 to {NAME_MAX} bytes without '/', ':' and blanks"
+            "{name:?} is not a valid interface name: 1 to {NAME_MAX} bytes without '/', ':' and blanks"
         )));
     }
     Ok(name)
@@ -113,9 +113,9 @@ fn is_namespace(path: &Path) -> Result<(), ApiError> {
     let shown = path.display();
     match nix::sys::statfs::statfs(path) {
         Ok(found) if found.filesystem_type() == nix::sys::statfs::NSFS_MAGIC && is_for_networks(path) => Ok(()),
-        Ok(_) => Err(ApiError::refused(format!("{shown} is no network namespace"))),
+        Ok(_) => Err(ApiError::refused(format!("{shown} is not a network namespace"))),
         Err(nix::errno::Errno::ENOENT | nix::errno::Errno::ENOTDIR) => Err(ApiError::not_found(format!(
-            "there is no network namespace {shown}; make it with `ip netns add`"
+            "there is not a network namespace {shown}; make it with `ip netns add`"
         ))),
         Err(error) => Err(ApiError::refused(format!("{shown}: {error}"))),
     }

@@ -26,7 +26,7 @@ pub(super) async fn prepare(
     binding: Binding,
 ) -> Result<Attached, ApiError> {
     let Binding::Interface { name: interface } = binding.clone() else {
-        return Err(ApiError::bad_request("standby goes with interface only"));
+        return Err(ApiError::bad_request("standby requires interface"));
     };
     local.require_workload_facts()?;
     let turn = local.writes.lock().await;

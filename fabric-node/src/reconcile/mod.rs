@@ -67,7 +67,7 @@ const APPLIANCE_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug, thiserror::Error)]
 enum Stopped {
     /// The datapath rejected an incremental change and needs the full state.
-    #[error("it has to be applied as a whole")]
+    #[error("it needs a full update")]
     Whole,
     #[error("the datapath took longer than {} s", APPLY_MAX.as_secs())]
     Late,

@@ -70,7 +70,7 @@ pub(crate) async fn publish(
         );
         return Ok(Some(HOLD));
     }
-    tracing::info!(ipv4 = ?vtep.ipv4, ipv6 = ?vtep.ipv6, port = vtep.port, mtu = vtep.underlay_mtu, "this host's tunnel end");
+    tracing::info!(ipv4 = ?vtep.ipv4, ipv6 = ?vtep.ipv6, port = vtep.port, mtu = vtep.underlay_mtu, "publishing this host's VTEP");
     let write = FactWrite {
         key: Vtep::key(),
         body: Some(vtep.encode()?),

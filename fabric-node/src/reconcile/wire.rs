@@ -88,7 +88,7 @@ pub(crate) enum WireError {
     #[error("version {0} of calls is not known; upgrade all nodes")]
     Version(u8),
     /// Truncated or corrupt.
-    #[error("a damaged call")]
+    #[error("malformed RPC message")]
     Damaged,
 }
 

@@ -173,7 +173,7 @@ async fn exchange(
 ) -> Result<Result<Grant, Denied>, JoinError> {
     let lost = |error: &dyn std::fmt::Display| JoinError::Unreachable(error.to_string());
     let material = keying_material(connection, &key.public())
-        .ok_or_else(|| JoinError::Local("TLS gives no keying material".to_owned()))?;
+        .ok_or_else(|| JoinError::Local("cannot export TLS keying material".to_owned()))?;
     let request = Request {
         version: VERSION,
         token: token.id,

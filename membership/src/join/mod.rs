@@ -106,7 +106,7 @@ pub(crate) enum Denied {
     Proof,
     /// Another node has this name.
     #[error(
-        "node {1} has the name {0:?}: give this one another --name; or if it is the same host, set up anew, first run `fabricctl node \
+        "node {1} has the name {0:?}: give this one another --name; or if this host was reinstalled, first run `fabricctl node \
          remove {1}` on an anchor, or wait 10 minutes if that one never started"
     )]
     NameTaken(Label, NodeId),
@@ -117,11 +117,11 @@ pub(crate) enum Denied {
     #[error("the anchor uses version {VERSION} of the join protocol, not {0}: use the same software on both")]
     Version(u16),
     /// The anchor failed, for example on a disk or CA error.
-    #[error("the anchor could not do it: {0}")]
+    #[error("the anchor failed to process the request: {0}")]
     Failed(String),
     /// Fewer than a quorum of anchors approved the admission.
     #[error(
-        "{0} of {1} anchors agreed, {needed} are needed: try again when more of them run and can be reached; the token stays good",
+        "{0} of {1} anchors agreed, {needed} are needed: try again when more of them run and can be reached; the token remains valid",
         needed = .1 / 2 + 1
     )]
     NoMajority(usize, usize),

@@ -56,7 +56,7 @@ pub(crate) async fn renew(connection: &Connection, key: &NodeKey, since: u64) ->
 async fn exchange(connection: &Connection, key: &NodeKey, since: u64) -> Result<Result<Renewed, Denied>, JoinError> {
     let lost = |error: &dyn std::fmt::Display| JoinError::Unreachable(error.to_string());
     let material = keying_material(connection, &key.public())
-        .ok_or_else(|| JoinError::Local("TLS gives no keying material".to_owned()))?;
+        .ok_or_else(|| JoinError::Local("cannot export TLS keying material".to_owned()))?;
     let request = Renewal {
         version: RENEWAL_VERSION,
         key: key.public(),

@@ -44,9 +44,9 @@ impl Close {
     fn words(self) -> &'static [u8] {
         match self {
             Self::Shutdown => b"the node stops",
-            Self::Duplicate => b"the pair has another connection",
+            Self::Duplicate => b"duplicate connection",
             Self::NoCertificate => b"a certificate of this cluster is needed: join it first",
-            Self::Certificate => b"the certificate is not of a member of this cluster",
+            Self::Certificate => b"the certificate does not belong to a member of this cluster",
             Self::Protocol => b"protocol error",
             Self::Slow => b"too slow",
             Self::Done => b"done",

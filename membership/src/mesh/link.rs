@@ -75,7 +75,7 @@ fn speaks_otherwise(shared: &Shared, peer: NodeId, connection: &Connection, apar
     let NoCommon { ours, theirs, agreed } = apart;
     let (own, older) = (shared.own, if apart.they_are_older() { peer } else { shared.own });
     let words = format!(
-        "node {peer} supports wire version {theirs}, node {own} {ours}, agreed is {agreed}: upgrade node {older}, or raise \
+        "node {peer} supports wire version {theirs}, node {own} {ours}, the cluster version is {agreed}: upgrade node {older}, or raise \
          `max` under [wire] there"
     );
     shared.refuse(Counter::RefusedWireVersion, connection.remote_address(), &words);
@@ -91,7 +91,7 @@ fn turn_away(shared: &Shared, peer: NodeId, connection: &Connection, close: Clos
     }
     let reason = match close {
         Close::Slow => Some((Counter::RefusedTimeout, "it did not say hello in time")),
-        Close::Protocol => Some((Counter::RefusedProtocol, "its first frame is no hello")),
+        Close::Protocol => Some((Counter::RefusedProtocol, "its first frame is not a hello")),
         _ if connection
             .close_reason()
             .is_some_and(|error| admission::removed_us(&error)) =>

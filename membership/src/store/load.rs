@@ -45,7 +45,7 @@ pub(super) fn load(store: &Store, me: NodeId) -> Result<Loaded, StoreError> {
     }
     if let Some((scope, _)) = broken.iter().find(|(_, origin)| origin == me.as_str()) {
         return Err(StoreError::Damaged(format!(
-            "own facts in scope {scope:?} do not fit their head"
+            "own facts in scope {scope:?} do not match their signed head"
         )));
     }
     loaded.forgotten = broken.len();

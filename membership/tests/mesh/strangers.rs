@@ -165,7 +165,7 @@ async fn concurrent_setups_of_one_directory_create_one_node() {
     );
     let made = match (first, second) {
         (Ok(Outcome::Made { node, .. }), Err(error)) | (Err(error), Ok(Outcome::Made { node, .. })) => {
-            assert!(error.to_string().contains("at work"), "{error}");
+            assert!(error.to_string().contains("is running in"), "{error}");
             node
         }
         both => panic!("exactly one setup must succeed: {both:?}"),

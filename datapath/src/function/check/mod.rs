@@ -75,7 +75,7 @@ pub(super) fn load_object(
     let (parsed, maps) = built.unwrap_or_else(|_| Err(Unfit::Object("it is damaged".into())))?;
     let entry = parsed.programs.values().next().map(aya_obj::Program::function_key);
     let function = entry.and_then(|key| parsed.functions.get(&key));
-    let function = function.ok_or_else(|| Unfit::Object("its entry is not there".into()))?;
+    let function = function.ok_or_else(|| Unfit::Object("it has no entry point".into()))?;
     let own: BTreeSet<i32> = maps.values().map(|map| map.fd().as_fd().as_raw_fd()).collect();
     if function.instructions.len() > most {
         return Err(Refusal::Size {
@@ -169,7 +169,7 @@ fn parse(bytes: &[u8]) -> Result<Object, String> {
     let sections: Vec<_> = object.programs.values().map(|program| &program.section).collect();
     match sections.as_slice() {
         [ProgramSection::SchedClassifier] => Ok(object),
-        [_] => Err("its program is no classifier: put it into a section `classifier`".into()),
+        [_] => Err("its program is not a tc classifier: put it in the section `classifier`".into()),
         others => Err(format!("it has {} programs: a file has one function", others.len())),
     }
 }

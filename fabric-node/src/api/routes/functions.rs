@@ -29,7 +29,7 @@ pub(super) async fn list(State(daemon): Daemon) -> Answer<Vec<Function>> {
 /// Loads a function from an object file on this host, replacing any function of the same name. Provisional.
 #[utoipa::path(post, path = "/v1/functions", request_body = FunctionLoad,
     responses((status = 200, body = Function), (status = 403, body = ApiError),
-        (status = 409, body = ApiError, description = "the file is no function, or the domain has no room for it")))]
+        (status = 409, body = ApiError, description = "the file is not a valid function, or the domain has no room for it")))]
 pub(super) async fn load(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,

@@ -117,7 +117,7 @@ where
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "a client of the API broke off, or was too slow");
+        tracing::debug!(%error, "a API client disconnected, or was too slow");
     }
 }
 

@@ -150,6 +150,6 @@ async fn part(mut stream: TcpStream) {
         tokio::io::copy(&mut stream.take(PARTING_BYTES_MAX), &mut tokio::io::sink()).await
     };
     if let Ok(Err(error)) = timeout(PARTING_MAX, parting).await {
-        tracing::debug!(%error, "a refused client of the API broke off");
+        tracing::debug!(%error, "a refused API client disconnected");
     }
 }

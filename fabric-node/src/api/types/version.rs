@@ -165,7 +165,7 @@ fn all(headers: &HeaderMap, name: &HeaderName) -> Result<Option<String>, ApiErro
     let mut values = Vec::new();
     for value in headers.get_all(name) {
         let text = value.to_str();
-        values.push(text.map_err(|_| ApiError::bad_request(format!("{name}: it is no text")))?);
+        values.push(text.map_err(|_| ApiError::bad_request(format!("{name}: the header value is not valid text")))?);
     }
     Ok((!values.is_empty()).then(|| values.join(",")))
 }

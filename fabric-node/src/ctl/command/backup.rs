@@ -64,7 +64,7 @@ pub(super) async fn make(client: &Client, args: &BackupArgs) -> Result<Made, Pro
         backup::BackupError::Truncated(_) => {
             Problem::Silent("the daemon closed the connection during the backup".to_owned())
         }
-        other => wrong(format!("what the daemon sent {other}")),
+        other => wrong(format!("the daemon sent an invalid backup: {other}")),
     })?;
     file.sync_all().map_err(|error| wrong(error.to_string()))?;
     draft.finish(&args.file).map_err(|error| wrong(error.to_string()))?;

@@ -28,7 +28,7 @@ pub(super) fn table(upgrade: &Upgrade) -> String {
         ]
     });
     let rows = grid(&["NAME", "ID", "SOFTWARE", "WIRE", "STATE", "OBSTACLE"], rows);
-    let agreed = format!("The cluster agreed on wire version {}.", upgrade.agreed);
+    let agreed = format!("The cluster version is {}.", upgrade.agreed);
     let next = match upgrade.next {
         None => "This node supports nothing newer.".to_owned(),
         Some(next) if upgrade.nodes.iter().any(|node| node.obstacle.is_some()) => {

@@ -86,7 +86,7 @@ pub enum Illegal {
     #[error("node {0} was removed; the host can join again as another node, with another token")]
     Removed(NodeId),
     /// The key is invalid, or the node ID is not its hash.
-    #[error("the key is not that of the node")]
+    #[error("the key does not belong to the node")]
     Key,
     /// There would be no root or too many, or the root is too large, a duplicate or unknown.
     #[error("a cluster trusts 1 to {ROOTS_MAX} roots of at most {ROOT_BYTES_MAX} bytes, each once")]

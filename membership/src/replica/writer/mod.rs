@@ -59,7 +59,7 @@ pub enum AuthorError {
     #[error(transparent)]
     Batch(#[from] BatchError),
     /// The replica lacks this node's latest writes.
-    #[error("own writes before these are missing")]
+    #[error("this node's earlier writes are missing")]
     Behind,
     /// This host has too many facts in the scope.
     #[error("{0} bytes of facts are more than the {SET_BYTES_MAX} that a host may have in one scope")]

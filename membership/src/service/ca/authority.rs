@@ -235,7 +235,7 @@ pub(crate) fn read(answer: &[u8], root: &Bytes) -> Result<AuthorityFiles, String
     let (pem, certificate): (&str, &[u8]) = postcard::from_bytes(answer).map_err(|_| unread())?;
     let key = NodeKey::from_pem(pem).map_err(|_| unread())?;
     if certificate != &root[..] || pki::root_key(certificate).map_err(|error| error.to_string())? != key.public() {
-        return Err("it gave another authority's key".to_owned());
+        return Err("it returned the key of a different CA".to_owned());
     }
     Ok(AuthorityFiles {
         key,

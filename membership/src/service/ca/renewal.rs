@@ -223,7 +223,7 @@ async fn take(state: &Arc<State>, mesh: &Mesh, certificate: Bytes) -> Result<(),
     let checked = state.trust.roots().check(&certificate, wallclock::since_epoch());
     let leaf: Leaf = checked.map_err(|error| error.to_string())?;
     if leaf.key != state.key.public() {
-        return Err("it is another node's".to_owned());
+        return Err("the certificate is for another node's key".to_owned());
     }
     let (home, kept) = (state.home.clone(), certificate.clone());
     let written = tokio::task::spawn_blocking(move || home.keep_certificate(&kept)).await;

@@ -143,10 +143,10 @@ impl Warden {
         };
         match reconfigure::decide(state, mesh, Act::AddAnchor(key)).await {
             Ok(()) => {
-                tracing::info!(node = %NodeId::of_key(&key), "one more node is an anchor");
+                tracing::info!(node = %NodeId::of_key(&key), "promoted a node to anchor");
                 self.until_growing = 0;
             }
-            Err(error) => tracing::debug!("no further anchor: {error}"),
+            Err(error) => tracing::debug!("cannot add an anchor: {error}"),
         }
     }
 }

@@ -131,7 +131,7 @@ async fn rest(state: &State, mesh: &Mesh, node: NodeId, rests: bool) {
             }
         }
         Ok(_) => {}
-        Err(why) => tracing::info!(%node, rests, "a node that is to be removed was not asked about changes: {why}"),
+        Err(why) => tracing::info!(%node, rests, "cannot suspend or resume writes on the node being removed: {why}"),
     }
 }
 

@@ -64,11 +64,11 @@ pub(crate) enum HomeError {
     #[error("{0}: {1}")]
     Key(PathBuf, #[source] KeyError),
     /// Another setup is running in this directory.
-    #[error("another `init` or `join` is at work in {0}; wait for it")]
+    #[error("another `init` or `join` is running in {0}; wait for it")]
     Busy(PathBuf),
     /// All CA slots are in use.
     #[error(
-        "{0} holds {PLACES} authorities already; those that are not trusted go when a rotation of the CA is finished or given up"
+        "{0} holds {PLACES} authorities already; untrusted ones are deleted when a CA rotation finishes or is aborted"
     )]
     Full(PathBuf),
     /// The directory has a store from a previous node.

@@ -131,7 +131,7 @@ async fn take_one(state: &Arc<State>, mesh: &Mesh, before: &List, version: u64) 
         Ok(())
     };
     state.disk.run(kept).await.map_err(|error| error.to_string())?;
-    tracing::info!(version, "this anchor witnesses claims for a list of anchors");
+    tracing::info!(version, "claim ledger handover completed");
     Ok(())
 }
 

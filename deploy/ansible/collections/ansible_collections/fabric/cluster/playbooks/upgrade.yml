@@ -30,7 +30,7 @@
   become: true
   gather_facts: false
   tasks:
-    - name: Raise the wire version if the run covered every host
+    - name: Raise the cluster version if the run covered every host
       ansible.builtin.import_role:
         name: fabric.cluster.fabric
         tasks_from: finish_upgrade

@@ -10,7 +10,7 @@
       changed_when: false
 
     # The anchor may not have heard from the last restarted node yet.
-    - name: Raise the wire version
+    - name: Raise the cluster version
       ansible.builtin.command: fabricctl cluster upgrade --finish
       when: (fabric_versions.stdout | from_json).next is not none
       register: fabric_finished
