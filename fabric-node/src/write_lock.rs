@@ -97,7 +97,8 @@ impl Drop for Beside<'_> {
     }
 }
 
-/// The admission verdicts for `objects`, if they hold whether `others` are written before, after or not at all.
+/// Runs admission on `objects`. Returns `None` if the verdicts could depend on whether or when the concurrent writes in
+/// `others` complete.
 fn independent(catalogue: &Catalogue, others: &[Object], objects: &[Object]) -> Option<Verdicts> {
     let verdicts = admit(catalogue, objects);
     if others.is_empty() {

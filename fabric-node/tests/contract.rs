@@ -446,7 +446,7 @@ async fn missing_daemon_error_explains_how_to_start_it() {
 }
 
 #[tokio::test]
-async fn user_create_without_ca_key_names_an_anchor() {
+async fn user_create_without_ca_key_fails_and_suggests_an_anchor_host() {
     let daemon = Daemon::start().await;
     let out = daemon.dir.path().join("alice.pem");
     let done = daemon.ctl(&format!("user create alice --out {}", out.display())).await;

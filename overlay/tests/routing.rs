@@ -242,7 +242,7 @@ fn hops(route: &Route) -> Vec<&(Label, IpAddr)> {
 #[test]
 #[ignore = "prints times"]
 #[expect(clippy::disallowed_methods, reason = "it measures")]
-fn the_time_of_large_domains() {
+fn print_compile_times_of_large_domains() {
     for endpoints in [1_250, 2_500, 5_000, 10_000] {
         let world = large(endpoints);
         let start = std::time::Instant::now();

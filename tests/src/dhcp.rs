@@ -10,7 +10,7 @@ use crate::vm::Vm;
 const DISCOVER: u8 = 1;
 const REQUEST: u8 = 3;
 
-/// A client in a guest of `lan` that has a default route.
+/// A DHCP client in a test VM. The VM must be in the network `lan` and must already have a default route.
 #[derive(Debug)]
 pub struct Client {
     socket: UdpSocket,

@@ -1,12 +1,14 @@
 //! The conntrack state machine and its idle timeouts.
 //!
 //! ```text
-//!  TCP   SYN or picked up        SYN|ACK back      ACK                  FIN          FIN back
+//!  TCP   first packet        SYN|ACK reply       ACK                FIN        other end's FIN
 //!        ─────────► Opening ────────► Opened ────────► Established ────► Closing… ────► Closed
-//!                      └── anything else back ────────────►┘
-//!        RST: to Closed during the handshake, else to Reset, which any later ACK or FIN leaves again
-//!  UDP and all others ─► OneWay ── anything back ─► TwoWay          ICMP echo ─► Echo
+//!                      └── plain ACK reply ───────────────►┘
+//!  UDP and all others ─► OneWay ── any reply ─► TwoWay          ICMP echo ─► Echo
 //! ```
+//!
+//! The first TCP packet need not be a SYN, so connections can be picked up mid-stream. A RST during the handshake leads
+//! to `Closed`. A later RST leads to `Reset`, from which an ACK returns to `Established` and a FIN starts closing.
 
 /// The FIN bit of the TCP flags.
 pub const FIN: u32 = 0x01;
@@ -321,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn one_end_alone_cannot_reach_a_permanent_state() {
+    fn one_way_traffic_never_enters_the_established_table() {
         for state in ALL {
             let alone = [State::first(6), State::first(17), State::first(1)]
                 .into_iter()
@@ -331,7 +333,8 @@ mod tests {
         }
     }
 
-    /// This holds until the connection is reopened or reset, which removes its flow cache entries.
+    /// Once `settled` is true for a direction, its plain ACKs change no state until the connection is reopened or
+    /// reset. Both of those events remove the connection's flow cache entries.
     #[test]
     fn plain_ack_never_changes_a_settled_state() {
         for (state, reply) in ALL.into_iter().flat_map(|state| [(state, false), (state, true)]) {

@@ -155,7 +155,7 @@ reasons! {
     NoBackend = 65, "no_backend";
     /// The gateway node has no external interface or no next hop.
     NoGateway = 66, "no_gateway";
-    /// An inner source from outside, or an outbound source without a translation.
+    /// A packet from outside has an internal source address, or an outbound packet's source cannot be translated.
     GatewaySource = 67, "gateway_source";
     /// An outbound packet to a node or a tunnel port.
     GatewayDestination = 68, "gateway_destination";

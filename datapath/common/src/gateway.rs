@@ -104,11 +104,11 @@ pub const TRANSIT_OUT: u32 = 0xff_fffc;
 pub const FRAME_DIRECT: u8 = 0;
 /// Inbound: a workload's former host has passed the frame on.
 pub const FRAME_FORWARDED: u8 = 1;
-/// Inbound: a host returns the frame to the gateway node, because it does not know the connection. The number is the
-/// position at which the search continues.
+/// Inbound: a host returns the frame to the gateway node, because it does not know the connection. The number in the
+/// destination MAC is the position in the search list at which to continue.
 pub const FRAME_RETURNED: u8 = 2;
-/// Inbound: a search, which a host accepts only if it knows the connection. The number is that host's position in the
-/// search.
+/// Inbound: the gateway node is searching for the host that has this connection, and only that host accepts the frame.
+/// The number in the destination MAC is the receiver's position in the search list.
 pub const FRAME_SEARCH: u8 = 3;
 /// Outbound: a reply in a connection that was opened from outside, so its destination may be a node's address.
 pub const FRAME_REPLY: u8 = 1;
@@ -138,12 +138,12 @@ pub const HOST_ROUTE_ON_LINK: u32 = 2;
 /// The route has several next hops.
 pub const HOST_ROUTE_MULTIPATH: u32 = 4;
 
-/// `Actions::exit`: out of the interface `Flow::target`, with the MAC addresses `Flow::leaves`.
+/// `Actions::exit`: send on the interface `Flow::target`, with the MAC addresses `Flow::leaves`.
 pub const EXIT_LINK: u32 = 1;
-/// `Actions::exit`: out of that interface, to the neighbour that the host's routing table selects.
+/// `Actions::exit`: send on the interface `Flow::target`, to the neighbour that the host's routing table selects.
 pub const EXIT_ROUTE: u32 = 2;
-/// `Actions::exit`: received again by that interface.
+/// `Actions::exit`: loop the packet back to the ingress of the interface `Flow::target`.
 pub const EXIT_HAIRPIN: u32 = 3;
-/// `Actions::exit`: out of that interface, to `HostRoute::next_hop`. The kernel may select a next hop of another
-/// interface.
+/// `Actions::exit`: send on the interface `Flow::target`, to `HostRoute::next_hop`. The kernel's own route lookup might
+/// select a next hop on another interface.
 pub const EXIT_NEXT_HOP: u32 = 4;

@@ -82,8 +82,8 @@ pub const CONNECTIONS_RESERVE: u32 = CONNECTIONS_MAX / 4;
 pub const CONNECTIONS_FLOOR: u32 = 1024;
 /// [`Capacity::per_endpoint`] at the default capacity.
 pub const ESTABLISHED_MAX: u32 = CONNECTIONS_MAX / 4;
-/// A UDP exchange with a single reply may use only one in this many entries of a quota, so that finished queries
-/// displace no connection.
+/// UDP exchanges with a single reply may fill only 1/`EXCHANGE_FRACTION` of a quota, so that finished queries do not
+/// displace other connections.
 pub const EXCHANGE_FRACTION: u64 = 8;
 
 /// The number of established connections that `CONNECTIONS` holds. All quotas derive from it.
@@ -99,8 +99,8 @@ impl Capacity {
         self.0 as u64 / 4
     }
 
-    /// Whether a domain that holds `held` connections may add one while `free` entries remain. It must leave free as
-    /// many as it holds, plus a quarter of the table. Its first [`CONNECTIONS_FLOOR`] are exempt.
+    /// Whether a domain that holds `held` connections may add one while `free` entries remain. `free` must exceed
+    /// `held` plus a quarter of the table, except for the domain's first [`CONNECTIONS_FLOOR`] connections.
     #[must_use]
     #[inline(always)]
     pub const fn admits(self, held: u64, free: u64) -> bool {

@@ -10,7 +10,7 @@ layouts! {
     /// Value of `TRANSLATIONS` and `NAT_HALF_OPEN`. The key is the tuple as it arrives, with domain 0 for replies to a
     /// host's own address. An entry is valid while its connection lives and the opposite entry points back to it.
     Translation {
-        /// The key of the opposite direction. Packets leave with its reverse.
+        /// The key of the opposite direction's entry. Swapping its source and destination gives the translated tuple.
         opposite: ConnectionKey,
         /// The ports of the real tuple, in this direction.
         real_ports: u32,
@@ -81,10 +81,11 @@ layouts! {
     NatKey {
         /// Domain.
         domain: u32,
-        /// For those maps, in order: protocol << 16 | port; the [`backend_id`]; 0; the block's first port; the
-        /// position.
+        /// `SERVICES`: protocol << 16 | port. `BACKENDS`: the [`backend_id`]. `FLOATING`: 0. `PORT_OWNERS`: the block's
+        /// first port. `SEARCH_HOSTS`: the position in the search list.
         number: u32,
-        /// For those maps, in order: the frontend address; zero; the inner address; the SNAT address; zero.
+        /// `SERVICES`: the frontend address. `FLOATING`: the inner address. `PORT_OWNERS`: the SNAT address. Otherwise
+        /// zero.
         address: Address,
     }
 
@@ -132,7 +133,8 @@ layouts! {
     PoolKey {
         /// A hash of the backends' addresses. Pools never change, and services with equal backends share one.
         pool: u64,
-        /// The first [`MAGLEV_CHUNKS`] hold the Maglev table as 16-bit backend numbers, the others the addresses.
+        /// The chunk's index. The first [`MAGLEV_CHUNKS`] chunks hold the Maglev table as 16-bit backend numbers. The
+        /// rest hold the backends' addresses.
         chunk: u64,
     }
 }

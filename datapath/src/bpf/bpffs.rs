@@ -152,8 +152,8 @@ impl Pins {
         fs::rename(&tables, aside).map_err(Error::file("set aside", tables))
     }
 
-    /// Moves a persistent map with incompatible sizes to `former/`. If a map is already there, that one is the active
-    /// one, and this one is removed instead.
+    /// Moves the pin of a persistent map with incompatible sizes from `state/` to `former/`. If `former/` already has a
+    /// map of this name, that map is still in use, so the pin in `state/` is removed instead.
     pub(crate) fn set_state_aside(&self, name: &str) -> Result<(), Error> {
         let (path, aside) = (self.state().join(name), self.former().join(name));
         if aside.exists() {

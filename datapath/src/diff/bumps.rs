@@ -12,7 +12,7 @@ use super::covering::Covering;
 use crate::table::registry::{Key, Operation, Tables};
 use crate::table::tables::vni_of;
 
-/// The generation slots that these operations affect.
+/// The indexes of the generation counters to increment, to invalidate the cached flows that these operations affect.
 pub(super) fn of(change: &Change<'_>, operations: &[Operation]) -> BTreeSet<u32> {
     let mut slots = BTreeSet::new();
     for tables in [change.installed, change.wanted] {
@@ -49,7 +49,8 @@ fn key(operation: &Operation) -> Option<Key> {
     })
 }
 
-/// Adds the slots that depend on the entry `key`. `tables` is the state before or after the change.
+/// Adds to `slots` the generation counters to increment when the map entry `key` changes, so that the cached flows
+/// that use it are invalidated. `tables` is the state before or after the change.
 fn concerned(key: &Key, tables: &Tables, covering: &Covering<'_>, slots: &mut BTreeSet<u32>) {
     match key {
         Key::Port(ifindex) => slots.extend(tables.ports.get(ifindex).map(|port| port.slot)),
@@ -67,7 +68,7 @@ fn concerned(key: &Key, tables: &Tables, covering: &Covering<'_>, slots: &mut BT
         Key::Domain(number) => {
             slots.insert(slot::domain(*number));
         }
-        // Sets do not record their domain, so invalidate every domain in the change.
+        // Rules, routes and next hops do not record their domain, so invalidate every domain in the change.
         Key::Rule(_) | Key::Route(_) | Key::Hop(_) => {
             slots.extend(tables.domains.keys().map(|number| slot::domain(*number)));
         }

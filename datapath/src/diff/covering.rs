@@ -41,8 +41,8 @@ impl<'a> Covering<'a> {
     pub(crate) fn prefix(&self, inner: Prefix<PrefixKey>) -> impl Iterator<Item = [u8; 6]> {
         let lengths = self.lengths.get(&vni_of(&inner)).into_iter().flatten();
         lengths
-            // Permissions to send from a shared prefix also depend on who owns its addresses. Their `family` field is a
-            // hash.
+            // Also match the entries that permit sending from a shared prefix, because they depend on who owns its
+            // addresses. Their `family` field is a hash of the sender's MAC address, with the top bit set.
             .filter(move |(length, family)| *length <= inner.length && (*family == inner.data.family || family[0] != 0))
             .filter_map(move |(length, family)| {
                 let address = beginning(inner.data.address, length.saturating_sub(PREFIX_HEAD));

@@ -1,10 +1,13 @@
-//! Updates the policy group bitmaps of existing FDB entries safely, although rules switch atomically and entries change
-//! one at a time.
+//! Updates the policy group bitmaps of existing FDB entries.
 //!
-//! Rules and bitmaps must stay consistent: the old rules must not test a bit that an entry gains, and the new rules
-//! must not test a bit that it loses. As an exception, a single entry may change if the rules do not. Any other change
-//! is made with the domain closed, which denies all traffic and breaks the connections that are evaluated meanwhile.
-//! `lower` chooses the bits so as to avoid that.
+//! Rules switch atomically, but bitmaps are written one at a time, so a packet could see a mix of old and new policy.
+//! An update that changes tested bits is safe in two cases:
+//!
+//! * The rules stay the same, and only one entry changes.
+//! * The rules switch, the old rules test no bit that an entry gains, and the new rules test no bit that it loses.
+//!
+//! Otherwise the domain denies all traffic during the update, which breaks the connections that are evaluated
+//! meanwhile. `lower` chooses the bits so as to avoid that.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +34,7 @@ pub(super) fn ways(change: &Change<'_>) -> BTreeMap<u32, Way> {
     numbers.map(|number| (*number, way(change, *number))).collect()
 }
 
-/// Whether step 3 already wrote an FDB entry's final value, so that step 5 can skip it.
+/// Whether the group bitmap update already writes an FDB entry's final value, so that it need not be written again.
 pub(super) fn has_come(change: &Change<'_>, key: &StationKey, new: &Station) -> bool {
     let old = change.installed.stations.get(key);
     let same = old.is_some_and(|old| {
@@ -42,7 +45,7 @@ pub(super) fn has_come(change: &Change<'_>, key: &StationKey, new: &Station) -> 
     segment.is_some_and(|segment| change.ways.get(&segment.domain) != Some(&Way::Both))
 }
 
-/// Step 3 of the update order: closes the domains that need it, then writes the changed bitmaps.
+/// Writes the changed group bitmaps. Domains whose strategy is [`Way::Closed`] are first set to deny all traffic.
 pub(super) fn come(change: &Change<'_>, operations: &mut Vec<Operation>) {
     for (number, way) in &change.ways {
         if let (Way::Closed, Some(domain)) = (way, change.installed.domains.get(number)) {

@@ -158,7 +158,7 @@ fn bumps(operations: &[Operation]) -> BTreeSet<u32> {
 }
 
 #[test]
-fn senders_are_admitted_last() {
+fn vteps_and_ports_are_added_last() {
     use Operation::{Bump, Put};
     let operations = diff(&Tables::default(), &full());
     assert!(
@@ -186,7 +186,7 @@ fn senders_are_admitted_last() {
 }
 
 #[test]
-fn senders_are_removed_first_and_unreferenced_entries_last() {
+fn ports_and_vteps_are_removed_first_and_unreferenced_entries_last() {
     use Operation::Remove;
     let operations = diff(&full(), &Tables::default());
     let (bumps, removals): (Vec<_>, Vec<_>) = operations.into_iter().partition(|o| matches!(o, Operation::Bump(_)));
@@ -356,7 +356,7 @@ fn address_change_invalidates_old_and_new_owner() {
 }
 
 #[test]
-fn domain_is_closed_only_as_a_last_resort() {
+fn group_update_denies_all_traffic_only_if_no_safe_order_exists() {
     let closes = |installed: &Tables, wanted: &Tables| {
         let is_closed = |o: &Operation| matches!(o, Operation::Put(Entry::Domain(1, Domain { egress: 0, .. })));
         diff(installed, wanted).iter().any(is_closed)

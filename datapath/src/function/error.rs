@@ -68,25 +68,25 @@ pub enum FunctionError {
 /// A restriction that a function violates.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// It calls a BPF helper that is not permitted.
+    /// The function calls a BPF helper that is not permitted.
     #[error("it calls the kernel's helper {0}, which is not one that functions may call (the SDK's README lists them)")]
     Helper(i32),
-    /// It calls a kernel function.
+    /// The function calls a kernel function (kfunc).
     #[error("it calls a function inside the kernel: functions call helpers only")]
     KernelFunction,
-    /// It references a kernel symbol, or a map that is not its own.
+    /// The function references a kernel symbol, or a map that is not its own.
     #[error("it references an external symbol: functions may use only their own maps")]
     Foreign,
-    /// It contains an unsupported instruction.
+    /// The function contains an unsupported instruction.
     #[error("it has an instruction (code {0:#04x}) that is not supported: compile it with a current compiler")]
     Instruction(u8),
-    /// It has a map with an unsupported type or flags.
+    /// The function has a map with an unsupported type or flags.
     #[error("its map {0} has an unsupported type: use a hash, an array, an LRU hash or a trie")]
     MapKind(String),
-    /// It has a pinned map, which others could open.
+    /// The function has a pinned map, which other programs could open.
     #[error("its map {0} is pinned: functions cannot share maps")]
     Pinned(String),
-    /// It exceeds a size limit.
+    /// The function exceeds a size limit.
     #[error("{what} exceeds {most}: make it smaller")]
     Size {
         /// The quantity that is too large.
@@ -94,13 +94,13 @@ pub enum Refusal {
         /// The limit.
         most: usize,
     },
-    /// It does not declare its licence.
+    /// The function does not declare its licence.
     #[error("it declares no licence: add a section `license`")]
     Licence,
-    /// The verifier found that it writes to packets or reads forbidden data.
+    /// The verifier found that the function writes to packets or reads forbidden data.
     #[error("the kernel's verifier finds that it writes packets or reads data that functions may not access: {0}")]
     Writes(String),
-    /// The verifier rejected it.
+    /// The verifier rejected the function.
     #[error("the kernel's verifier refuses it: {0}")]
     Verifier(String),
 }

@@ -1,4 +1,4 @@
-//! Allocates the slots of the `CHAIN` map. Each chain owns a fixed-size run of slots, which it fills from the start.
+//! Allocates the slots of the `CHAIN` map. Each chain owns a fixed-size range of slots, which it fills from the start.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use datapath_common::{CHAIN_LENGTH, CHAIN_SLOTS, Domain, Function};
 
 use super::{FunctionHook, hook_of, word};
 
-/// A run of slots: its first slot and the number in use.
+/// A range of slots: its first slot and the number in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Chain {
     first: u32,
@@ -33,7 +33,7 @@ impl Chain {
         self.count >= CHAIN_LENGTH
     }
 
-    /// The same run with `count` slots in use.
+    /// The same range with `count` slots in use.
     pub(super) fn with(self, count: u32) -> Self {
         Self { count, ..self }
     }
@@ -58,9 +58,9 @@ pub(crate) struct Chains(BTreeMap<(u32, FunctionHook), Chain>);
 impl Chains {
     /// Rebuilds the chains from the entries of `FUNCTIONS`, and also returns the slots that belong to no chain.
     ///
-    /// A crash while a chain is being moved leaves two runs, and the one that the domain's entry references wins. If
-    /// that entry is in another build's tables, the run with more loaded programs wins, because a partial run is never
-    /// the active one.
+    /// A crash while a chain is being moved leaves two copies, and the one that the domain's entry references wins. If
+    /// that entry is in another build's tables, the copy with more loaded programs wins, because a partial copy is
+    /// never the active one.
     pub(super) fn of(
         entries: &BTreeMap<u32, Function>,
         domains: &BTreeMap<u32, Domain>,
@@ -116,7 +116,7 @@ impl Chains {
         self.0.values().flat_map(|chain| chain.slots().zip(0..))
     }
 
-    /// Finds an unused run. Per-packet chains get the lowest slots, which the datapath calls directly, and per-flow
+    /// Finds an unused range. Per-packet chains get the lowest slots, which the datapath calls directly, and per-flow
     /// chains get the highest.
     pub(super) fn free(&self, hook: FunctionHook) -> Option<Chain> {
         let used: BTreeSet<u32> = self.0.values().map(|chain| chain.first).collect();
@@ -196,8 +196,8 @@ mod tests {
 
     #[test]
     fn half_written_function_slots_are_cleared() {
-        // Domain 1 was moving from run 0 to run 8, and run 0 is still active. Slot 17's run has no first slot, and run
-        // 24 was never activated.
+        // Domain 1's chain is active in slots 0 and 1, and was being copied to slot 8. Domain 2 has two leftovers: slot
+        // 17, whose range lacks its first slot (16), and slot 24, which was never activated.
         let entries = [0, 1, 8, 17, 24].map(|slot| (slot, function(if slot < 16 { 1 } else { 2 }, 0)));
         let (chains, stale) = Chains::of(&entries.into(), &[(1, domain(2, 0)), (2, domain(0, 0))].into(), |_| {
             true
@@ -212,9 +212,10 @@ mod tests {
     }
 
     #[test]
-    fn complete_run_wins_during_an_upgrade() {
+    fn complete_copy_of_a_chain_is_recovered_during_an_upgrade() {
         let entries = |slots: &[u32]| slots.iter().map(|slot| (*slot, function(1, 0))).collect();
-        // The daemon crashed while copying run 8 to run 0, or while clearing run 0, which removes the programs first.
+        // The daemon crashed while copying the chain at slot 8 to slot 0, or while clearing the old copy at slot 0.
+        // Clearing removes the programs first.
         for (slots, empty, expected) in [
             (&[0, 8, 9, 10][..], &[][..], Chain { first: 8, count: 3 }),
             (&[0, 1, 2, 8, 9, 10], &[2], Chain { first: 8, count: 3 }),
@@ -232,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn every_run_can_be_allocated_until_exhaustion() {
+    fn every_slot_range_can_be_allocated() {
         let mut chains = Chains::default();
         for number in 0..CHAIN_SLOTS / CHAIN_LENGTH {
             let hook = [FunctionHook::Flow, FunctionHook::Packet][number as usize % 2];

@@ -63,7 +63,7 @@ impl Tester {
         })
     }
 
-    /// Runs it on an Ethernet frame.
+    /// Runs the function on an Ethernet frame.
     pub fn run(&mut self, frame: &[u8]) -> io::Result<Tested> {
         let mut headers = parse(frame).map_err(io::Error::other)?;
         let (source, destination) = (

@@ -79,7 +79,7 @@ impl Datapath {
         NatTables::open(&self.stubs.ebpf, self.edges.shared.clone(), self.service_sender()?)
     }
 
-    /// Returns the number of map operations.
+    /// Programs a domain's gateways and load balancers. Returns the number of map operations.
     pub(crate) async fn apply_edge(&mut self, domain: &DomainName, local: LocalEdge) -> Result<usize, Error> {
         let (empty, nodes) = (
             local.edge.is_empty(),
@@ -119,7 +119,8 @@ impl Datapath {
         written
     }
 
-    /// Divides the ports of mode `host` again, after `change` has edited the set of domains that use them.
+    /// Redistributes the host's SNAT ports among the domains with a gateway in mode `host`. `change` first edits that
+    /// set of domains.
     fn write_shares(&mut self, change: impl FnOnce(&mut BTreeSet<u32>)) -> Result<(), Error> {
         let installed = self.state.installed.tables().host_shares.clone();
         let mut domains = installed.keys().copied().filter(|it| *it != HOST_DOMAIN).collect();
@@ -158,7 +159,7 @@ impl Datapath {
             ..Tables::default()
         };
         let mut operations = diff(&installed, &wanted, tables.gateway_domains());
-        // A node's address is denied before a route to it exists.
+        // Write the entries that block the nodes' addresses first, so that no new route exposes a node.
         operations.sort_by_key(|it| !matches!(it, Operation::Put(Entry::HostRoute(_, route)) if route.ifindex == 0 || route.flags & HOST_ROUTE_NODE != 0));
         self.state.obey(&operations)?;
         self.attach_outside()

@@ -49,7 +49,7 @@ impl Datapath {
         self.steps.retry(&self.state.maps)
     }
 
-    /// The steps that run on this host.
+    /// Reports the steps of the chains that run on this host.
     pub fn steps(&self) -> Result<Vec<StepReport>, Error> {
         self.steps.reports(&self.state.maps, seconds())
     }

@@ -192,8 +192,8 @@ pub(crate) fn operations(
 }
 
 impl Installed {
-    /// The installed entries that an incremental update needs: the whole domain, except FDB entries outside `stations`
-    /// and their addresses. Returns `None` if the installed and desired segments differ.
+    /// The domain's installed entries, for an incremental update. FDB entries and their addresses are limited to
+    /// `stations`. Returns `None` if the installed and desired segments differ.
     pub(crate) fn part_of(&self, domain: u32, wanted: &Forwarding, stations: &BTreeSet<StationOf>) -> Option<Tables> {
         let all = self.tables();
         let vnis: BTreeSet<u32> = wanted.networks.values().map(|segment| segment.vni.get()).collect();

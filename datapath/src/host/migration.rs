@@ -24,14 +24,15 @@ use crate::table::ids::Name;
 use crate::table::tables::{address, ip};
 
 impl Datapath {
-    /// The live connections of a domain that have an end in one of the prefixes. They outlast the endpoint's port.
+    /// Exports a domain's unexpired connections whose source or destination is in one of the prefixes. This also works
+    /// after the endpoint's port has been removed.
     pub fn export_connections(&self, domain: &DomainName, prefixes: &[IpNet]) -> Result<Vec<TrackedConnection>, Error> {
         let domain = self.state.numbers.number(&Name {
             domain: domain.clone(),
             endpoint: None,
         });
         let (maps, now, mut found) = (&self.state.maps, seconds(), Vec::new());
-        // The datapath promotes entries in this order, so none is missed.
+        // Read `connections` last, so that an entry that the datapath promotes to it during the scan is not missed.
         for map in [&maps.crowded, &maps.half_open, &maps.connections] {
             let entries = map.read_all()?.into_iter().filter(|(key, entry)| {
                 Some(key.domain) == domain
@@ -47,8 +48,8 @@ impl Datapath {
         Ok(found)
     }
 
-    /// Adds the connections of an endpoint with these prefixes, before its port is programmed. An entry that this host has
-    /// seen more recently stays.
+    /// Imports the connections of an endpoint with these prefixes, before its port is programmed. A local entry with
+    /// more recent traffic is kept.
     pub fn import_connections(
         &mut self,
         (domain, endpoint): (&DomainName, &EndpointName),
@@ -73,8 +74,8 @@ impl Datapath {
         insert(&self.state.maps, self.capacity, new)
     }
 
-    /// The translations that this host makes for these addresses. Those to its own address cannot move: they are exported as
-    /// dead if they are TCP's, so that the new host resets them.
+    /// Exports this host's NAT entries for these addresses. Entries that translate to the host's own address cannot
+    /// migrate. For TCP they are exported with `TRANSLATION_DEAD`, so that the new host resets the connections.
     pub fn export_translations(
         &self,
         domain: &DomainName,
@@ -127,7 +128,8 @@ impl Datapath {
         Ok(closed)
     }
 
-    /// Installs them, so that this host reuses their ports as carefully as the former one. A newer local record stays.
+    /// Imports recently closed SNAT connections, so that this host respects their TIME_WAIT state when it reuses their
+    /// ports. A newer local entry is kept.
     pub fn import_closed(&self, closed: &[ClosedConnection]) -> Result<(), Error> {
         let (map, now, mut entries) = (&self.state.maps.time_wait, milliseconds(), Vec::new());
         for it in closed {
@@ -147,7 +149,7 @@ impl Datapath {
         map.put(&entries).map_err(|stopped| stopped.error)
     }
 
-    /// The steps' flow state of the endpoint with these addresses.
+    /// Exports the per-flow state that the functions in chains keep for the endpoint with these addresses.
     pub fn export_steps(&self, domain: &DomainName, prefixes: &[IpNet]) -> Result<Vec<TrackedStep>, Error> {
         let (domain, maps) = (
             self.state.numbers.number(&Name {
@@ -175,7 +177,7 @@ impl Datapath {
             .collect())
     }
 
-    /// Installs flow state. Its connections must have been imported before.
+    /// Imports the per-flow state of the functions in chains. The connections must be imported first.
     pub fn import_steps(&mut self, domain: &DomainName, steps: &[TrackedStep]) -> Result<(), Error> {
         let (domain, maps) = (self.assign_names(domain, [].into_iter())?.domain, &self.state.maps);
         let entries = steps.iter().map(|it| {
@@ -239,8 +241,8 @@ impl Datapath {
     }
 }
 
-/// Of two entries for one connection, in either direction, removes the older from the maps or from `new`. Conntrack GC
-/// corrects the quota counters.
+/// If a connection is both in the maps and in `new`, in either direction, removes the less recently seen entry.
+/// Conntrack GC corrects the quota counters later.
 fn remove_older(maps: &Maps, new: &mut HashMap<ConnectionKey, Connection>) -> Result<(), Error> {
     for map in [&maps.crowded, &maps.half_open, &maps.connections] {
         let mut outdated = Vec::new();
@@ -248,7 +250,7 @@ fn remove_older(maps: &Maps, new: &mut HashMap<ConnectionKey, Connection>) -> Re
             for same in [key, key.reversed()] {
                 match new.get(&same) {
                     Some(imported) if elapsed(imported.seen, local.seen) > 0 => drop(new.remove(&same)),
-                    // It is overwritten in place. While it was missing, a local peer would lose its translation.
+                    // Leave the entry to be overwritten. Removing it even briefly could lose a local peer's NAT entry.
                     Some(imported) if same == key && std::ptr::eq(map, &maps.connections) && is_permanent(imported) => {
                     }
                     Some(_) => outdated.push(key),

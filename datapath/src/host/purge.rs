@@ -22,8 +22,8 @@ pub async fn purge(bpffs: &Path, node: NodeId) -> Result<Vec<String>, Error> {
     let netlink = Netlink::connect()?;
     let pins = Pins::new(bpffs, node);
     let mut lines = Vec::new();
-    // Release neighbours before the pins, which are the only sign of them, so that an interrupted purge can be
-    // repeated.
+    // Only the pins show that this node may have managed neighbour entries. Release those entries before removing the
+    // pins, so that an interrupted purge can be repeated.
     if pins.node().exists() {
         let released = release_neighbours(&netlink, &BTreeMap::new()).await?;
         lines.extend((released > 0).then(|| format!("{released} managed neighbours")));

@@ -87,7 +87,7 @@ impl Maps {
         let audits = self.audits()?;
         let counted = |key: &MemberKey| audits.get(key).map_or(0, |count| count.packets);
         Ok(Counts {
-            // Reading a larger table would take too long.
+            // Above `CONNECTIONS_MAX` entries, use the counter, because reading the table would take too long.
             connections: match self.established.get(&ESTABLISHED_DOMAIN)?.map_or(0, conntrack_gc::said) {
                 counted if counted > CONNECTIONS_MAX.into() => counted as usize,
                 _ => self.connections.count(is_live)?,

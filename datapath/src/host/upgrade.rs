@@ -65,7 +65,8 @@ impl Datapath {
     }
 
     /// Completes a hitless upgrade by switching traffic to this build's programs and tables. Call it after every domain
-    /// has been applied, because the others stop being forwarded. Does nothing if no upgrade is pending.
+    /// has been applied, because a domain that was not applied loses its traffic. Does nothing if no upgrade is
+    /// pending.
     pub fn take_over(&mut self) -> Result<(), Error> {
         if !self.succession.is_pending() {
             return Ok(());
@@ -97,8 +98,8 @@ impl Datapath {
         enter(&self.stubs.ebpf, &self.stubs.pins)
     }
 
-    /// Makes `CONNECTIONS` look full to the programs. New connections then stay in the LRU maps, which both loads
-    /// share, so the copy misses none. If the daemon dies meanwhile, the next one's cutover ends the pause.
+    /// Makes `CONNECTIONS` look full to the programs. New connections then stay in the LRU maps, which the old and new
+    /// programs share, so the copy misses none. If the daemon dies meanwhile, the next daemon's cutover ends the pause.
     fn pause_promotions(&self, paused: bool) -> Result<(), Error> {
         const FULL: u64 = 1 << 40;
         let counters = &self.state.maps.established;
@@ -115,7 +116,7 @@ impl Datapath {
         Ok(())
     }
 
-    /// Activates this load's programs, unless an upgrade is pending.
+    /// Activates the programs that this daemon loaded, unless an upgrade is pending.
     pub(crate) fn succeed(&mut self) -> Result<(), Error> {
         if self.succession.is_pending() {
             info!("the previous datapath stays active until all domains are applied");

@@ -23,8 +23,8 @@ use crate::table::tables::address;
 /// The backends of each pool.
 pub(crate) type Pools = BTreeMap<u64, Vec<Address>>;
 
-/// A domain's edge with this host's local IDs. It is cached, so that a health change can be applied without the rest of
-/// the domain.
+/// A domain's gateways, floating IPs and load balancers, with this host's local IDs. They are cached, so that a health
+/// change can be applied without lowering the rest of the domain.
 #[derive(Debug, Clone)]
 pub(crate) struct LocalEdge {
     pub(crate) edge: Edge,
@@ -87,7 +87,7 @@ impl LocalEdge {
         })
     }
 
-    /// Whether a router sends an address to a next hop. The next hop's host then translates for that address.
+    /// Whether a router's best route to `address` is via a next hop. The next hop's host then does NAT for the address.
     pub(crate) fn is_behind_next_hop(&self, address: IpAddr) -> bool {
         self.routers.iter().any(|router| {
             let matching = router.routes.iter().filter(|(prefix, _)| prefix.contains(&address));
@@ -98,8 +98,9 @@ impl LocalEdge {
         })
     }
 
-    /// Lists the hosts that a gateway node asks for an unknown connection. Any endpoint may have been a backend, but
-    /// hosts with current backends come first. Unreachable hosts come last, where the search stalls instead of failing.
+    /// Lists the hosts that a gateway node queries, in order, to find the backend of a load-balanced connection for
+    /// which it has no state. Any endpoint may have been a backend, but hosts with current backends come first.
+    /// Unreachable hosts come last: a query to one gets no reply, so the search stalls there instead of failing.
     fn search_hosts(&self, tables: &mut Tables) {
         let is_gateway_node = self.edge.gateways.values().any(|it| it.position().is_some());
         if !is_gateway_node || self.edge.frontends().all(|it| it.network.is_some()) {
@@ -194,7 +195,8 @@ impl LocalEdge {
                 .iter()
                 .map(|(inner, floating)| (self.key(0, address(*inner)), address(*floating))),
         );
-        // A gateway node may learn of a new backend or floating IP before this host does.
+        // Register every address of the endpoint as a possible backend, because a gateway node may learn of a new
+        // backend or floating IP before this host does.
         let choosable = member
             .addresses
             .iter()

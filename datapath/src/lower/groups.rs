@@ -50,8 +50,8 @@ impl Bits {
 /// Identifies an FDB entry by VNI and MAC address.
 type StationOf = (u32, [u8; 6]);
 
-/// The retained FDB entries, keyed by their installed bitmap and their new groups (bit N for group N). The value is one
-/// such entry, and whether there are more.
+/// The FDB entries that exist both before and after an update, keyed by their installed bitmap and their new groups
+/// (bit N for group N). The value is the first entry with that key, and whether other entries have the key too.
 type Stay = BTreeMap<(Groups, Groups), (StationOf, bool)>;
 
 /// Chooses the bits for a full update.
@@ -199,7 +199,7 @@ fn by_members(groups: &BTreeSet<Group>, stay: &Stay, hint: Option<&Bits>, ground
     }
     let mut used = looked_at(ground.installed);
     stay.keys().for_each(|(has, _)| used = or(used, *has));
-    // Prefer unused bits. Reassigning a used one closes the domain during the update.
+    // Prefer unused bits. Reassigning a used one makes the domain deny all traffic during the update.
     let (unused, last): (Vec<u16>, Vec<u16>) = free.into_iter().partition(|bit| !is_in(used, *bit));
     bits.extend(others.into_iter().zip(unused.into_iter().chain(last)));
     Bits(bits)

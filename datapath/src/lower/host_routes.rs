@@ -85,8 +85,8 @@ impl Host<'_> {
         })
     }
 
-    /// Prefers an address that is not deprecated, of the route's interface, in the next hop's subnet, and not
-    /// unique-local.
+    /// Chooses a route's source address. In order of priority, it should be: not deprecated, on the route's interface,
+    /// in the next hop's subnet, and not unique-local.
     fn source(&self, route: &HostRoute) -> Option<IpAddr> {
         let hop = route.gateway.unwrap_or_else(|| route.prefix.addr());
         let usable = self.addresses.iter().filter(|it| {
@@ -112,8 +112,8 @@ fn is_global(route: &HostRoute) -> bool {
     !is_link_local(route.prefix.addr()) && !route.prefix.addr().is_multicast()
 }
 
-/// Gives each domain a slice of the masquerading ports of mode `host`. A domain keeps its slice, and one spare slice is
-/// left for the next domain.
+/// Divides the source ports with which gateways in mode `host` masquerade into one slice per domain. A domain keeps its
+/// slice, and one spare slice is left for the next domain.
 pub(crate) fn shares(
     installed: &BTreeMap<u32, HostShare>,
     domains: &BTreeSet<u32>,
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_domain_keeps_its_slice_as_others_come_and_go() {
+    fn domain_keeps_its_port_slice_when_other_domains_change() {
         let mut installed = BTreeMap::new();
         for (domains, slices, count) in [
             (&[7][..], &[0][..], 4),

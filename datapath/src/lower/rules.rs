@@ -67,10 +67,12 @@ fn set(rules: Vec<map::Rule>, installed: Option<u32>, ground: &mut Ground<'_>, t
     set
 }
 
-/// Lowers the rules of one direction. Returns `None` if a rule references a group that has no bit.
+/// Lowers the rules of one direction. Returns `None` if a rule references an endpoint group that has no bit in the
+/// group bitmap.
 ///
-/// Consecutive rules that are evaluated together form a run and share a policy number. Within a run, the rules of each
-/// policy version are contiguous, because the programs count the versions that allow a packet.
+/// Consecutive rules of one policy share a policy number, and the eBPF programs evaluate them together. A policy with a
+/// conflict has several versions, and the programs count the versions that allow a packet. Each version's rules must
+/// therefore be contiguous under one number, so a new number starts whenever the version decreases.
 pub(super) fn list(rules: &[Rule], direction: Direction, bits: &Bits) -> Option<Vec<map::Rule>> {
     let mut policy = 0;
     let mut before: Option<&Rule> = None;
@@ -140,7 +142,7 @@ fn protocol(protocol: &Protocol, action: Action) -> (u16, (u16, u16)) {
             map::ICMP_OF_FAMILY,
             (kind(*t) | u16::from(*c), kind(*t) | u16::from(*c)),
         ),
-        // A code without a type is not a range. No object can specify it, but fail closed in case one does.
+        // An ICMP code without a type cannot be encoded as a range. No valid policy has one, but fail closed anyway.
         Protocol::Icmp(None, Some(_)) if action == Action::Deny => (map::ICMP_OF_FAMILY, EVERY),
         Protocol::Icmp(None, Some(_)) => (map::ICMP_OF_FAMILY, NONE),
         Protocol::Number(number) => ((*number).into(), EVERY),
@@ -262,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn interleaved_policy_versions_start_a_new_run() {
+    fn interleaved_policy_versions_get_a_new_policy_number() {
         // Three concurrent versions of one policy. Version 1 has a rule of higher priority, and no other policy is in
         // between.
         let of = |version, action| Rule {

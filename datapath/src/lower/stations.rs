@@ -66,7 +66,8 @@ pub(super) fn lower(wanted: &Forwarding, ground: &Ground<'_>, bits: &Bits, table
     }
 }
 
-/// Adds the permissions to send from shared prefixes: one for the MAC address, and one for routed frames from its host.
+/// Allows an endpoint to use source prefixes that it shares with others. Each prefix gets an entry for the endpoint's
+/// MAC address and, if the endpoint is remote, one for routed frames from its host.
 fn shared_sources(sharing: &Sharing, (vni, mac): (u32, [u8; 6]), peer: u32, tables: &mut Tables) {
     for prefix in &sharing.sources {
         let flags = u16::from(host_bits(*prefix)) << map::NEIGHBOUR_SCOPE_SHIFT;

@@ -225,7 +225,7 @@ fn default_deny_clears_the_allow_flag() {
 }
 
 #[test]
-fn more_groups_than_bits_deny_everything() {
+fn domain_with_too_many_policy_groups_denies_all_traffic() {
     let mut wanted = routed("red");
     wanted.rules = (0..300)
         .map(|group| rule(Direction::Ingress, Some(group), Peer::Any, 1))

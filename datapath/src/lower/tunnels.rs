@@ -84,7 +84,7 @@ mod tests {
     use crate::lower::sim::{ip, peer};
 
     #[test]
-    fn the_tunnel_is_ipv4_if_both_have_it() {
+    fn tunnel_uses_ipv4_if_both_hosts_have_an_ipv4_address() {
         let v4 = |last| Some(Ipv4Addr::new(192, 0, 2, last));
         let v6 = |last| Some(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, last));
         let vtep = |ipv4, ipv6, port| Vtep {

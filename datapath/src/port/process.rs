@@ -21,7 +21,7 @@ impl Processes {
         }
     }
 
-    /// Whether the path is under `/proc/PID` and that process is not the remembered one.
+    /// Whether the path is under `/proc/PID` and the process has exited, or is not the one recorded for this veth.
     pub(crate) fn is_foreign(&self, veth: &str, path: &Path) -> bool {
         pid(path).is_some()
             && start_time(path).is_none_or(|time| self.0.get(&(veth.to_owned(), path.to_owned())) != Some(&time))

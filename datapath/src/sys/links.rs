@@ -89,7 +89,7 @@ impl Netlink {
             )
             .await
         {
-            // A kernel without IPv6 has nothing to generate.
+            // A kernel without IPv6 rejects the request, but generates no IPv6 addresses anyway.
             Err(e) if matches!(e.errno(), Some(nix::libc::EAFNOSUPPORT | nix::libc::EOPNOTSUPP)) => {}
             other => other?,
         }

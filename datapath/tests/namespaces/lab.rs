@@ -318,7 +318,7 @@ impl Drop for Host {
     }
 }
 
-/// Two open hosts, connected by an underlay with MTU 1500.
+/// Two hosts with running daemons, connected by an underlay with MTU 1500.
 pub(crate) fn two_hosts(ipv4: bool, ipv6: bool) -> (Host, Host) {
     let (mut a, mut b) = (Host::new(1, ipv4, ipv6), Host::new(2, ipv4, ipv6));
     let (first, second) = (&a.namespace.name, &b.namespace.name);

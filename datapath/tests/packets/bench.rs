@@ -30,7 +30,7 @@ pub(crate) struct Bench {
     trace: Option<RefCell<TraceMap>>,
     /// The maps have non-default sizes, so other tests cannot reuse them.
     small: bool,
-    /// Real interfaces over which the packet tables are also run.
+    /// Real interfaces over which the table-driven tests also send their packets.
     pub(crate) devices: Option<Devices>,
 }
 

@@ -241,7 +241,7 @@ pub(crate) fn port(vni: u32, domain: u32) -> Port {
     }
 }
 
-/// The set of `FLOODS` that tests use.
+/// The ID of the tests' set of flood targets in the `FLOODS` map.
 pub(crate) const FLOOD_SET: u32 = 7;
 
 /// A local workload as a flood target. Copies for it are really transmitted, on the loopback.

@@ -309,7 +309,7 @@ fn cached_flow_refreshes_its_connection_and_ends_with_it() {
         assert_eq!(fate, to_namespace(&frame));
         bench.trace().fast == 0
     };
-    // A slow machine may need more than one try to do both within one tick.
+    // A slow machine may need several tries to send a packet in the same clock tick as the last conntrack refresh.
     assert!(
         (0..20).any(|_| !is_asked(&mut bench)),
         "every packet looked up the connection"

@@ -169,8 +169,8 @@ fn domain_below_its_floor_may_use_the_reserve() {
     }
 }
 
-/// Lets domains add connections in turn until none may. Returns their counts, and the count that a later domain
-/// reaches.
+/// Simulates `domains` domains that add connections round-robin until all reach their quota. Returns their connection
+/// counts, and the count that one more domain can reach afterwards.
 fn taken(domains: usize) -> (Vec<u64>, u64) {
     let most = u64::from(CONNECTIONS_MAX);
     let mut held = vec![0_u64; domains + 1];

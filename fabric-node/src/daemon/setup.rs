@@ -133,7 +133,8 @@ pub(super) async fn join(told: &Told, token: &str, out: &mut impl Write) -> Resu
     remember(told, &outcome, "start the node (`systemctl start fabric-node`)", out)
 }
 
-/// Retries a join at the anchor's address from etcd, after the token's address was unreachable or had another node.
+/// Looks up the anchor's current address in etcd and retries the join there. Used if the address in the token is
+/// unreachable or belongs to a different node.
 async fn join_by(
     etcd: &Etcd,
     config: &service::Config,

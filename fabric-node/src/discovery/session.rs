@@ -66,7 +66,7 @@ pub(super) async fn run(follower: Arc<Follower>, server: usize) -> String {
 }
 
 /// Whether the error is a closed connection. A TLS 1.3 client completes its handshake before the server checks its
-/// certificate, so it may see only that instead of the alert.
+/// certificate, so a rejected certificate may appear as a closed connection instead of a TLS alert.
 fn hung_up(words: &str) -> bool {
     ["connection closed", "roken pipe", "onnection reset"]
         .iter()

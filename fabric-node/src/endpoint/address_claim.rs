@@ -50,10 +50,10 @@ pub(super) async fn witnesses(local: &LocalEndpoints, view: &View, name: &Label)
 /// The addresses that an endpoint had before it lost its claims.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Before<'a> {
-    /// These are claimed again if they are free.
+    /// The previous addresses, which are tried first.
     pub(crate) had: &'a [IpAddr],
-    /// Whether to fail, instead of choosing another address, while another member still publishes a claim on one of
-    /// these for the endpoint. That claim may become valid again soon.
+    /// Whether to fail instead of choosing a new address if another member still claims a previous address for this
+    /// endpoint. That member's claim may become valid again soon.
     pub(crate) insists: bool,
 }
 
@@ -107,8 +107,8 @@ pub(super) async fn claims(
     Ok(writes)
 }
 
-/// For a container, the addresses that this host still holds for deleted endpoints. One absent member blocks every
-/// release, so container churn would otherwise exhaust the subnet.
+/// The addresses that a container may reuse: those that this host still holds for deleted endpoints. No address is
+/// released while any member is offline, so without reuse, container churn would exhaust the subnet.
 fn reusable(local: &LocalEndpoints, view: &View, name: &Label) -> Vec<IpAddr> {
     let Some(seen) = view
         .endpoints

@@ -4,8 +4,8 @@
 //! address. An absent member blocks this until it returns or is removed, because it may still map the address to the
 //! former endpoint. Objects that this version cannot decode keep their addresses.
 //!
-//! Claims on used addresses that have too few witnesses are sent to the anchors again, since a witnessing anchor may be
-//! removed.
+//! A claim that is in use but has too few acknowledgements is sent to the anchors again, so that it stays valid if one
+//! of the acknowledging anchors is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -30,13 +30,14 @@ use super::tunnel_claims;
 const LOOK: Duration = Duration::from_secs(5);
 /// How long an address must be unused before it is released. An endpoint that is recreated meanwhile gets it back.
 const REST: Duration = Duration::from_secs(10);
-/// The same for a port block. Only this host knows which of its ports a server may still hold in TIME-WAIT.
+/// How long a SNAT port block must be unused before it is released. Only this host knows which of the block's ports a
+/// server may still hold in TIME-WAIT.
 const PORT_BLOCK_REST: Duration = Duration::from_millis(datapath::TIME_WAIT_LENGTH as u64);
 /// Timeout for the members to confirm that they have applied a withdrawal.
 const CONFIRM_MAX: Duration = Duration::from_secs(10);
 /// Limit on claims withdrawn per scan, and on claims freed per scan and domain.
 const AT_ONCE: usize = 128;
-/// Limit on claims that get new witnesses per scan, because each is republished to all hosts.
+/// Limit on claims that are sent to the anchors again per scan, because each is republished to all hosts.
 const WITNESSED_AT_ONCE: usize = 32;
 
 /// A domain and a claim key.
@@ -72,7 +73,7 @@ impl Crashed {
 #[derive(Debug, Default)]
 struct Looks {
     idle: Idle,
-    /// The last claim that was sent for new witnesses: a round-robin cursor.
+    /// The last claim that was sent to the anchors for more acknowledgements: a round-robin cursor.
     witnessed: Option<Held>,
     crashed: Crashed,
 }
@@ -108,7 +109,8 @@ pub(crate) async fn run(local: Arc<LocalEndpoints>, stop: CancellationToken) {
 }
 
 impl Looks {
-    /// Withdraws the claims that have been unused for long enough. Returns the used claims that have too few witnesses.
+    /// Withdraws the claims that have been unused for long enough. Returns the claims in use that too few anchors have
+    /// acknowledged.
     async fn give_up(&mut self, local: &LocalEndpoints) -> Result<Weak, WriteError> {
         // The lock ensures that no attach has obtained a claim and not yet published it.
         let _turn = local.writes.lock().await;
@@ -134,7 +136,7 @@ impl Looks {
         }
         let mut due = self.idle.due(unused.keys(), Instant::now());
         due.retain(|held| !spare.contains(held) || self.idle.0[held].elapsed() >= PORT_BLOCK_REST);
-        // An absent member blocks the release, and this host can reuse an address as long as it keeps the claim.
+        // A release cannot finish while a member is offline. Keep the claims, so that this host can reuse them.
         if members.iter().any(|member| member.liveness != Liveness::Live) {
             return Ok(weak);
         }
@@ -151,8 +153,8 @@ impl Looks {
         Ok(weak)
     }
 
-    /// Asks the anchors to witness a batch of these claims again, and publishes the results. None of them can be
-    /// withdrawn meanwhile, because that takes longer than the timeout of a call to an anchor.
+    /// Asks the anchors for more acknowledgements of a batch of the claims in `weak`, and publishes the results. The
+    /// calls cannot race with a withdrawal: a claim must first be unused for [`REST`], which exceeds their timeout.
     async fn witness(&mut self, local: &LocalEndpoints, mut weak: Weak) -> Result<(), WriteError> {
         // Resume after the last scan's batch, so that an unresponsive anchor cannot starve the remaining claims.
         let done = |(domain, said): &(DomainName, AddressClaim)| {
@@ -315,15 +317,16 @@ impl Ground {
             .collect()
     }
 
-    /// The published claims on used addresses that lack witnesses.
+    /// The published claims whose address is in use, and that too few anchors have acknowledged.
     fn weak(&self, lacks: impl Fn(&AddressClaim) -> bool) -> Vec<AddressClaim> {
         let said = self.said.claims.iter();
         let weak = said.filter(|(key, said)| lacks(said) && self.uses(key));
         weak.map(|(_, said)| said.clone()).collect()
     }
 
-    /// Whether the claim's endpoint has the address, might have it (a record is undecodable), or lacks an address in
-    /// that subnet and could get this one back. The last case arises when the claim's witnesses have become invalid.
+    /// Whether a claim is in use: its endpoint has the address, or a relevant record cannot be decoded. A claim whose
+    /// signatures have become invalid also counts while its endpoint has no address in that subnet, because the
+    /// endpoint could get this address back.
     fn uses(&self, key: &str) -> bool {
         let Some(said) = self.said.claims.get(key) else {
             return self.said.is_partly_unreadable;

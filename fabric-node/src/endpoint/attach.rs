@@ -213,7 +213,7 @@ async fn say(
         if seen.standby.get(&here) != Some(&binding) {
             return Err(ApiError::refused("its standby port was removed"));
         }
-        // Move damping would leave a running guest without a network.
+        // Bypass the rate limit on moves: the guest already runs here, and a refusal would leave it without a network.
         current.iter_mut().for_each(|(_, attachment)| attachment.moves.clear());
     }
     if seen.standby.contains_key(&here) {

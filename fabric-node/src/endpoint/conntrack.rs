@@ -13,15 +13,17 @@ use super::attach::Cause;
 use super::local::LocalEndpoints;
 use crate::reconcile::wire::{self, CONNECTIONS_PAGE, Request, Response};
 
-/// How long a host may take for one page. The guest has no network meanwhile.
+/// Timeout for fetching the first page of conntrack entries. It is short because the guest has no network meanwhile.
 const CALL_MAX: Duration = Duration::from_secs(1);
-/// The same once the previous host has answered. No other host has the state that follows, so it is worth a longer pause.
+/// Timeout for further requests once the previous host has answered. It is longer because only that host has the
+/// endpoint's NAT and chain state.
 const ANSWERED_CALL_MAX: Duration = Duration::from_secs(5);
-/// More than the conntrack tables hold.
+/// Maximum number of pages to fetch, which is more than the conntrack tables can fill.
 const PAGES_MAX: usize = 32;
 
-/// Imports the entries of the previous host. If that does not answer, the hosts of the endpoint's peers have the same
-/// entries. Returns whether the endpoint comes from another host.
+/// Imports an endpoint's conntrack, NAT and chain state from its previous host. If that host does not answer, fetches
+/// only the conntrack entries from the domain's other hosts, which track the other end of each connection. Returns
+/// whether the endpoint comes from another host.
 pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, cause: Cause) -> bool {
     let (domain, here) = (&view.domain, local.membership.id());
     let Some(seen) = view
@@ -103,7 +105,7 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
     true
 }
 
-/// The addresses that the endpoint's connections may have.
+/// The prefixes that select the endpoint's connections: all source addresses that it may use.
 fn prefixes(seen: &SeenEndpoint) -> Vec<IpNet> {
     if !seen.spec.port_security {
         return vec![IpNet::V4(Default::default()), IpNet::V6(Default::default())];
@@ -141,7 +143,7 @@ async fn fetch(
     Some(all)
 }
 
-/// Imports the endpoint's translations, which only its former host has.
+/// Imports the endpoint's NAT entries, which only its previous host has.
 async fn translations(local: &LocalEndpoints, host: NodeId, domain: &Label, seen: &SeenEndpoint) -> Result<(), String> {
     let mut after = None;
     for _ in 0..PAGES_MAX {

@@ -35,8 +35,8 @@ pub(crate) enum Next {
     Say(Attachment),
 }
 
-/// Computes the attachment that supersedes `current`. If there is none, the counter continues from `ended`, the counter
-/// of the latest detachment (0 if none remains).
+/// Computes the attachment that supersedes `current`. For a detached endpoint, the move counter continues from `ended`,
+/// the counter of the latest stored detachment, or 0.
 pub(crate) fn next(
     current: Option<&(NodeId, Attachment)>,
     ended: u64,

@@ -47,8 +47,8 @@ fn allowed(local: &LocalEndpoints, domain: &Label, name: &Label, seen: &SeenEndp
     )))
 }
 
-/// Finds another endpoint that uses the binding. In other domains every fact of this host counts, even one that is not
-/// in effect, because it would take over the interface as soon as that is free.
+/// Finds another endpoint that is bound to the same interface or namespace. In other domains, this includes attachments
+/// and standby ports that are published but not in effect, because they would take the interface once it is free.
 fn other_user(local: &LocalEndpoints, view: &View, name: &Label, binding: &Binding) -> Option<String> {
     let here = local.membership.id();
     let uses = |seen: &SeenEndpoint| {

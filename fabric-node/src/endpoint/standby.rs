@@ -18,7 +18,7 @@ use crate::api::types::{Attached, Release};
 use crate::display::no_domain;
 use crate::reconcile::directory::Workload;
 
-/// Programs a port and its domain's tables, and leaves the endpoint where it is.
+/// Programs a standby port and its domain's tables, without moving the endpoint to this host.
 pub(super) async fn prepare(
     local: &LocalEndpoints,
     domain: &Label,

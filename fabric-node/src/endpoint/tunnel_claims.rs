@@ -37,7 +37,7 @@ struct Own {
 }
 
 impl Own {
-    /// Returns `None` until the host has published its VTEP, because it is not known before which claims are obsolete.
+    /// Returns `None` until the host has published its VTEP, because the VTEP determines which claims are obsolete.
     fn read(membership: &Membership) -> Option<Self> {
         let here = membership.id();
         membership.read(|replica| {
@@ -73,8 +73,8 @@ impl Own {
         Ok(())
     }
 
-    /// Claims this host's addresses. Does nothing without a quorum of anchors, where the calls would only time out, or
-    /// while another host holds one of the addresses, so that a misconfigured host cannot win it by claiming.
+    /// Claims this host's addresses. Does nothing without a quorum of anchors, because the calls would time out. Also
+    /// does nothing while another host holds one of the addresses, so that a misconfigured host cannot take it over.
     async fn claim(&self, membership: &Membership, sight: &Sight) -> Result<(), WriteError> {
         let has_tunnel_end = sight.tunnel_ends().hosts.contains_key(&membership.id());
         if !has_tunnel_end || !membership.is_majority_there() {

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 
 use overlay::view::edge::PortBlock;
 
-/// The ports up to which an endpoint grows only to avoid reusing them early.
+/// An endpoint with fewer ports than this gets more blocks as soon as ports are scarce, so that it does not reuse them
+/// too soon. Above this number, it gets more only when no port is free.
 const COMFORTABLE: usize = 4096;
 
 /// An endpoint's need for ports of one address family.
@@ -14,17 +15,18 @@ pub(super) enum Demand<'a> {
     /// Ports have not been scarce for a while.
     Idle {
         used: &'a BTreeSet<SocketAddr>,
-        /// The most ports that were in use during that time.
+        /// The peak number of ports in use during the idle period.
         peak: usize,
     },
     Steady,
     Scarce,
-    /// This many packets wait for a port.
+    /// No port is free. Holds the number of packets that are waiting for one.
     Exhausted(usize),
 }
 
-/// Adjusts the blocks of one family and returns how many to add. A block retires for a whole idle period before it is removed, so
-/// that no connection takes one of its ports unnoticed.
+/// Adjusts the blocks of one address family and returns how many to add. A surplus block is first marked `retiring`,
+/// which closes it to new connections. It is removed after a further idle period if it is unused, so that a connection
+/// opened just before the marking is not missed.
 pub(super) fn resize(blocks: &mut Vec<PortBlock>, demand: Demand<'_>, size: usize, most: usize) -> usize {
     let usable = usable(blocks);
     let wanted = match demand {
@@ -80,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn spare_blocks_retire_and_go_when_they_are_empty() {
+    fn surplus_blocks_are_removed_only_when_unused() {
         let (mut held, used) = (blocks(3), ["203.0.113.10:1407".parse().unwrap()].into());
         let mut step = |demand| {
             assert_eq!(resize(&mut held, demand, 128, 64), 0);

@@ -17,7 +17,7 @@ use crate::reconcile::gateways::is_drained;
 use crate::reconcile::wire::{Request, Response};
 
 const DRAIN_MAX: Duration = Duration::from_secs(10);
-/// The time for replies in the first rounds after a change, so that a new gateway works at once.
+/// The shorter wait for probe replies after a gateway is added, so that it starts working quickly.
 const FIRST_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {

@@ -1,4 +1,4 @@
-//! Keeps the first packets of connections while their endpoint gets more SNAT ports, so that the client need not retransmit.
+//! Buffers a connection's first packet while its endpoint gets more SNAT ports, so that the client need not retransmit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,19 +9,19 @@ use etherparse::{Ethernet2Header, IpNumber, IpSlice};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// The most packets of one endpoint, and of all.
+/// Maximum number of buffered packets per endpoint.
 const PER_ENDPOINT: usize = 8192;
 const TOTAL: usize = 4 * PER_ENDPOINT;
-/// How long a packet waits for its endpoint to become known. TCP then retransmits anyway.
+/// How long a packet is buffered if the allocator does not know its endpoint yet. After that, TCP retransmits anyway.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Takes the punted packets.
+/// The sending half of the buffer, which accepts punted packets.
 pub(crate) struct Hold {
     queue: mpsc::Sender<Punted>,
     sender: Arc<ServiceSender>,
 }
 
-/// The waiting packets.
+/// The receiving half of the buffer, which stores packets by endpoint until they are replayed.
 pub(crate) struct Held {
     queue: mpsc::Receiver<Punted>,
     sender: Arc<ServiceSender>,
@@ -77,13 +77,14 @@ impl Held {
         }
     }
 
-    /// The number of an endpoint's packets.
+    /// The number of packets buffered for an endpoint.
     pub(super) fn count(&mut self, endpoint: u32) -> usize {
         self.collect();
         self.waiting.get(&endpoint).map_or(0, |(_, packets)| packets.len())
     }
 
-    /// Sends the packets of the endpoints that have a port through the datapath again.
+    /// Reinjects the buffered packets into the datapath. If `port_of` finds no interface for an endpoint, its packets
+    /// stay buffered for up to `PATIENCE` and are then dropped.
     pub(super) fn replay(&mut self, port_of: impl Fn(u32) -> Option<PortId>) {
         self.collect();
         self.waiting.retain(|endpoint, (since, packets)| {
@@ -109,7 +110,8 @@ fn count_drop(sender: &ServiceSender, packet: &Punted) {
     sender.count_drop(port, Reason::PortsExhausted, packet.length as usize);
 }
 
-/// Computes the TCP or UDP checksum, which the workload may have offloaded. The packet has no IP options or extension headers.
+/// Computes the TCP or UDP checksum, which the workload may have offloaded. The packet must have no IP options or
+/// extension headers.
 fn complete_checksum(frame: &mut [u8]) -> Option<()> {
     let packet = frame.get_mut(Ethernet2Header::LEN..)?;
     let ip = IpSlice::from_slice(packet).ok()?;

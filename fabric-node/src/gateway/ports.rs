@@ -1,5 +1,5 @@
-//! Allocates SNAT port blocks for local endpoints. Anchors witness each claim, and `address_release` returns the claims of blocks
-//! that no endpoint lists.
+//! Allocates SNAT port blocks for local endpoints. Each block is claimed from the anchors and published in a fact about
+//! its endpoint. `address_release` releases the blocks that appear in no such fact.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,14 +22,15 @@ use super::user::{Claims, User, place};
 use crate::api::types::error::ApiError;
 use crate::endpoint::local::LocalEndpoints;
 
-/// The least time between passes without a cause, and between attempts to grow that fail.
+/// Minimum interval between periodic allocation passes, and between failed attempts to get more blocks.
 const REST: Duration = Duration::from_secs(2);
-/// For how long after the allocator's last sign of life the datapath holds packets. It is also the pause after a failed attempt.
+/// The datapath punts packets for buffering only for this long after the allocator's last loop iteration. An endpoint
+/// that cannot get more ports is also excluded from buffering for this long.
 const HOLD: Duration = Duration::from_secs(4);
 /// How long a detached endpoint keeps its blocks.
 const GRACE: Duration = Duration::from_secs(60);
 
-/// An endpoint's number, and whether the family is IPv4.
+/// An endpoint's local ID, and an address family (true for IPv4).
 type Family = (u32, bool);
 
 pub(super) struct Allocator<'a> {
@@ -37,12 +38,12 @@ pub(super) struct Allocator<'a> {
     tables: &'a NatTables,
     held: Held,
     used: watch::Receiver<PortUse>,
-    /// The families that are short of ports and have not grown yet, and whether they ran out.
+    /// Unresolved port shortages, by endpoint and address family. The value is true if no port was free at all.
     pressure: BTreeMap<Family, bool>,
-    /// When such pressure last had no effect.
+    /// When the allocator last failed to add blocks for each shortage.
     stalled: BTreeMap<(Family, bool), Instant>,
     users: BTreeMap<u32, User>,
-    /// Since when this host's facts have had no local endpoint.
+    /// This host's port block facts whose endpoint has left, each with the time at which that was noticed.
     departed: BTreeMap<(DomainName, Key), Instant>,
     /// The cluster's size at the last pass.
     members: usize,
@@ -114,7 +115,7 @@ impl<'a> Allocator<'a> {
             self.stalled.insert((family, exhausted), Instant::now());
             if let Some(user) = self.users.get_mut(&endpoint).filter(|_| exhausted) {
                 user.exhausted = Some(Instant::now());
-                // If this fails, the rate limit of held packets ends their replays.
+                // If this fails, replayed packets are punted again until the datapath's rate limit drops them.
                 let _ = self.tables.forbid_holding(user.workload.id, v4, HOLD);
             }
         }
@@ -137,7 +138,8 @@ impl<'a> Allocator<'a> {
         }
     }
 
-    /// Returns whether an endpoint came, or its addresses or gateway changed.
+    /// Refreshes the list of local endpoints behind a gateway. Returns whether one was added, or its configuration or
+    /// gateway changed.
     fn follow_users(&mut self) -> bool {
         let (mut before, mut changed) = (std::mem::take(&mut self.users), false);
         let content = self.local.waiter.reconcile.directory.read();
@@ -173,7 +175,8 @@ impl<'a> Allocator<'a> {
         changed
     }
 
-    /// `reclaim`: a node was removed, and its claims with it.
+    /// Adjusts and publishes the blocks of a domain's local endpoints. With `reclaim`, first claims their current
+    /// blocks again, because removing a node releases the claims that it made.
     async fn pass(&mut self, domain: &DomainName, reclaim: bool) -> Result<(), ApiError> {
         let (local, scope, mut seen) = (self.local, Scope::Domain(domain.clone()), SeenEdge::default());
         if self.users.values().any(|it| it.workload.domain == *domain) {
@@ -242,15 +245,15 @@ impl<'a> Allocator<'a> {
         let marks = self.publish(domain, &writes).await?;
         local.waiter.here(&marks, Instant::now() + REST).await;
         if !grown.is_empty() {
-            // This pressure predates the new blocks. Packets that still find no port raise it again.
+            // Discard shortages reported before the new blocks existed. The datapath reports any that persist again.
             let _ = self.tables.take_pressure();
         }
         self.pressure.retain(|family, _| !grown.contains(family));
         Ok(())
     }
 
-    /// Publishes new blocks as unused, and returns whether the active gateway nodes steer their ports by now. A reply to a port
-    /// would be lost before that.
+    /// Publishes new blocks as not yet usable, and returns whether all active gateway nodes have programmed them. Until
+    /// then, those nodes would drop replies to the blocks' ports.
     async fn announce(&self, domain: &DomainName, staged: &[FactWrite]) -> Result<bool, ApiError> {
         if staged.is_empty() {
             return Ok(true);
@@ -299,7 +302,8 @@ impl<'a> Allocator<'a> {
         Ok(marks)
     }
 
-    /// Withdraws this host's facts for endpoints that are deleted, or have been gone long enough for another host to copy them.
+    /// Returns the writes that withdraw this host's port block facts for endpoints that were deleted, or that left long
+    /// enough ago for their new host to have taken over the blocks.
     fn withdrawals(&mut self, domain: &DomainName) -> Vec<FactWrite> {
         let (scope, here) = (Scope::Domain(domain.clone()), self.local.membership.id());
         let users: BTreeSet<_> = self

@@ -17,7 +17,7 @@ use crate::reconcile::wire::{Request, Response};
 
 const ASK_MAX: Duration = Duration::from_secs(1);
 
-/// The objects are of one kind and grouped by domain.
+/// Adds the live status to `objects`, which must all be of this `kind` and grouped by domain.
 pub(crate) async fn complete(waiter: &Waiter, kind: Kind, objects: &mut [Object]) {
     match kind {
         Kind::Gateway => gateways(waiter, objects).await,
@@ -28,7 +28,7 @@ pub(crate) async fn complete(waiter: &Waiter, kind: Kind, objects: &mut [Object]
     }
 }
 
-/// Asks the hosts, because port use and failover state are not replicated.
+/// Fetches the gateways' status from the hosts by RPC, because port use and failover state are not replicated.
 async fn gateways(waiter: &Waiter, objects: &mut [Object]) {
     let hosts: BTreeSet<_> = objects
         .iter()

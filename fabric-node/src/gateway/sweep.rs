@@ -1,4 +1,4 @@
-//! Schedules the sweeps of the translation maps.
+//! Schedules sweeps: scans of the NAT maps that remove expired and outdated translations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use crate::endpoint::local::LocalEndpoints;
 
 /// How long exchanges in progress have to finish after their backend or floating IP has changed.
 const TICK: Duration = Duration::from_millis(500);
-/// The least time between full sweeps.
+/// Minimum interval between full sweeps.
 const REST: Duration = Duration::from_secs(2);
-/// Full sweeps take at most this fraction of a core.
+/// The pause after a full sweep is at least this many times its duration, which limits CPU use.
 const SHARE: u32 = 20;
-/// A sweep spares the translations of the current second, so a change needs sweeps for a whole second.
+/// A sweep skips translations created in the current second, so the sweeps after a change must span a whole second.
 const SWEEPS_PER_CHANGE: u8 = 3;
 
 pub(super) async fn run(local: &LocalEndpoints, tables: Arc<NatTables>, measured: watch::Sender<PortUse>) {
@@ -59,7 +59,7 @@ async fn sweep_after_changes(
             }
             owed -= 1;
         }
-        // Continuous changes take at most half of a core.
+        // Pause for at least as long as the sweep took, so that repeated sweeps use at most half of a CPU core.
         sleep(TICK.max(started.elapsed())).await;
     }
 }
@@ -89,7 +89,7 @@ async fn sweep_periodically(
     }
 }
 
-/// After a restart, a domain's gateways and load balancers are unknown until it is applied.
+/// Whether all domains are applied. Until then, a restarted daemon does not know all gateways and load balancers.
 fn is_applied(local: &LocalEndpoints) -> bool {
     local.waiter.reconcile.force().borrow().unapplied.is_empty()
 }

@@ -20,18 +20,18 @@ use crate::reconcile::directory::Workload;
 
 const IDLE: Duration = Duration::from_secs(150);
 const EXHAUSTION_SHOWN: Duration = Duration::from_secs(60);
-/// Most blocks that one pass tries to claim for an endpoint and family.
+/// Maximum number of blocks that one allocation pass tries to claim per endpoint and address family.
 const CLAIMS_MAX: usize = 512;
-/// The ports of an SNAT address.
+/// The number of usable ports per SNAT address.
 const PORTS: usize = 64_512;
 
 /// A local endpoint behind a gateway.
 pub(super) struct User {
     pub(super) workload: Arc<Workload>,
     pub(super) gateway: GatewaySpec,
-    /// When its blocks last grew or were reviewed.
+    /// The start of the current idle period: the last port shortage, or the last check for surplus blocks.
     pub(super) busy: Instant,
-    /// The most ports in use since then.
+    /// The peak number of ports in use since the last check for surplus blocks.
     pub(super) peak: usize,
     pub(super) exhausted: Option<Instant>,
 }
@@ -40,12 +40,13 @@ pub(super) struct User {
 pub(super) struct Claims<'a> {
     pub(super) local: &'a LocalEndpoints,
     pub(super) scope: &'a Scope,
-    /// The endpoint that listed each block last.
+    /// The endpoint that owns each block. If the facts of several endpoints contain a block, the newest fact wins.
     pub(super) holders: BTreeMap<(IpAddr, u16, u16), EndpointName>,
 }
 
 impl User {
-    /// The blocks that it holds from now on. `pressure` is that of IPv6 and of IPv4.
+    /// Adds or removes blocks to match demand, and returns the endpoint's new block list. `pressure` holds the port
+    /// shortage, if any, for IPv6 and then for IPv4.
     pub(super) async fn adjust(
         &mut self,
         held: &[PortBlock],
@@ -91,7 +92,8 @@ impl User {
         all
     }
 
-    /// Unless the gateway sets a limit, an endpoint leaves as many blocks free as it holds.
+    /// The maximum number of blocks for this endpoint. Unless the gateway sets a limit, the endpoint may take up to
+    /// half of the blocks that other endpoints do not hold.
     fn most_blocks(&self, held: usize, v4: bool, claims: &Claims<'_>) -> usize {
         let gateway = &self.gateway;
         if gateway.max_port_blocks.is_some() {
@@ -108,7 +110,8 @@ impl User {
             .clamp(1, gateway.max_blocks())
     }
 
-    /// The ports of its own addresses, and those in its blocks that its allowed addresses use.
+    /// The SNAT ports that this endpoint uses: all ports of connections from its own addresses, plus the ports in its
+    /// blocks that other source addresses (`allowedAddresses`) use.
     pub(super) fn ports_in_use(&self, all: &PortUse, held: &[PortBlock]) -> BTreeSet<SocketAddr> {
         let mut used = BTreeSet::new();
         for ((_, inner), ports) in all.iter().filter(|((domain, _), _)| *domain == self.workload.id.domain) {

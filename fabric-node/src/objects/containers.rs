@@ -19,7 +19,7 @@ use crate::api::types::DeleteQuery;
 
 /// An endpoint that two scans in a row find without a port was left by an interrupted set-up or teardown.
 const SCAN_INTERVAL: Duration = Duration::from_secs(30);
-/// Limits the work that frequent changes cause.
+/// Minimum time between two checks for ended containers, which limits the work during frequent changes.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Held from finding an endpoint dead until it is deleted, so that a new endpoint of the same name is never deleted

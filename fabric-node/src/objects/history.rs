@@ -62,7 +62,7 @@ pub(crate) async fn history(
     })
 }
 
-/// The versions that have not been superseded, each marked as the shown one or as a sibling.
+/// The versions that have not been superseded, each labelled as its object's current version or a conflicting one.
 fn current(sight: &Sight, domain: &Label) -> BTreeMap<Digest, VersionState> {
     sight.membership.read(|replica| {
         let states = |siblings: &Siblings| {
@@ -185,7 +185,7 @@ fn body(version: Option<&Intent>) -> Option<&Body> {
     version.and_then(|version| version.body.as_ref())
 }
 
-/// Resolves a time, a duration ago or a version to the latest stamp that it includes.
+/// Converts a point in the past, given as a time, an age or a version, to the latest write timestamp that it covers.
 fn stamp(timeline: &Timeline, domain: &Label, moment: &Moment) -> Result<Stamp, ApiError> {
     let now = wallclock::since_epoch();
     match moment {

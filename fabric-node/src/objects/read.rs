@@ -81,7 +81,8 @@ pub(crate) fn attachments(store: &ObjectStore, domain: &Label, endpoints: &[&Lab
     endpoints.iter().filter_map(of).collect()
 }
 
-/// Marks for an object's current versions and, for an endpoint, its attachment facts.
+/// Identifies the writes of an object's current versions and, for an endpoint, of its attachment facts, so that other
+/// nodes can be asked whether they have applied them.
 fn marks(store: &ObjectStore, kind: Kind, domain: &Label, name: &Label) -> Vec<Mark> {
     let scope = Scope::Domain(domain.clone());
     let mut marks = vec![store.sight.versions(&scope, [kind.key(name)])];

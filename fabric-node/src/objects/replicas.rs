@@ -40,7 +40,8 @@ fn possible(keepers: &Keepers, names: &BTreeMap<NodeId, Label>, wanted: usize) -
     )))
 }
 
-/// Waits, up to a timeout, until `wanted` other nodes have the marked writes on disk. Returns `None` if `wanted` is 0.
+/// Waits, up to a timeout, until `wanted` other nodes have stored on disk the writes that `marks` identify. Returns
+/// `None` if `wanted` is 0.
 pub(crate) async fn wait(sight: &Sight, marks: &[Mark], wanted: usize) -> Option<Replicated> {
     if wanted == 0 {
         return None;

@@ -85,7 +85,7 @@ impl FlowLog {
             if stopping {
                 return;
             } else if is_behind {
-                // Events come first, because the ring is bounded.
+                // Keep draining flow events before any other work, because a full ring buffer loses them.
             } else if !backlog.is_empty() {
                 self.write(backlog.split_off(backlog.len().saturating_sub(BATCH)));
             } else if now.abs_diff(scanned) >= SCAN_INTERVAL {

@@ -36,7 +36,7 @@ pub(crate) fn scope(mark: &Mark) -> &Scope {
 }
 
 impl Waiter {
-    /// Waits until the marked writes are applied on this host. Returns false at the deadline.
+    /// Waits until the writes that `marks` identify are applied on this host. Returns false at the deadline.
     pub(crate) async fn here(&self, marks: &[Mark], deadline: Instant) -> bool {
         let wait = async {
             for mark in marks {
@@ -80,7 +80,8 @@ impl Waiter {
         }
     }
 
-    /// Waits until `hosts`, which may include this one, have applied the marked writes, or until the deadline.
+    /// Waits until `hosts`, which may include this one, have applied the writes that `marks` identify, or until the
+    /// deadline.
     pub(crate) async fn everywhere(&self, marks: &[Mark], hosts: &BTreeSet<NodeId>, deadline: Instant) -> Programmed {
         let members = self.membership.members();
         let asked = hosts.iter().map(|host| {

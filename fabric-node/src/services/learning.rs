@@ -187,8 +187,8 @@ async fn publish(local: &LocalEndpoints, workload: &Workload, addresses: &[Learn
     Ok(())
 }
 
-/// The frame's source MAC address if the port may use it, with the on-link address that an ARP or ND message binds to
-/// it.
+/// Extracts the addresses to learn from a frame: its source MAC and, for ARP or ND, the sender's on-link IP address.
+/// Returns `None` if the port may not use that MAC, or if the frame has only the port's own addresses.
 fn announced(workload: &Workload, frame: &[u8]) -> Option<Learnable> {
     let (port, octets): (_, [u8; 6]) = (&workload.port, *frame.get(6..)?.first_chunk()?);
     let mac = Mac::try_from(octets).ok()?;

@@ -194,8 +194,8 @@ fn domain(sight: &Sight, force: &Force, name: &overlay::name::DomainName) -> Opt
     })
 }
 
-/// The conditions of all objects of a domain, including waiting ports. `NotAttached` is shown only on the endpoint
-/// itself, because it is normal before the workload starts.
+/// The conditions of all objects of a domain, plus one for each endpoint whose interface is missing or unusable.
+/// `NotAttached` is shown only on the endpoint itself, because it is normal before the workload starts.
 fn conditions(in_force: &InForce) -> Vec<Condition> {
     let objects = in_force.conditions.iter().flat_map(|((kind, name), conditions)| {
         let notable = conditions.iter().filter(|condition| condition.reason != "NotAttached");

@@ -66,7 +66,7 @@ pub const HELD_MAX: usize = 50_000;
 
 /// Maximum acknowledgements in a claim. It exceeds the number of anchors in any two lists.
 const WITNESSES_MAX: usize = 16;
-/// How many of the newest anchor lists can make a claim firm: half of those retained.
+/// How many of the newest anchor lists [`Claim::is_firm`] considers: half of those retained.
 const RECENT: usize = 32;
 /// Longest key that can be claimed, in bytes.
 pub const KEY_MAX: usize = 200;
@@ -135,9 +135,9 @@ impl Claim {
         lists(anchors).find(proves).map(|list| list.version)
     }
 
-    /// Whether the proof would survive the removal of any one anchor, as far as possible: it has more than a quorum of
-    /// a recent list, or all current anchors. Old lists do not qualify, because they are eventually discarded.
-    /// Signatures are not checked.
+    /// Whether the claim needs no further acknowledgements. It needs none if more than a quorum of a recent anchor list
+    /// acknowledged it, so that it survives the removal of any one anchor, or if all current anchors did. Old lists do
+    /// not qualify, because they are eventually discarded. Signatures are not checked.
     #[must_use]
     pub fn is_firm(&self, anchors: &Anchors) -> bool {
         let words: Vec<&Acknowledgement> = self.witnesses.iter().take(WITNESSES_MAX).collect();
@@ -148,7 +148,7 @@ impl Claim {
     }
 
     /// Returns this claim with `further` acknowledgements from the current anchors. Older acknowledgements are kept
-    /// until the new ones make the claim firm, since they may be needed after an anchor is removed.
+    /// until the new ones satisfy [`Self::is_firm`], since they may be needed after an anchor is removed.
     #[must_use]
     pub fn with(&self, anchors: &Anchors, further: Vec<Acknowledgement>) -> Self {
         let (mut witnesses, before): (Vec<_>, Vec<_>) = {
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn claim_keeps_earlier_proof_until_firm() {
+    fn claim_keeps_old_acknowledgements_until_new_ones_suffice() {
         let ids: Vec<NodeId> = (1..=4).map(|n| Host::new(n).id()).collect();
         let word = |anchor: usize, list| Acknowledgement {
             anchor: ids[anchor],
@@ -374,7 +374,8 @@ mod tests {
         let mut two = of(6, &[0, 1]);
         two.earlier = vec![earlier(5, &[0, 1, 2], 2)];
         assert!(all.is_firm(&two) && !two_words.is_firm(&two));
-        // Three of four current anchors are only a bare quorum, so the earlier proof (two of three) is kept too.
+        // Acknowledgements from three of four anchors are a quorum with none to spare, so the claim also keeps its two
+        // acknowledgements from the earlier list of three anchors.
         let mut four = of(7, &[0, 1, 2, 3]);
         four.earlier = vec![earlier(5, &[0, 1, 2], 2), earlier(1, &[0], 1)];
         let both = two_words.with(&four, vec![word(0, 7), word(2, 7), word(3, 7)]);
@@ -384,12 +385,12 @@ mod tests {
         later.earlier = vec![earlier(7, &[0, 1, 2, 3], 5), earlier(5, &[0, 1, 2], 2)];
         let proof = both.with(&later, Vec::new());
         assert_eq!(proof, two_words, "three of nine are no quorum");
-        // A sole anchor's acknowledgement is firm until more anchors are added.
+        // In a single-anchor cluster, one acknowledgement satisfies `is_firm`, but only until more anchors are added.
         let first = claim(vec![word(0, 1)]);
         assert!(first.is_firm(&of(1, &[0])) && !first.is_firm(&four));
         let firm = first.with(&four, (0..4).map(|at| word(at, 7)).collect());
         assert_eq!(firm.witnesses.len(), 4, "a firm claim drops older acknowledgements");
-        // An old list does not make a claim firm, because it will be discarded.
+        // Acknowledgements for an old anchor list do not satisfy `is_firm`, because that list will be discarded.
         let mut late = of(99, &[3]);
         late.earlier = (0..40).map(|n| earlier(98 - n, &[3], 1)).collect();
         late.earlier.push(earlier(5, &[0, 1, 2], 2));

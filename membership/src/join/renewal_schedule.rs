@@ -271,7 +271,7 @@ mod tests {
         let rng = &mut StdRng::seed_from_u64(3);
         let (mut renewal, leaf) = (Renewal::default(), held(ISSUED));
         let sight = |connected, refusals| Sight { connected, refusals };
-        // Rejections while an anchor is connected do not count.
+        // Certificate rejections that occur while an anchor is connected do not count towards the `REFUSALS` limit.
         assert_eq!(renewal.due(leaf, sight(true, 50), SPREAD, ISSUED, rng), None);
         assert_eq!(renewal.due(leaf, sight(false, 52), SPREAD, ISSUED, rng), None);
         let (mut now, mut knocks) = (ISSUED, 0);

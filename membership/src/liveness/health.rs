@@ -16,7 +16,7 @@ use crate::id::NodeId;
 
 /// A tick that is late by more than this indicates a local stall.
 const LATE: Duration = Duration::from_secs(1);
-/// How long ticks must be on time before the doubt ends.
+/// How long ticks must be on time before the failure detector is trusted again.
 const RECOVERY: Duration = Duration::from_secs(10);
 /// Peer losses within this window are counted together.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -46,7 +46,7 @@ pub(crate) struct Health {
     /// The expected time between ticks.
     every: Duration,
     last: Option<Instant>,
-    /// The current doubt, and when it was last triggered.
+    /// Why the failure detector is currently distrusted, and when that cause last occurred.
     doubt: Option<(Doubt, Instant)>,
     heard: BTreeSet<NodeId>,
     /// Peers that were lost within the window, and when.
@@ -54,7 +54,7 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    /// Starts without doubt. `every` is the expected time between ticks.
+    /// Starts with the failure detector trusted. `every` is the expected time between ticks.
     pub(crate) fn new(every: Duration) -> Self {
         Self {
             every,
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn late_tick_causes_doubt_for_ten_seconds() {
+    fn failure_detector_is_distrusted_for_ten_seconds_after_a_late_tick() {
         let now = start();
         let mut health = hearing(5, now);
         let resumed = now + Duration::from_secs(6);
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn only_mass_failures_cause_doubt() {
+    fn failure_detector_is_distrusted_only_if_many_peers_fail_at_once() {
         for (peers, dead, doubted) in [
             (1, 1, false),
             (2, 1, false),
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn spread_out_failures_and_removed_members_cause_no_doubt() {
+    fn spread_out_failures_and_removed_members_are_not_a_mass_failure() {
         let now = start();
         let mut health = hearing(5, now);
         let mut at = now;
@@ -261,9 +261,12 @@ mod tests {
     }
 
     proptest! {
-        /// After any history, a stall causes doubt, and ten seconds of timely ticks with stable peers end it.
+        /// After any history, a stall makes the node distrust its failure detector, until ten seconds of timely ticks
+        /// with stable peers have passed.
         #[test]
-        fn every_stall_causes_doubt_that_eventually_ends(gaps in proptest::collection::vec((0u64..4_000, 0usize..20), 1..80)) {
+        fn failure_detector_is_distrusted_after_any_stall_and_then_recovers(
+            gaps in proptest::collection::vec((0u64..4_000, 0usize..20), 1..80)
+        ) {
             let mut now = start();
             let mut health = hearing(20, now);
             for (gap, heard) in gaps {

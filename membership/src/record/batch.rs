@@ -91,7 +91,7 @@ impl FactBatch {
         Ok(Self { head, facts })
     }
 
-    /// The origin's signed summary of the resulting set.
+    /// The publishing node's signed summary of all its facts in the scope, after this batch is applied.
     #[must_use]
     pub fn head(&self) -> &Signed<Head> {
         &self.head

@@ -1,7 +1,8 @@
-//! The facts of one origin in one scope.
+//! The facts that one node (their *origin*) has published in one scope: a domain, or the cluster's own state.
 //!
-//! The stored facts always match exactly one signed head. A batch either advances them atomically to its head or
-//! changes nothing. Heads are ordered by (epoch, seq, digest), and the highest wins.
+//! The origin signs a summary of its facts, the *head*, and the stored facts always match exactly one head. A batch
+//! either advances them atomically to its head or changes nothing. Heads are ordered by (epoch, seq, digest), and the
+//! highest wins. Withdrawal markers below the head's *floor*, a sequence number, have been garbage-collected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ use crate::record::{Digest, Fact, Head, Key};
 #[derive(Debug, Clone)]
 pub(crate) struct OriginFacts {
     pub(crate) head: Signed<Head>,
-    /// The newest fact of each key, including withdrawal markers at or above the floor.
+    /// The newest fact of each key, including withdrawal markers that are not garbage-collected yet.
     pub(crate) current: BTreeMap<Key, Signed<Fact>>,
     /// The total signed size of `current`.
     bytes: usize,
@@ -70,8 +71,9 @@ pub(crate) fn forked(held: Option<&OriginFacts>, batch: &FactBatch) -> bool {
     twins || newest(batch.facts()).into_values().any(|fact| contradicts(&fact))
 }
 
-/// Whether a full set of a higher epoch loses a stored fact: it has an older fact for that key, or lacks the key
-/// although the stored fact is newer than the whole set. A fact withdrawn below the floor is never that new.
+/// Whether replacing the stored facts with `batch`, a full set from a higher epoch, would lose a fact. A stored fact is
+/// lost if it is newer than the batch's fact for the same key or, if the batch lacks the key, newer than all its facts.
+/// An older fact does not count, because it may have been withdrawn and its marker garbage-collected.
 fn forgets(held: &OriginFacts, batch: &FactBatch) -> bool {
     let (head, set) = (batch.head().value(), newest(batch.facts()));
     let last = set.values().map(|fact| fact.value().stamp).max();
@@ -82,8 +84,9 @@ fn forgets(held: &OriginFacts, batch: &FactBatch) -> bool {
     u64::try_from(set.len()) == Ok(head.count) && held.current.values().any(is_later)
 }
 
-/// Returns a test for whether a fact from a forked history may have been withdrawn below this history's floor. Facts
-/// published from a restored disk reuse the same sequence numbers, but have later timestamps.
+/// `head` and `facts` are one branch of a fork. Returns a predicate for a fact of the other branch: whether this branch
+/// may have withdrawn it and then garbage-collected the withdrawal marker. The predicate also compares timestamps,
+/// because facts published from a restored disk reuse sequence numbers.
 pub(crate) fn forgotten<'a>(head: &Head, facts: impl Iterator<Item = &'a Signed<Fact>>) -> impl Fn(&Fact) -> bool {
     let (epoch, floor) = (head.epoch, head.floor);
     let said: BTreeMap<&Key, Stamp> = facts.map(|fact| (&fact.value().key, fact.value().stamp)).collect();

@@ -219,7 +219,7 @@ mod tests {
 
     /// A new object's context includes the scope's floor, because peers may still have collected tombstones.
     #[test]
-    fn floor_in_context_is_not_a_gap() {
+    fn gc_floor_in_causal_context_is_not_reported_as_missing_versions() {
         let (host, mut replica) = (Host::new(1), Replica::default());
         let writes = |replica: &mut Replica, name, millis, text| {
             let made = host.wants(replica, &domain("red"), millis, vec![write(name, text)]);

@@ -91,7 +91,7 @@ impl Replica {
             && first.is_some_and(|(first, _)| (dot.counter, version.digest()) < *first)
     }
 
-    /// Whether a node's facts in `scope` must be refused because earlier scopes already fill its quota.
+    /// Whether a node's facts in `scope` must be refused because scopes that sort earlier already fill its quota.
     pub(crate) fn has_no_room_for_facts(&self, node: NodeId, scope: &Scope) -> bool {
         self.limits.facts_fill(self.usage(node)) && self.limits.facts_fill(self.facts_before(node, scope))
     }

@@ -40,7 +40,7 @@ pub enum Change {
     Facts(FactChange),
     /// A change to objects.
     Intents(IntentChange),
-    /// Drops this node's facts in this scope, because earlier scopes fill its quota.
+    /// Drops the given node's facts in the given scope, because scopes that sort earlier fill its quota.
     Forgotten(Scope, NodeId),
 }
 

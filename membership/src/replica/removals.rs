@@ -1,7 +1,7 @@
 //! Applies node removals: the node's facts are dropped, and its versions above the cutoff are invalidated.
 //!
-//! Versions that only invalidated ones had replaced are restored, as if just received from a peer. The result therefore
-//! does not depend on whether the removal or the records arrive first.
+//! If a version was replaced only by invalidated versions, it is restored as if just received from a peer. The result
+//! therefore does not depend on whether the removal or the records arrive first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,8 +83,8 @@ impl Replica {
 
     /// Drops a node's facts and its versions above the cutoff, and refuses both in later merges.
     ///
-    /// `past` is the history of the objects from [`Self::void_after`]; versions in it that only invalidated ones
-    /// replaced are restored. The node's key is kept to verify its earlier writes. Removing a node again changes
+    /// `past` is the history of the objects from [`Self::void_after`]. A past version is restored if it was replaced
+    /// only by invalidated versions. The node's key is kept to verify its earlier writes. Removing a node again changes
     /// nothing.
     pub fn remove(&mut self, removal: &Removal, past: &[Replaced]) -> Removed {
         let mut removed = Removed::default();

@@ -280,7 +280,7 @@ fn fork_is_reported_and_higher_head_wins() {
 }
 
 #[test]
-fn reclaim_does_not_revive_facts_withdrawn_below_floor() {
+fn reclaim_does_not_revive_facts_whose_withdrawal_was_garbage_collected() {
     let (host, scope) = (Host::new(1), domain("red"));
     let mut before = Replica::default();
     host.says(

@@ -102,7 +102,7 @@ impl Replica {
         self.scopes.get(scope).map(|state| &state.floor)
     }
 
-    /// Sets the floor. Versions below it that are not already stored are refused.
+    /// Sets the garbage collection floor. Versions below it that are not already stored are refused.
     pub(crate) fn set_floor(&mut self, scope: &Scope, floor: VersionVector) {
         if let Some(state) = self.scopes.get_mut(scope) {
             state.seen.join(&floor);
@@ -117,12 +117,12 @@ impl Replica {
         }
     }
 
-    /// Whether a version that is not stored is below the floor, which means that it was superseded or collected.
+    /// Whether a version that is not stored is below the garbage collection floor, and so was superseded or collected.
     pub(crate) fn is_dead(&self, scope: &Scope, version: &Intent) -> bool {
         self.floor(scope).is_some_and(|floor| floor.contains(version.dot))
     }
 
-    /// The change that removes the tombstones covered by the floor, if there are any.
+    /// The change that removes the tombstones that all members have confirmed, if there are any.
     pub(crate) fn collectable(&self, scope: &Scope) -> Option<IntentChange> {
         if self.tombstones(scope) == 0 {
             return None;

@@ -55,7 +55,7 @@ pub(crate) enum Request {
         /// The digest of the certificate.
         root: Digest,
     },
-    /// From an anchor to those of the previous list: fetches a page of the claim ledger.
+    /// Fetches a page of the claim ledger. After the anchor list changes, each anchor sends this to the previous ones.
     Claims {
         /// The version of the anchor list whose ledger is requested.
         list: u64,

@@ -182,7 +182,7 @@ mod tests {
 
     /// A replaced version may be committed after its successor's change was planned.
     #[test]
-    fn commit_replaces_dominated_rows_and_records_when() {
+    fn commit_moves_superseded_versions_to_history_with_timestamps() {
         let (host, mut disk) = (Host::new(1), CrashDisk::default());
         let (store, mut replica) = (disk.open(), Replica::default());
         let mut wants = |at, name: &str, text: &str| {

@@ -20,7 +20,7 @@ pub struct ClaimRow {
     pub scope: String,
     /// The claimed key.
     pub key: String,
-    /// The holder. If it is uncertain, there is a row for each possible holder.
+    /// The node that holds the key. If several nodes may hold it, each has its own row.
     pub holder: NodeId,
 }
 

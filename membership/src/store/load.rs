@@ -37,7 +37,7 @@ pub(super) fn load(store: &Store, me: NodeId) -> Result<Loaded, StoreError> {
             broken.push(origin);
         }
     }
-    // Heads whose set is empty.
+    // The remaining summaries belong to nodes that have no stored facts in that scope.
     for (origin, head) in heads {
         if !merge_facts(&mut loaded.replica, head, Vec::new()) {
             broken.push(origin);
@@ -84,7 +84,7 @@ fn read_facts(store: &Store) -> Result<BTreeMap<Origin, Vec<Bytes>>, StoreError>
     Ok(facts)
 }
 
-/// Merges one origin's stored facts. Returns false if they do not match the head.
+/// Merges one node's stored facts of one scope. Returns false if they do not match their signed summary, `head`.
 fn merge_facts(replica: &mut Replica, head: Bytes, facts: Vec<Bytes>) -> bool {
     let batch = || -> Option<FactBatch> {
         let head: Signed<Head> = trust(&head).ok()?;
@@ -95,7 +95,8 @@ fn merge_facts(replica: &mut Replica, head: Bytes, facts: Vec<Bytes>) -> bool {
     batch().is_some_and(|batch| replica.merge(&Batch::Facts(batch)).is_ok())
 }
 
-/// Removes all rows of these origins, so that stale rows do not mix with their next set.
+/// Deletes the stored facts and their summary for each (scope, node) pair, so that stale rows do not mix with the facts
+/// that are fetched again.
 fn forget(store: &Store, origins: &[Origin]) -> Result<(), StoreError> {
     if origins.is_empty() {
         return Ok(());

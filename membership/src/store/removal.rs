@@ -38,7 +38,7 @@ impl Store {
         Ok(write.commit()?)
     }
 
-    /// The recorded invalidated versions, sorted by digest.
+    /// The object versions that node removals invalidated, sorted by digest.
     pub fn void(&self) -> Result<Vec<Signed<Intent>>, StoreError> {
         let entries = self.entries(VOID)?;
         let read = |bytes: Vec<u8>| Signed::trust(Raw::new(bytes.into()).ok()?).ok();

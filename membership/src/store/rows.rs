@@ -16,7 +16,7 @@ type IntentRow = (&'static str, &'static str, &'static str, [u8; 32]);
 
 /// `format` → number.
 pub(super) const FORMAT: TableDefinition<'_, &str, u64> = TableDefinition::new("format");
-/// (scope, origin) → signed head.
+/// (scope, origin) → signed summary of the origin's facts. The origin is the node that published them.
 pub(super) const HEADS: TableDefinition<'_, (&str, &str), &[u8]> = TableDefinition::new("heads");
 /// (scope, origin, kind, name) → signed fact.
 pub(super) const FACTS: TableDefinition<'_, (&str, &str, &str, &str), &[u8]> = TableDefinition::new("facts");

@@ -147,7 +147,7 @@ impl Answer {
 
 fn facts_for(replica: &Replica, scope: &Scope, vector: &[Have], answer: &mut Answer) {
     let known: BTreeMap<_, _> = vector.iter().map(|have| (have.origin, have)).collect();
-    // Smallest writers first, so that one origin's flood cannot starve the others.
+    // Start with the origins that use the least storage, so that one origin's flood cannot starve the others.
     let mut heads: Vec<_> = replica.heads(scope).collect();
     heads.sort_by_key(|held| replica.usage(held.head.value().origin).fact_bytes);
     for held in heads {
@@ -166,8 +166,8 @@ fn facts_for(replica: &Replica, scope: &Scope, vector: &[Have], answer: &mut Ans
     }
 }
 
-/// Whether the requester can catch up incrementally: it has the same epoch and has missed no withdrawal below the
-/// floor.
+/// Whether the requester can catch up incrementally: it has the same epoch, and has missed no withdrawal whose marker
+/// was already dropped (those below `floor`).
 fn follows(have: &Have, held: &OriginFacts) -> bool {
     let head = held.head.value();
     have.epoch == head.epoch && have.seq < head.seq && have.seq.saturating_add(1) >= head.floor

@@ -3,8 +3,9 @@
 //! The buckets are handed out in windows, and a peer that finishes gets the next one. Once all are assigned, idle peers
 //! repeat the oldest outstanding requests. An ordinary pull at the end fetches the remainder.
 //!
-//! A windowed pull needs no message type of its own. Outside the window, it sends unlisted sums that match nothing and
-//! maximal heads, so the peer returns nothing from those buckets.
+//! A windowed pull needs no message type of its own. For each bucket outside the window, it sends a dummy hash without
+//! an object list, and claims the highest possible sequence number for the facts. The peer then returns nothing from
+//! those buckets.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,6 +1,9 @@
 //! Exchanges the acknowledgements that tombstone garbage collection needs.
 //!
 //! The collection rules are in `replica::gc`. This module also resynchronises a scope after a disk restore.
+//!
+//! A *confirmation* is the fact in which a node acknowledges each writer's versions up to a counter. A writer's *floor*
+//! is the counter that all members have confirmed. Tombstones below the floors can be collected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,13 +23,13 @@ use crate::replica::{Change, Replica};
 const PACE: Duration = Duration::from_secs(10);
 const MEMBERS_PER_PACE: usize = 50;
 
-/// How long a peer must be connected before its state is trusted. By then it would have detected its own disk being
-/// old.
+/// How long a peer must be connected before its state is trusted. A peer that was restored from a backup detects the
+/// restore within this time.
 const NOTICED: Duration = Duration::from_secs(5);
 
 /// How long two nodes may still differ after a complete pull, with no changes, before that is reported. Also how long a
-/// node must differ from every peer before it suspects its own disk. This spans two scans, because a node that collects
-/// tombstones first differs until the others do too.
+/// node must differ from every peer before it suspects that it was restored from a backup. This spans two tombstone
+/// scans, because the first node to collect a tombstone differs from the others until they collect it too.
 const STUBBORN: Duration = Duration::from_secs(40);
 
 /// Statistics of the tombstones that a node stores.
@@ -161,8 +164,9 @@ impl Sync {
     }
 }
 
-/// A difference from peers that repair does not resolve. This node may have a restored disk that ran in isolation, so
-/// that its facts reveal no fork. It does not suspect itself while any peer has the same state.
+/// A difference from peers that repair does not resolve. It can mean that this node was restored from a backup and then
+/// ran in isolation, so that its facts do not reveal the restore. That is not assumed while any peer has the same
+/// state.
 #[derive(Debug, Default)]
 pub(super) struct Doubt {
     /// This node's root hash, unchanged since tracking began.
@@ -233,7 +237,7 @@ impl Sync {
         }
     }
 
-    /// Clears the suspicion because a peer has the same state in this scope, or in all scopes if `None`.
+    /// Stops suspecting a disk restore, because a peer has the same state in this scope, or in all scopes if `None`.
     fn believe(&mut self, peer: NodeId, scope: Option<&Scope>) {
         let of_it = |(doubted, _): &(&Scope, &mut Doubt)| scope.is_none_or(|scope| scope == *doubted);
         for (_, doubt) in self.doubts.iter_mut().filter(of_it) {
@@ -280,7 +284,7 @@ impl Sync {
         }
     }
 
-    /// The replica that a pull from this peer describes: its shadow if there is one, otherwise the local replica.
+    /// The replica to summarise in a pull request to this peer: the peer's [`Shadow`] if any, otherwise the local one.
     pub(super) fn held_for(&self, scope: &Scope, peer: NodeId) -> &Replica {
         let shadow = self.shadows.get(scope).filter(|shadow| shadow.peer == peer);
         shadow.map_or(&self.replica, |shadow| &shadow.replica)
@@ -341,13 +345,14 @@ impl Sync {
         }
     }
 
-    /// Whether a peer has been connected long enough to detect that its own disk is old.
+    /// Whether a peer has been connected long enough that, if it was restored from a backup, it would have noticed.
     fn is_settled_peer(&self, peer: NodeId, now: Duration) -> bool {
         self.peers.get(&peer).is_some_and(|peer| now >= peer.up + NOTICED)
     }
 
-    /// Whether a scope may be resynchronised from this peer. If no member is authoritative, any peer qualifies once all
-    /// members are connected, or if none has published a confirmation.
+    /// Whether a scope may be resynchronised from this peer after a disk restore. The peer must have confirmed every
+    /// deletion that may have been garbage-collected ([`gc::authorities`]). If no member has, any peer qualifies,
+    /// provided that all members are connected or that no member has published a confirmation.
     fn may_go_by(&self, scope: &Scope, peer: NodeId) -> bool {
         let members = gc::members(&self.replica);
         let authorities = gc::authorities(&self.replica, scope, self.me, &members);
@@ -357,7 +362,7 @@ impl Sync {
     }
 
     /// Whether this node serves the scope's objects. A restored disk may hold deleted objects, so it serves them only
-    /// if no other member is authoritative.
+    /// if there is no up-to-date member to resynchronise from.
     pub(super) fn hands_out(&self, scope: &Scope) -> bool {
         let members = gc::members(&self.replica);
         !self.void.contains(scope) || gc::authorities(&self.replica, scope, self.me, &members).is_empty()
@@ -380,7 +385,8 @@ impl Sync {
         true
     }
 
-    /// Publishes an empty confirmation in the current epoch, so that every writer's statement is verified again.
+    /// Resets this node's published garbage collection state ([`Seen`]) after a resynchronisation. The node must then
+    /// check its stored versions against each writer's checksum before it acknowledges them again.
     fn confirm_anew(&mut self, scope: &Scope) {
         let seen = Seen {
             epoch: self.replica.head(scope, self.me).map_or(1, |head| head.epoch),
@@ -431,7 +437,7 @@ mod tests {
         assert_eq!((differing(&sync), sync.is_doubtful(&red)), (vec![], false));
     }
 
-    /// Otherwise a single member could make all others drop the versions that it lacks.
+    /// If one differing peer could trigger a resynchronisation, it could make all others drop the versions it lacks.
     #[test]
     fn node_matching_any_peer_does_not_resynchronise() {
         let (mut sync, [one, two, same], theirs) = alone();

@@ -41,7 +41,7 @@ const TOO_MANY_FACTS: &str = "it has too many facts; those in the last scopes ar
 /// Alarm text for an exceeded storage limit on objects.
 const TOO_MANY_OBJECTS: &str = "it has written too many objects; the oldest are dropped";
 
-/// After pulled records exceed the rate limit, how long their scope (for objects) or origin (for facts) is not pulled.
+/// How long pulls pause after exceeding the rate limit. Objects are paused per scope, and facts per origin.
 const SATED: Duration = Duration::from_secs(10);
 
 /// How records were delivered.
@@ -177,8 +177,8 @@ impl Sync {
         }
     }
 
-    /// Whether an origin's facts in this scope are excluded because earlier scopes fill its quota. Raises an alarm if
-    /// so.
+    /// Whether an origin's facts in this scope are excluded because scopes that sort earlier fill its quota. Raises an
+    /// alarm if so.
     pub(super) fn leaves_out(&mut self, origin: NodeId, scope: &Scope, now: Duration) -> bool {
         let is_out = origin != self.me && self.replica.has_no_room_for_facts(origin, scope);
         if is_out {
@@ -239,7 +239,8 @@ impl Sync {
         self.sated.get(scope).is_none_or(|until| *until <= now)
     }
 
-    /// Maximal heads for origins that are paused or over quota, so that a pull does not return their facts.
+    /// Pull entries that claim the highest possible sequence number for each origin that is paused or over quota, so
+    /// that the peer returns none of its facts.
     pub(super) fn unwanted(&mut self, scope: &Scope, now: Duration) -> Vec<Have> {
         self.muted.retain(|_, until| *until > now);
         let mut origins: BTreeSet<NodeId> = self.replica.without_room_in(scope).collect();

@@ -20,7 +20,7 @@ use crate::wire::Item;
 /// Maximum number of scopes that remote records may create.
 const SCOPES_MAX: usize = 10_000;
 
-/// Limit on pending full-set requests, beyond which only origins with stored facts are added.
+/// Limit on pending requests for an origin's full fact set. It does not apply to origins with stored facts.
 const WHOLE_MAX: usize = 1_000;
 /// Number of invalidated versions remembered, so that each is verified and reported only once.
 const VOID_HEARD_MAX: usize = 4_096;
@@ -161,15 +161,15 @@ impl Sync {
         })
     }
 
-    /// Whether the batch, which is not verified yet, contains facts of this node that it lacks.
+    /// Whether the unverified batch contains facts that this node published but that its own replica lacks.
     fn lacks_own(&self, scope: &Scope, raw: &RawFacts) -> bool {
         let held = self.replica.origin(scope, self.me);
         let said = batch::read_all::<Fact>(raw.facts.clone()).unwrap_or_default();
         held.is_some_and(|held| !facts::missing(said.iter(), held).is_empty())
     }
 
-    /// Handles this node's own facts received from a peer. They are republished instead of merged, because own facts
-    /// must be on disk first and must be the state from which this node continues.
+    /// Handles this node's own facts when a peer sends them back, as after a disk restore. Missing ones are republished
+    /// as a local write instead of merged, so that they reach the disk first and this node's next write builds on them.
     fn take_own(&mut self, batch: FactBatch) -> Taken {
         let scope = &batch.head().value().scope;
         let held = self.replica.origin(scope, self.me);

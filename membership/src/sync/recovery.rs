@@ -20,7 +20,7 @@ const OF_ALL: usize = 64 * 1024 * 1024;
 /// Facts per message. At up to 16 kB each, they fit in a frame.
 const AT_ONCE: usize = 56;
 
-/// Discarded facts to return to their origin, by origin and scope.
+/// Facts that their publisher lost in a disk restore, kept to be sent back to it. Keyed by publisher and scope.
 #[derive(Debug, Default)]
 pub(super) struct Lost(BTreeMap<(NodeId, Scope), Owed>);
 

@@ -1,5 +1,5 @@
-//! Anti-entropy repair: compares the root of roots, then the per-scope root hashes, then pulls each differing scope,
-//! `System` first.
+//! Anti-entropy repair: compares the hash of the whole replica, then the per-scope root hashes, then pulls each
+//! differing scope, `System` first.
 //!
 //! Each peer has at most one pull outstanding. A lost frame causes a timeout, never an incorrect merge. A scope that
 //! several peers offer is pulled from one of them, or from all in parallel if it is large (see `bootstrap`).

@@ -242,7 +242,7 @@ fn sealed(standing: &Standing, act: Act) -> Sealed {
     Sealed { decree, ballot, seals }
 }
 
-/// Checks a chain stored in the format that had no wire version.
+/// Checks that a chain of configuration changes stored without a wire version field loads as wire version 1.
 fn kept(bytes: &[u8]) -> bool {
     let Ok(kept) = postcard::from_bytes::<Kept>(bytes) else {
         return false;

@@ -39,7 +39,7 @@ pub(crate) fn short(digest: &Digest) -> Short {
 /// One frame's content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Message {
-    /// The sender's root of roots. The receiver replies with `Roots` if its own differs.
+    /// A digest of the sender's whole replicated state. The receiver replies with `Roots` if its own differs.
     Hello { root: Digest },
     /// The root hashes of the sender's scopes, `System` first.
     Roots(Vec<(Scope, Digest)>),
@@ -82,7 +82,7 @@ pub(crate) struct Pull {
     /// Chosen by the sender and echoed in the response.
     pub(crate) id: u64,
     pub(crate) scope: Scope,
-    /// The sender's head for each origin.
+    /// The version that the sender stores of each node's facts.
     pub(crate) vector: Vec<Have>,
     /// The digest sums of the sender's non-empty buckets.
     pub(crate) sums: Vec<(u8, Short)>,
@@ -94,7 +94,7 @@ pub(crate) struct Pull {
     pub(crate) back: bool,
 }
 
-/// The sender's current head for one origin.
+/// Identifies the version that the sender stores of the facts published by the node `origin`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Have {
     pub(crate) origin: NodeId,
@@ -124,7 +124,7 @@ pub(crate) struct Part {
     pub(crate) items: Vec<Item>,
 }
 
-/// One record of a response. An origin's facts follow its head in ascending order.
+/// One record of a response. A node's facts follow their signed summary (`Head`), in ascending order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Item {
     Head(Raw),
@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn length_beyond_frame_is_malformed() {
-        // Roots, with 2^63 entries announced.
+        // A `Roots` message whose length field claims 2^63 entries.
         let frame = [1, 1, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 1];
         assert_eq!(decode(&frame), Err(FrameError::Malformed));
     }

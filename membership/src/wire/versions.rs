@@ -36,7 +36,7 @@ pub struct NoCommon {
 }
 
 impl Versions {
-    /// The versions that this software supports: all of them, because released clusters start at the first.
+    /// The versions that this software supports. The range includes version 1, because released clusters start there.
     pub const OWN: Self = Self { min: FIRST, max: 7 };
 
     /// The range `min..=max`, or `None` if it is empty or out of bounds.
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn offer_starts_at_cluster_version() {
+    fn offered_version_range_starts_at_cluster_version() {
         assert_eq!(versions(1, 2).offered(1), versions(1, 2));
         assert_eq!(versions(1, 2).offered(2), versions(2, 2));
         assert_eq!(

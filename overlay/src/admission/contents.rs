@@ -12,7 +12,7 @@ use crate::types::name::{EndpointName, NetworkName, RouterName};
 
 /// The usual collection.
 type Plain<T> = BTreeMap<Label, T>;
-/// Also keeps each object's age.
+/// A collection that stores a timestamp with each object, so that objects can be ordered by age.
 type Stamped<T> = BTreeMap<Label, (T, Stamp)>;
 /// Cheap to clone, for kinds with many objects.
 type Shared<T> = RedBlackTreeMapSync<Label, T>;

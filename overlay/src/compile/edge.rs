@@ -18,7 +18,7 @@ use crate::view::View;
 
 type FloatingIPs<'a> = BTreeMap<IpAddr, (&'a Label, &'a FloatingIPSpec)>;
 
-/// The whole edge, with the members among the view's endpoints.
+/// Compiles all gateways, floating IPs and load balancers. `members` lists only endpoints that are in the view.
 pub(super) fn in_force(
     view: &View,
     here: NodeId,

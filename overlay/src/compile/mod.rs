@@ -107,7 +107,7 @@ pub fn networks(view: &View) -> BTreeMap<NetworkName, Segment> {
     segments.in_force
 }
 
-/// The domain's whole edge, including the parts that this host does not need.
+/// All of the domain's gateways, floating IPs and load balancers, including those that this host does not need.
 #[must_use]
 pub fn edge(view: &View, here: NodeId) -> Edge {
     let mut report = Report::default();

@@ -18,7 +18,7 @@ use crate::view::SeenEndpoint;
 pub(super) struct Held {
     /// The endpoint's additional MAC addresses.
     pub(super) macs: BTreeSet<Mac>,
-    /// The prefixes that it may send from, and that another endpoint or MAC address may hold.
+    /// The endpoint's permitted source prefixes that are shared: with another endpoint, or among its own MAC addresses.
     pub(super) sources: BTreeSet<IpNet>,
     /// Learned addresses, with their MAC address and the host bits of the prefix that permits them.
     pub(super) learned: BTreeMap<IpAddr, (Mac, u8)>,
@@ -120,7 +120,8 @@ fn assign_prefixes(members: &mut [Member<'_, '_>]) -> BTreeMap<IpNet, Vec<usize>
     prefixes
 }
 
-/// An address follows its MAC address, so it moves with a virtual MAC without a new announcement.
+/// Assigns each learned IP address to the endpoint that holds the MAC address it was last announced with. The address
+/// therefore moves with a virtual MAC, without a new announcement.
 fn assign_addresses(
     members: &mut [Member<'_, '_>],
     macs: &BTreeMap<Mac, usize>,

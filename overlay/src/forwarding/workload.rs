@@ -86,8 +86,8 @@ pub struct Sharing {
     /// Prefixes that the entry may send from even if another one holds them, except for addresses that a longer prefix
     /// reserves for others.
     pub sources: BTreeSet<IpNet>,
-    /// The learned addresses among the entry's prefixes, each with the number of host bits of the prefix that permits
-    /// it.
+    /// The IP addresses that this FDB entry learned from ARP or ND. Each maps to the size, in host bits, of the allowed
+    /// prefix that contains the address.
     pub learned: BTreeMap<IpAddr, u8>,
 }
 

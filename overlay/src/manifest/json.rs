@@ -11,7 +11,8 @@ use super::error::Failure;
 use super::tree::{DEPTH_MAX, NODES_MAX, Node};
 use super::{Cause, Reader};
 
-/// Whether the text is JSON. Anything else is left to the YAML parser, except for damaged JSON lines.
+/// Whether to parse the text as JSON instead of YAML. Only the first value must be valid, so that an error in a later
+/// line of JSON Lines input is reported as a JSON error.
 pub(super) fn is_json(text: &str) -> bool {
     let mut values = Deserializer::from_str(text).into_iter::<&RawValue>();
     text.trim_start().starts_with(['[', '{']) && values.next().is_some_and(|it| it.is_ok()) && {
@@ -44,7 +45,7 @@ pub(super) fn read(text: &str, reader: &mut Reader) -> Result<(), Failure> {
 }
 
 struct Builder<'a> {
-    /// The text from the start of the latest node, which is on `line`.
+    /// The remaining input, from the start of the last visited node. `line` is that node's line number.
     rest: &'a str,
     line: usize,
     nodes: usize,

@@ -77,7 +77,7 @@ pub(super) fn text<'a>(field: &str, domain: &str, text: &'a str) -> Result<Cow<'
     Ok(canonical.map_or(text.into(), Cow::Owned))
 }
 
-/// The canonical form of a struct with these fields, if it differs.
+/// Expands the shorthand for a struct, which is recognized by its field names. Returns `None` if no shorthand applies.
 pub(super) fn mapping(fields: &[&str], node: &Node) -> Result<Option<Node>, String> {
     let scalar = |text: &str| Node::scalar(text, true, node.line);
     let entries = match (fields, node.entries(), node.text().filter(|_| !node.is_null())) {
@@ -205,7 +205,7 @@ pub(super) fn items(field: &str, item: &Node) -> Result<Vec<Node>, String> {
     Ok(items)
 }
 
-/// A rule has one protocol, so ports like `53/udp` make a rule for each.
+/// Splits a rule with ports such as `[53/udp, 53/tcp]` into one rule per protocol, because a rule holds only one.
 fn protocol_rules(rule: &Node) -> Option<Vec<Node>> {
     let (ports, given) = (rule.get("ports")?, rule.get("protocol").and_then(Node::text));
     let mut by_protocol = BTreeMap::<String, Vec<String>>::new();
@@ -265,7 +265,8 @@ fn service_ports((key, value): &(Node, Node)) -> (Node, Node) {
     (key.clone(), ports)
 }
 
-/// A rule has one type number, so a type's name makes a rule for each IP version.
+/// Expands a rule whose `icmpType` is `echo-request` or `echo-reply` into one rule per IP version, because ICMP and
+/// ICMPv6 number these types differently and a rule holds only one number.
 fn echo_rules(rule: &Node) -> Option<Vec<Node>> {
     let numbers = match &*rule.get("icmpType")?.text()?.to_ascii_lowercase() {
         "echo-request" => ["8", "128"],

@@ -110,7 +110,7 @@ fn objects_round_trip_through_yaml_and_json() {
 }
 
 #[test]
-fn status_is_ignored_and_a_domain_may_name_itself() {
+fn domain_document_accepts_status_and_redundant_domain_field() {
     let text = "kind: Domain\ndomain: red\nname: red\nstatus: {conditions: [{reason: X}], deep: {er: 1}}\n";
     assert_eq!(parse("x", text).unwrap().len(), 1);
     let json = r#"{"kind": "Domain", "name": "red", "spec": {}, "status": {"a": [1, {"b": null}]}}"#;
@@ -359,7 +359,7 @@ fn json_null_is_rejected_in_policies() {
 }
 
 #[test]
-fn json_errors_have_lines_too() {
+fn json_errors_include_line_numbers() {
     let text = "[\n {\"kind\": \"Domain\", \"name\": \"red\"},\n {\"kind\": \"Domain\",\n  \"name\": \"Blue\"}\n]\n";
     assert!(
         error(text).starts_with("demo.yaml: document 2, line 4: name: a name is"),
@@ -447,7 +447,7 @@ fn fields_example_covers_every_kind() {
         .iter()
         .map(|document| document.object.kind())
         .collect();
-    // `fabricctl function push` writes Functions.
+    // The example has no Function, because those are created with `fabricctl function push`.
     for kind in Kind::ALL.into_iter().filter(|kind| *kind != Kind::Function) {
         assert!(kinds.contains(&kind), "{kind} is missing");
     }

@@ -1,5 +1,5 @@
-//! The tree of one document, whatever its syntax. Aliases share their nodes, and scalars stay text until a field gives
-//! them a type.
+//! The syntax tree of one YAML or JSON document. A YAML alias shares the nodes of its anchor. Scalars stay text until
+//! they are deserialized into a typed field.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -54,7 +54,8 @@ impl Node {
         })
     }
 
-    /// Keys of `entries` and earlier keys of `merged` take precedence.
+    /// Builds a mapping from its own `entries` and those `merged` in by YAML's `<<`. Its own keys override merged ones,
+    /// and an earlier merged key overrides a later one.
     pub(super) fn map(
         mut entries: Vec<(Self, Self)>,
         mut merged: Vec<(Self, Self)>,

@@ -1,5 +1,5 @@
-//! Reads a tree as the types of a spec. The field's type decides what a scalar means, so `1.10` stays a label and
-//! `"1400"` is an MTU.
+//! Deserializes a syntax tree into the spec types. The target field's type decides how a scalar is read: `1.10` is a
+//! string in a label, and `"1400"` is a number in `mtu`.
 
 use serde::de::value::StrDeserializer;
 use serde::de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor};
@@ -54,7 +54,7 @@ impl<'a> Typed<'a> {
         let mut prefixes = [("0x", 16), ("0o", 8), ("0b", 2), ("", 10)].into_iter();
         let number =
             prefixes.find_map(|(prefix, radix)| u64::from_str_radix(self.text().strip_prefix(prefix)?, radix).ok());
-        // A setting such as 007 may be a string.
+        // In a function's configuration, only canonical decimals are numbers, because 007 may be meant as a string.
         number.filter(|it| !self.is_setting() || it.to_string() == self.text())
     }
 }

@@ -15,7 +15,7 @@ use crate::types::name::EndpointName;
 pub const SINCE: u16 = 4;
 /// Key kind of [`Standby`], in the domain's scope; the key's name is the endpoint's.
 pub const STANDBY_KIND: &str = "Standby";
-/// Key kind of [`Learned`], likewise.
+/// Key kind of [`Learned`], in the domain's scope; the key's name is the endpoint's.
 pub const LEARNED_KIND: &str = "Learned";
 /// Maximum number of learned entries per endpoint. They must fit in one record.
 pub const LEARNED_MAX: usize = 384;

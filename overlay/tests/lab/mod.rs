@@ -53,7 +53,7 @@ pub(crate) struct AttachmentInput {
     pub(crate) counter: u64,
     pub(crate) interface: Option<String>,
     pub(crate) namespace: Option<String>,
-    /// The host has detached the endpoint, which it held with this counter.
+    /// Publishes a detachment fact instead. `counter` is then that of the attachment that ended.
     #[serde(default)]
     pub(crate) detached: bool,
 }

@@ -69,7 +69,7 @@ fn mirror(lab: &Lab) -> Result<()> {
     const SENSOR: Nic = Nic::lan("sensor", 13);
     let site = Site::start(lab, "mirror")?;
     site.tenant.apply(&[SENSOR.endpoint("")])?;
-    // Local to the client's chain, and remote to the server's.
+    // The mirror target is on the client's host, so the client's chain mirrors locally and the server's remotely.
     let sensor = Vm::unconfigured(site.tenant, SENSOR, "fab3")?;
     for end in ENDS {
         site.chain(end, "{function: builtin/mirror, mirrorTo: sensor}")?;

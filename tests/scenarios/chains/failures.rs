@@ -40,7 +40,7 @@ fn invalid(lab: &Lab) -> Result<()> {
     both_modes(&site, "edit....").context("without the capability")
 }
 
-/// Starts and ends with the fail mode `closed`.
+/// Checks that fail mode `closed` drops the message and `open` delivers it. The mode is `closed` before and after.
 fn both_modes(site: &Site<'_>, text: &str) -> Result<()> {
     site.blocks(text, "function_failed")?;
     site.egress(OPEN)?;
@@ -77,7 +77,7 @@ fn budget(lab: &Lab) -> Result<()> {
     site.blocks("edit....", "function_failed")?;
     exceed("failMode: open")?;
     site.delivers("edit....", "edit....")?;
-    // The long tier waits for the suspension to end instead.
+    // Reconfigure the step to end its suspension early. With `--long`, wait for the suspension to expire instead.
     if tiered(true, false) {
         site.egress(OPEN)?;
     }

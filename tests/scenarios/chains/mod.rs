@@ -1,6 +1,6 @@
 //! Chains of functions and appliances, tested with curl, OpenSSL, dig and nftables.
 //!
-//! The topics share one lab. Every step creates its own domain, so it can also run alone.
+//! All modules share one test cluster. Every test step creates its own domain, so it can also run alone.
 
 mod appliances;
 mod author;

@@ -53,7 +53,8 @@ fn migration(lab: &Lab) -> Result<()> {
     })
 }
 
-/// Checks that per-flow state and DONE marks outlast an action.
+/// Checks that a function's per-flow state survives an action, and that flows with the verdict `FABRIC_DONE` still
+/// bypass the function.
 fn keeps_state(site: &Site<'_>, action: impl FnOnce() -> Result<()>) -> Result<()> {
     let (counted, done) = (site.connections()?, site.connections()?);
     counted.iter().try_for_each(|it| it.request("edit....", "edit.a11"))?;

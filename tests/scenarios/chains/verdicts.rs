@@ -37,7 +37,7 @@ fn verdicts(site: &Site<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Leaves out replies to remote senders, which need the kernel's Geneve module.
+/// Tests verdicts over Geneve, except a function's replies to remote senders, which need the kernel's Geneve module.
 fn geneve(lab: &Lab) -> Result<()> {
     let site = Site::with(lab, "geneve", "fab2", "geneve")?;
     site.publish("'1'")?;

@@ -48,7 +48,8 @@ fn http_checks(site: &Site<'_>) -> Result<()> {
     site.shows("describe loadbalancer web", &["10.2.0.12", "unhealthy"])?;
     set_healthy(&site.vms[1], true)?;
     states(site, ["healthy"; 3])?;
-    // Retry, because a new cluster also compiles for other reasons, such as address claims.
+    // A health change must not recompile the domain's forwarding state. Retry, because other events in a new cluster,
+    // such as address claims, do cause recompilation.
     eventually("a health change without a compilation", || flap(site))?;
     site.vms.iter().try_for_each(|vm| set_healthy(vm, false))?;
     states(site, ["unhealthy"; 3])?;

@@ -14,7 +14,7 @@ use super::site::{NICS, SELECTOR, SERVICE, Site};
 use super::web::{PORT, query, udp};
 use super::world::{Dual, HOSTS, REMOTE, World, items};
 
-/// Enough that missing one of three backends in one family has a probability below 1e-8.
+/// With this many flows, the chance that one of three backends gets none in an address family is below 1e-8.
 const SAMPLES: usize = 100;
 
 pub(super) fn steps() -> Vec<Step<World>> {
@@ -87,7 +87,8 @@ fn without_router(world: &World) -> Result<()> {
     site.drops("no_backend", || Ok(udp(&client.netns, (service[0], PORT))?.send(b"?")?))
 }
 
-/// Waits until new flows from the remote machine and the third guest reach exactly these guests. Keeps the TCP ones open.
+/// Waits until new flows from the remote machine and the third guest reach exactly these guests. Keeps the TCP
+/// connections open.
 pub(super) fn spreads(site: &Site<'_>, backends: &[usize], connections: &mut Connections) -> Result<()> {
     let (client, service) = (&site.vms[2], SERVICE.addresses());
     for (from, source, to) in [

@@ -77,7 +77,7 @@ impl Connections {
     }
 }
 
-/// nginx sends a short response as one segment.
+/// Reads an HTTP response's body. One read suffices, because nginx sends a short response as one segment.
 fn body(mut stream: &TcpStream) -> Result<String> {
     let mut response = [0; 512];
     let length = stream.read(&mut response)?;

@@ -1,4 +1,4 @@
-//! When a backend, an address or a host changes, each connection follows or is reset, even if it is silent.
+//! When a backend, an address or a host changes, each connection either keeps working or is reset, even if it is idle.
 
 use std::net::IpAddr;
 use std::process::Command;
@@ -43,7 +43,7 @@ fn balanced(site: &Site<'_>, backend: usize) -> Result<Connections> {
     Ok(connections)
 }
 
-/// The first backend is on the gateway node.
+/// Deleting a backend or a load balancer resets its connections. The first backend is on the gateway node.
 fn deletions(world: &World) -> Result<()> {
     let site = Site::start(world, "deleted", "vxlan", &HOSTS)?;
     site.tenant.apply(&[site.gateway("mode: nat")])?;
@@ -63,7 +63,7 @@ fn deletions(world: &World) -> Result<()> {
     site.tenant.apply(&[object("LoadBalancer", "web", &spec)])?;
     let mut connections = Connections::default();
     connections.open(&site.vms[0].netns, SERVICE.addresses(), PORT, 4)?;
-    // To the daemon, this looks like a segment of a health check that it has forgotten.
+    // Connect to a router port in the range that health checks use. No check matches, so the daemon must send a RST.
     let stray = Connections::default().open(&site.vms[1].netns, NICS[1].gateways(), u16::MAX, 1);
     contains(&format!("{stray:?}"), &["Connection refused"])?;
     site.ctl("fab1", "delete loadbalancer web")?;
@@ -89,7 +89,8 @@ fn floating(world: &World) -> Result<()> {
     leave_from(site.snat())?;
     site.float(first)?;
     leave_from(site.floating())?;
-    // The peer of a flow reaches the holder from its own port.
+    // The second guest opens a UDP flow through SNAT and then gets the floating IP. The remote peer's packets to that
+    // IP must keep their source port.
     let (peer, own) = (bind(&world.remote, 5060)?, bind(&site.vms[1].netns, 5060)?);
     own.send_to(b"?", (REMOTE[1], 5060))?;
     let mut ending = Connections::default();
@@ -104,7 +105,8 @@ fn floating(world: &World) -> Result<()> {
     through_snat.exchange().map(drop)
 }
 
-/// The connections are idle across the drain, so the new gateway node learns nothing from their replies.
+/// After a drain, the new gateway node must search for the backends of existing connections. They are idle during the
+/// drain, so it cannot learn the backends from their replies.
 fn search(world: &World) -> Result<()> {
     let site = Site::start(world, "search", "geneve", &["fab3", "fab1", "fab2"])?;
     site.tenant.apply(&[site.gateway("mode: nat")])?;
@@ -147,7 +149,8 @@ fn leftovers(world: &World) -> Result<()> {
     let (first, second, third) = (&site.vms[0], &site.vms[1], &site.vms[2]);
     site.tenant.apply(&[site.gateway("mode: nat")])?;
 
-    // The client's former host sees its connection end, and then becomes the backend's host.
+    // The client leaves fab3, its connection is reset, and the backend moves to fab3. The old connection's state on
+    // fab3 must not block a new connection from the same source port.
     let (connections, service) = (balanced(&site, 0)?, SERVICE.addresses()[0]);
     let port = connections.local_port(service)?;
     third.relocate("fab3", "fab1")?;
@@ -158,7 +161,8 @@ fn leftovers(world: &World) -> Result<()> {
         .connects()?;
     curl(&third.netns, (service, PORT), &format!("/ --local-port {port}")).context("the same port again")?;
 
-    // A backend's former host gets its UDP flows for another backend. Its daemon is stopped, so no sweep helps.
+    // The second backend leaves fab3 and is deleted, so its UDP flows must switch to the first backend, on fab3. The
+    // daemon there is stopped, so the datapath must handle the stale translations without garbage collection.
     let backends = [first, second].map(|vm| items(vm.nic.addresses())).join(", ");
     site.tenant
         .apply(&[site.balancer(&format!("addresses: [{backends}]"), "")])?;
@@ -194,7 +198,7 @@ fn last_endpoint(world: &World) -> Result<()> {
     internal.over(&to_service, 4)?;
     outbound.over(&site.outbound(client, site.snat()), 4)?;
 
-    // The reset shows that the hosts have swept their translations since the detach.
+    // The reset shows that the hosts have garbage-collected their NAT entries since the detach.
     client.endpoint("fab3", "detach")?;
     inbound.are_reset()?;
     client.relocate("fab3", "fab1")?;

@@ -51,7 +51,8 @@ fn shares(world: &World) -> Result<()> {
     lacks(&quiet.ctl("fab3", "describe gateway out")?, &["PortsExhausted"])
 }
 
-/// The kernel masquerades a container into Fabric's range, before and after the guest has taken ports there.
+/// nftables masquerades a container's connections to ports in the range that Fabric uses. They must not collide with
+/// the guest's connections, whichever are opened first.
 fn kernel(world: &World) -> Result<()> {
     let (site, host) = (masqueraded(world, "beside")?, world.lab.netns("fab3"));
     let pod = Netns::make(world.lab.netns("pod"))?;

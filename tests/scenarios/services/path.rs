@@ -47,7 +47,7 @@ impl Path<'_> {
         self.carries_tcp_and_udp()
     }
 
-    /// One end must be the remote machine.
+    /// Checks TCP transfers and UDP traffic. One end of the path must be the remote machine.
     pub(super) fn carries_tcp_and_udp(&self) -> Result<()> {
         self.each("transfer", |ip, family| self.transfer(ip, NARROW[family]))?;
         self.each("large datagrams", |ip, _| self.large_datagrams(ip))?;
@@ -71,7 +71,7 @@ impl Path<'_> {
         if self.is_outbound() { self.to } else { self.from }
     }
 
-    /// Uploads and downloads 2 MB over the narrow route, whose MTU the guest must discover.
+    /// Uploads and downloads 2 MB over the low-MTU route, whose MTU the guest must discover.
     fn transfer(&self, ip: IpAddr, narrow: IpAddr) -> Result<()> {
         let (guest, ip, path) = if self.is_outbound() {
             (self.from, narrow, "/files/data".to_owned())

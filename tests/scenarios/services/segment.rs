@@ -67,7 +67,7 @@ fn neighbours(world: &World) -> Result<()> {
     outcome
 }
 
-/// Periodic probes would find the new MAC address only after 30 s.
+/// The gateway node learns a neighbour's new MAC address from gratuitous ARP. Periodic probes would take 30 s.
 fn gratuitous_arp(world: &World) -> Result<()> {
     let site = Site::start(world, "garp", "vxlan", &["fab3"])?;
     site.tenant.apply(&[site.gateway("mode: nat")])?;
@@ -108,7 +108,8 @@ fn priority_tags(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// A booting router would treat an ARP request from 0.0.0.0 as an address conflict.
+/// ARP requests for an unresponsive next hop must not come from 0.0.0.0, because a booting router would treat them as
+/// an address conflict.
 fn silent_hop(world: &World) -> Result<()> {
     let site = Site::start(world, "silent", "vxlan", &[])?;
     for hops in ["203.0.113.249".to_owned(), format!("{}, 203.0.113.249", NEXT_HOP[0])] {
@@ -129,7 +130,8 @@ fn silent_hop(world: &World) -> Result<()> {
     site.ctl("fab1", "delete gateway out").map(drop)
 }
 
-/// The clients are the active and the standby gateway node, the servers' host, and a guest in mode `host` on each.
+/// External addresses are reachable from the active gateway node, the standby one and the server's host. They are also
+/// reachable from a guest on each of these hosts, through a gateway in mode `host`.
 fn hosts(world: &World) -> Result<()> {
     let site = Site::start(world, "registry", "vxlan", &["fab3"])?;
     site.tenant

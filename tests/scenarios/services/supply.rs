@@ -21,8 +21,8 @@ pub(super) fn steps() -> Vec<Step<World>> {
     ]
 }
 
-/// Opens more flows than fit in the 32 port blocks that an endpoint may allocate just to delay port reuse. Each
-/// datagram is sent once.
+/// A burst of UDP flows loses no datagram, although none is retransmitted. The burst needs more than 32 port blocks,
+/// beyond which an endpoint gets new blocks only after it has run out of ports.
 fn burst(world: &World) -> Result<()> {
     const FLOWS: usize = 4500;
     let site = Site::start(world, "burst", "vxlan", &["fab3"])?;

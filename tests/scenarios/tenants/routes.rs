@@ -105,7 +105,8 @@ impl Operation {
         }
     }
 
-    /// The URL path and the body. A change is a dry run, or names something that does not exist.
+    /// Builds the request's URL path and body. To leave the cluster unchanged, a write request is a dry run or targets
+    /// something that does not exist.
     fn request(&self, domain: &str) -> (String, Value) {
         let name = if self.method == "GET" { "web-1" } else { "absent" };
         let parts = [

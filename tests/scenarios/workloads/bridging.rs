@@ -25,7 +25,7 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
 const UPLINK: Nic = Nic::lan("uplink", 2);
 const INNER: Nic = Nic::lan("inner", 50);
 
-/// The domain, with an on-link and a routed peer.
+/// Creates the domain and starts two VMs: one on the same network, and one behind the router.
 fn start<'a>(lab: &'a Lab, domain: &'a str, uplink: &str) -> Result<(Tenant<'a>, [Vm<'a>; 2])> {
     let objects = [
         lan(""),
@@ -50,7 +50,7 @@ fn machine(switch: &Vm<'_>, nic: Nic) -> Result<Netns> {
         "link add name {} up type veth peer name eth0 netns {}",
         nic.name, netns.name
     ))?;
-    // Makes it finish repeating its MLD reports before it is connected.
+    // Shorten the MLD report interval, so that the machine has sent all its reports before it joins the bridge.
     sysctl(&netns.name, "ipv6/conf/eth0/mldv2_unsolicited_report_interval", "1")?;
     configure(&netns, nic)?;
     switch.plug(nic.name)?;

@@ -248,7 +248,7 @@ fn second_interface(lab: &Lab) -> Result<()> {
             &["dev eth0"],
         )?;
     }
-    // Its first resolver also knows the second domain.
+    // For this container only, the first network's resolver also resolves the second domain's names.
     let far_name = output(&container, "dig", "-r +short @10.3.0.1 far.second.internal")?;
     ensure!(far_name == "10.2.0.13", "{far_name}");
     contains(&output(&peer, "dig", "-r @10.3.0.1 far.second.internal")?, &["REFUSED"])?;
@@ -265,7 +265,8 @@ fn second_interface(lab: &Lab) -> Result<()> {
     })
 }
 
-/// A /28 has 13 addresses for endpoints, and none is released while a member is down.
+/// Adds and deletes more containers than a /28 has endpoint addresses (13). A node is down meanwhile, so no address can
+/// be released.
 fn churn(lab: &Lab) -> Result<()> {
     let tenant = Tenant::create(
         lab,

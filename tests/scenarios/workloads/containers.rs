@@ -89,7 +89,7 @@ fn full_subnet(lab: &Lab) -> Result<()> {
     eventually("a free address", || plugin.call("STATUS", None)).map(drop)
 }
 
-/// `tests/runtimes` runs the plugin under netavark itself.
+/// Calls the `fabric-netavark` plugin directly. `tests/runtimes` tests it under the real netavark.
 fn netavark(lab: &Lab) -> Result<()> {
     let tenant = routed(lab, "podman5")?;
     tenant.apply(&[CLIENT.endpoint("")])?;

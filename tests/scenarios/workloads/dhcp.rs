@@ -83,8 +83,8 @@ fn start_udhcpc(vm: &Vm<'_>, flags: &str) -> Result<Sandbox> {
     Sandbox::start(&vm.netns.name, &[("hook", UDHCPC_SCRIPT)], &script)
 }
 
-/// Checks on the wire that udhcpc's unicast renewal is answered, and returns its log. The log cannot show that: udhcpc sends from
-/// a temporary socket, loses a reply that arrives before it has closed that socket, and then broadcasts.
+/// Checks on the wire that udhcpc's unicast renewal is answered, and returns its log. The log cannot show that:
+/// udhcpc sends from a temporary socket, loses a reply that arrives before it closes that socket, and then broadcasts.
 fn renew(vm: &Vm<'_>, client: &Sandbox) -> Result<String> {
     let capture = Capture::start(&vm.netns.name, "eth0")?;
     client.resume()?;

@@ -35,7 +35,7 @@ fn start<'a>(lab: &'a Lab, domain: &'a str) -> Result<(Tenant<'a>, Vm<'a>, Vm<'a
     ))
 }
 
-/// Neither client retransmits, so one lost request fails the test.
+/// Checks that DHCP and DNS answer the VM. Neither client retransmits, so one lost request fails the test.
 fn is_served(vm: &Vm<'_>) -> Result<()> {
     let leased = Client::new(vm)?.lease()?;
     ensure!(leased == vm.nic.addresses()[0], "leased {leased}");

@@ -101,7 +101,7 @@ struct Pair<'a> {
     sessions: Vec<(Side, Session)>,
 }
 
-/// Port 4000 stays open, as a control.
+/// A policy with `action` for the sessions' ports. Port 4000 is always allowed, for a reference connection.
 fn policy(action: &str) -> Object {
     ingress(&format!(
         "{{action: {action}, protocol: tcp, ports: [5000-5099]}}, {{action: {action}, protocol: udp, ports: [5000-5099]}},
@@ -190,7 +190,7 @@ impl<'a> Pair<'a> {
                 sent.push((session, side, session.send(side)?));
             }
         }
-        // The control's packets follow the others along the same path.
+        // This allowed connection takes the same path, so once it is open, the earlier packets would have arrived.
         Session::tcp(client, server, (SERVER.addresses()[0], 4000).into())?;
         for (session, side, message) in sent {
             let passed = session.received(side.other(), &[message]);

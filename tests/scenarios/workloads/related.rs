@@ -95,7 +95,7 @@ fn announcements(lab: &Lab) -> Result<()> {
         &[lan(""), CLIENT.endpoint(""), SERVER.endpoint("")],
     )?;
     let (client, server) = (Vm::start(tenant, CLIENT, "fab1")?, Vm::start(tenant, SERVER, "fab2")?);
-    // The guest's own probes would correct its entries too.
+    // Delay the guest's neighbour probes, so that only Fabric's announcement can update its neighbour cache.
     for family in ["ipv4", "ipv6"] {
         sysctl(
             &client.netns.name,

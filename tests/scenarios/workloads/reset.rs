@@ -46,7 +46,7 @@ fn stray(lab: &Lab) -> Result<()> {
     sessions.iter().try_for_each(|session| session.exchange(Side::Server))
 }
 
-/// Initial sequence numbers are random, so a fixed number is almost certainly outside the window.
+/// Builds a TCP RST. Initial sequence numbers are random, so its fixed one is almost certainly outside the window.
 fn reset((from, source): (Station, u16), (to, destination): (Station, u16)) -> Result<Vec<u8>> {
     let ethernet = PacketBuilder::ethernet2(from.mac, to.mac);
     let ip = match (from.ip, to.ip) {

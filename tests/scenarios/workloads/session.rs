@@ -115,7 +115,7 @@ impl Session {
     }
 }
 
-/// Waits until no TCP acknowledgement is outstanding, which would otherwise be the next packet of its connection.
+/// Waits until all TCP data is acknowledged, so that a delayed ACK cannot be the next packet of a connection.
 pub(super) fn settle(server: &Vm<'_>, client: &Vm<'_>) -> Result<()> {
     eventually("all data is acknowledged", || {
         [server, client]

@@ -63,7 +63,7 @@ fn qdiscs(lab: &Lab) -> Result<()> {
     let (host, client) = (lab.netns("fab1"), Vm::start(tenant, CLIENT, "fab1")?);
     let tc =
         |command: &str, qdisc: &str| output(&host, &format!("tc -s -j qdisc {command} dev {} {qdisc}", client.tap));
-    // Fabric's hook would bypass the limit.
+    // Adding an ingress qdisc must fail, because Fabric's eBPF hook would bypass any rate limit set on it.
     contains(&format!("{:?}", tc("add", "ingress")), &["Exclusivity flag on"])?;
     tc("add", "root tbf rate 100mbit burst 100k latency 1s")?;
     eventually("traffic passes the qdisc", || {

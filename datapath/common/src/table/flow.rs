@@ -64,7 +64,7 @@ layouts! {
         destination: Address,
         /// As `FlowKey::ports`.
         ports: u32,
-        /// An `EXIT_*` of [`crate::gateway`], or 0 to deliver or encapsulate it.
+        /// How the packet leaves a gateway (an `EXIT_*` of [`crate::gateway`]), or 0 for local delivery or a tunnel.
         exit: u32,
         /// With `FLOW_STEPS`: the [legs](crate::step) of the receiving and of the sending endpoint.
         legs: [u32; 2],

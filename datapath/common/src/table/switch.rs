@@ -136,7 +136,7 @@ pub const NEIGHBOUR_SHARED: u16 = 2;
 pub const NEIGHBOUR_LEARNED: u16 = 4;
 /// With `NEIGHBOUR_ROUTER`: the address is a load balancer's.
 pub const NEIGHBOUR_SERVICE: u16 = 8;
-/// The bit position in `Neighbour::flags` of the shared prefix's number of host bits.
+/// From this bit up, `Neighbour::flags` holds the number of host bits in the shared prefix.
 pub const NEIGHBOUR_SCOPE_SHIFT: u16 = 8;
 /// The port waits for a migrating guest.
 pub const PORT_STANDBY: u32 = 2;
@@ -163,9 +163,11 @@ pub const SEGMENT_NAT: u32 = 16;
 /// The bit position in `Segment::flags` of the limit on BUM frames per second and endpoint; 0 selects the default.
 pub const SEGMENT_RATE_SHIFT: u32 = 8;
 
-/// The `PrefixKey::family` under which `PREFIXES` lists the shared prefixes that a MAC address may use as a source
-/// without being their current holder. It is a hash, so the entry's value must be checked. Its top bit distinguishes it
-/// from a plain family.
+/// Hashes a MAC address into a `PrefixKey::family`. Several endpoints may send from one prefix, although only one holds
+/// it at a time. `PREFIXES` lists the shared prefixes of each sender under this hash.
+///
+/// Hashes can collide, so the caller must compare the MAC address in the entry. The top bit is set to distinguish the
+/// hash from a plain address family.
 #[must_use]
 #[inline(always)]
 pub const fn sharer_family([a, b, c, d, e, f]: [u8; 6], v4: bool) -> [u8; 4] {

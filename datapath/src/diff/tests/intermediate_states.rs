@@ -324,7 +324,7 @@ fn evaluate(tables: &Tables, domain: &Domain, set: u32, ends: (&Groups, &Groups,
     domain.flags & DOMAIN_ALLOW != 0
 }
 
-/// The generation slots that must be incremented because forwarding differs between the two tables.
+/// The flow cache generation counters that must be incremented because forwarding differs between the two tables.
 fn concerned(before: &Tables, after: &Tables) -> BTreeSet<u32> {
     let mut slots = BTreeSet::new();
     for vni in VNIS {

@@ -97,10 +97,10 @@ pub(super) fn load_object(
 /// Why an object file is not a valid function.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Unfit {
-    /// It cannot be parsed or linked.
+    /// The file cannot be parsed or linked.
     #[error("{0}")]
     Object(String),
-    /// It violates a restriction on functions.
+    /// The program violates a restriction on functions.
     #[error("{0}")]
     Refused(Refusal),
 }

@@ -74,7 +74,7 @@ impl Steps {
     }
 
     fn allocate(&mut self, maps: &Maps, domain: u32, step: &Step, old: Option<u32>) -> Result<Installed, Error> {
-        // After a restart, only the map knows the entry that this one replaces.
+        // After a restart `old` is `None`, so search all slots for the step's previous entry.
         let candidates = old.into_iter().chain(self.slots.iter().map(|(slot, _)| slot));
         let previous = candidates
             .filter_map(|slot| maps.steps.get(&slot).ok()?)

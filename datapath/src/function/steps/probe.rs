@@ -28,7 +28,7 @@ impl Steps {
                     .write(&mut frame, &[])
                     .map_err(io::Error::other)?;
                 setsockopt(socket, sockopt::Mark, &(MARK_PROBE | slot))?;
-                // If no interface is up, nothing is steered either.
+                // Ignore send failures: if no interface is up, no packets are steered to the appliance either.
                 let _ = domain
                     .interfaces
                     .iter()
@@ -40,7 +40,7 @@ impl Steps {
 }
 
 impl Domain {
-    /// The slot and index of each checked instance.
+    /// The step slot and instance index of each appliance instance that has health checks.
     fn probes(&self) -> impl Iterator<Item = (u32, u8)> {
         self.chains.values().flatten().flat_map(|it| {
             let count = if let StepAction::Appliance {

@@ -56,7 +56,7 @@ pub enum StepProblem {
 }
 
 impl Steps {
-    /// `now` is in seconds of the monotonic clock.
+    /// Returns the status of every installed step. `now` is in seconds of the monotonic clock.
     pub(crate) fn reports(&self, maps: &Maps, now: u32) -> Result<Vec<StepReport>, Error> {
         let chains = self
             .domains

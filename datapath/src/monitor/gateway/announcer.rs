@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// Rounds in which an address is announced after a change. They outlast the former node's announcements.
+/// Number of rounds in which an address is announced after a change: enough to outlast the previously active node.
 const BURST: u32 = 6;
-/// Addresses per round in the two passes after a burst. Afterwards it is one.
+/// Addresses announced per round during the two passes after a burst. Later passes announce one per round.
 const PACE: usize = 3;
 /// Minimum length of a steady-state pass over all addresses, in rounds.
 const PERIOD: usize = 50;

@@ -41,7 +41,7 @@ pub(super) struct Readiness {
 }
 
 impl Readiness {
-    /// Of a node that reaches a next hop in so many address families.
+    /// The readiness of a node that reaches a next hop in `families` address families.
     pub(super) fn new(families: u8, drained: bool, mtu: u16) -> Self {
         Self {
             level: (2 * families).saturating_sub(drained.into()),
@@ -86,7 +86,7 @@ impl Readiness {
 pub(super) struct Heartbeat {
     pub(super) position: usize,
     pub(super) level: u8,
-    /// It hears no host on the underlay.
+    /// The sender receives nothing from any host on the underlay.
     pub(super) isolated: bool,
     pub(super) mac: [u8; 6],
 }

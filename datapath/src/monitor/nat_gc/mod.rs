@@ -1,4 +1,6 @@
-//! The daemon's access to the translation maps: SNAT port pressure, and the sweep that ends outdated translations.
+//! Garbage-collects NAT entries (translations), and reports shortages of SNAT ports.
+//!
+//! A translation is *outdated* if its backend or external address is gone.
 
 mod sweep;
 mod targets;
@@ -26,25 +28,26 @@ use crate::lower::edge::LocalEdge;
 use crate::sys::bpf_syscall::Elements;
 
 pub(crate) const TCP: u32 = 6;
-/// The segment of a translation that was imported from another host.
+/// The VNI that marks a translation as imported from another host.
 pub(crate) const IMPORTED_VNI: u32 = 0;
-/// How long sweeps must go on after the last gateway or load balancer is deleted, to reset its connections.
+/// How long NAT GC must continue after the last gateway or load balancer is deleted, to reset its connections.
 pub const NAT_LINGER: Duration = Duration::from_secs(60);
 
-/// The SNAT addresses and ports of open and just closed connections, by domain number and inner address.
+/// The SNAT addresses and ports of open and just closed connections, by the domain's local ID and the inner address.
 pub type PortUse = BTreeMap<(u32, IpAddr), BTreeSet<SocketAddr>>;
 
-/// The domains that have a gateway or a load balancer, by number.
+/// The gateway and load balancer configuration of each domain that has any, by local ID.
 type Edges = BTreeMap<u32, Arc<LocalEdge>>;
 
-/// The programmed edges.
+/// A shared handle to the programmed gateway and load balancer configuration.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SharedEdges(Arc<Mutex<Programmed>>);
 
 #[derive(Debug, Default)]
 struct Programmed {
     edges: Edges,
-    /// When a domain lost its last gateway or load balancer. Its members stay in `edges` for [`NAT_LINGER`], to be tickled.
+    /// When a domain lost its last gateway or load balancer. Its endpoints stay in `edges` for [`NAT_LINGER`], so that
+    /// their idle connections can still be reset.
     emptied: BTreeMap<u32, Instant>,
 }
 
@@ -53,7 +56,7 @@ struct Programmed {
 pub struct NatTables {
     translations: Elements<ConnectionKey, Translation>,
     half_open: Elements<ConnectionKey, Translation>,
-    /// In the order in which a connection moves through them.
+    /// The conntrack maps. `CONNECTIONS` is last, because the datapath promotes entries to it from the other two.
     connections: [Elements<ConnectionKey, Connection>; 3],
     choices: Elements<ConnectionKey, Choice>,
     station_choices: Elements<ConnectionKey, StationChoice>,
@@ -61,7 +64,7 @@ pub struct NatTables {
     hold: Elements<BlockKey, u32>,
     tickler: Tickler,
     edges: SharedEdges,
-    /// The edges at the last two ticks, oldest first.
+    /// The gateway and load balancer configuration at the last two ticks, oldest first.
     history: Mutex<[Edges; 2]>,
 }
 
@@ -107,7 +110,8 @@ impl NatTables {
         })
     }
 
-    /// The endpoint numbers and families (true for IPv4) that were short of ports since the last call, and whether they ran out.
+    /// The endpoints that were short of SNAT ports since the last call, by local ID and address family (true for IPv4).
+    /// The value is true if the ports ran out.
     pub fn take_pressure(&self) -> Result<BTreeMap<(u32, bool), bool>, Error> {
         Ok(self
             .pressure
@@ -117,12 +121,13 @@ impl NatTables {
             .collect())
     }
 
-    /// For this long, a packet that finds no safe SNAT port is punted as [`crate::KIND_HELD`], to be replayed.
+    /// For the next `time`, makes the datapath pass packets that find no usable SNAT port to the daemon, as
+    /// [`crate::KIND_HELD`]. The daemon buffers them, and reinjects them when it has allocated more ports.
     pub fn permit_holding(&self, time: Duration) -> Result<(), Error> {
         self.set_hold(BlockKey::ZERO, time)
     }
 
-    /// Exempts an endpoint and family that cannot get more ports.
+    /// Suspends [`Self::permit_holding`] for an endpoint and address family that cannot get more SNAT ports.
     pub fn forbid_holding(
         &self,
         PortId { domain, endpoint, .. }: PortId,
@@ -145,8 +150,8 @@ impl NatTables {
         self.hold.put(&[(key, end)]).map_err(|stopped| stopped.error)
     }
 
-    /// Records the programmed edges. A change ends connections only once it has lasted from one tick to the next, so that
-    /// exchanges in progress can finish. Returns whether a change has just done so.
+    /// Takes a snapshot of the gateway and load balancer configuration. A change ends connections only after a full
+    /// tick, so that exchanges in progress can finish. Returns whether a change has just become one tick old.
     pub fn tick(&self) -> bool {
         let mut history = lock(&self.history);
         let [older, newer] = &mut *history;
@@ -155,13 +160,14 @@ impl NatTables {
         changed
     }
 
-    /// Removes the translations of expired connections. With `rebalance`, also ends those whose backend or external address is
-    /// gone: a UDP flow gets another translation, and a TCP connection is reset. Those of migrated endpoints are removed.
+    /// Removes the translations of expired connections. With `rebalance`, also removes those of migrated endpoints, and
+    /// ends those whose backend or external address is gone: UDP flows get a new one, and TCP connections are reset.
     pub fn sweep(&self, rebalance: bool) -> Result<PortUse, Error> {
         Sweep::new(self, rebalance.then(|| self.recent_edges()), true).run()
     }
 
-    /// Only ends outdated translations. That needs no conntrack lookup for the others, so it is several times faster.
+    /// Like [`Self::sweep`] with `rebalance`, but does not search for expired connections. It skips the conntrack
+    /// lookup for translations that are still valid, so it is several times faster.
     pub fn rebalance(&self) -> Result<(), Error> {
         Sweep::new(self, Some(self.recent_edges()), false).run().map(drop)
     }
@@ -187,7 +193,7 @@ pub(crate) fn connection_of(key: &ConnectionKey, entry: &Translation) -> Connect
     }
 }
 
-/// The address of the workload on whose host a translation was made.
+/// The address of the workload that a translation belongs to: the server of an inbound connection, else the client.
 pub(crate) fn workload_of(key: &ConnectionKey, entry: &Translation) -> Address {
     if (entry.flags & TRANSLATION_INBOUND == 0) == (entry.flags & TRANSLATION_REPLY == 0) {
         key.source

@@ -23,10 +23,11 @@ use crate::table::tables::ip;
 
 /// Entries per system call.
 const BATCH: usize = 4096;
-/// The seconds after a connection's end in which a silent peer is tickled. A peer that sends is reset at once, and needs no stray
-/// segment.
+/// The period in which an idle TCP peer is sent tickle ACKs (see `tickle`), in seconds after its connection was marked
+/// for reset. The initial delay spares active peers, which get a RST in reply to their next packet.
 const TICKLE_TIME: Range<u32> = 5..60;
-/// Above what failed searches reach, `StationChoice::failures` counts the tickles of an outside client.
+/// `StationChoice::failures` has two uses. Below this value, it counts failed searches for the connection's backend.
+/// From this value on, it counts the tickle ACKs sent to the outside client.
 const FIRST_TICKLE: u32 = SEARCH_FAILURES + 1;
 const LAST_TICKLE: u32 = FIRST_TICKLE + 3;
 /// The seconds for which imported translations wait for their endpoint to be attached here.
@@ -36,7 +37,7 @@ type Map<V> = Elements<ConnectionKey, V>;
 
 pub(super) struct Sweep<'a> {
     tables: &'a NatTables,
-    /// The older and the current edges; `None` while some domain is not applied.
+    /// The previous and the current gateway and load balancer configuration; `None` while some domain is not applied.
     edges: Option<[Edges; 2]>,
     /// Whether it also removes expired translations and measures the use of ports.
     full: bool,
@@ -68,7 +69,7 @@ impl<'a> Sweep<'a> {
             _ => Ok(()),
         })?;
         each(&tables.station_choices, |key, choice| self.visit_choice(key, choice))?;
-        // In the order of the programs' lookups, because a permanent entry leaves its copy in the LRU.
+        // Scan the maps in the datapath's lookup order, because a permanent entry leaves a copy in the LRU map.
         for map in [&tables.translations, &tables.half_open] {
             each(map, |key, entry| self.visit(map, key, entry))?;
         }
@@ -92,13 +93,13 @@ impl<'a> Sweep<'a> {
         if let Some([older, newer]) = targets.as_deref()
             && (older.remote.contains(&workload) || newer.remote.contains(&workload))
         {
-            // The endpoint is moving or has moved. Its former host forwards packets until the gateway node knows, and after that
-            // would misdirect new connections with the same ports.
+            // The endpoint is moving or has moved. Its former host needs the translation until the gateway node learns
+            // of the move. After that, the entry would misdirect new connections with the same ports.
             let arriving = entry.vni == IMPORTED_VNI && elapsed(entry.created, self.started) < ARRIVAL_TIME;
             let left = !arriving && older.remote.contains(&workload) && newer.remote.contains(&workload);
             return if left { remove(map, key, entry) } else { Ok(()) };
         }
-        // A connection that is newer than the edges may refer to something that they lack.
+        // Keep translations created during this scan: they may use a backend or address that the snapshot lacks.
         let ended = targets.filter(|targets| {
             forward
                 && (entry.flags & TRANSLATION_DEAD != 0
@@ -136,7 +137,8 @@ impl<'a> Sweep<'a> {
         Ok(None)
     }
 
-    /// Lets a flow's next packet get another translation. Replies that are under way still find theirs.
+    /// Removes a flow's forward translation, so that its next packet gets a new one. The reverse entry is kept for
+    /// replies that are still in flight.
     fn retire(&self, map: &Map<Translation>, key: ConnectionKey, entry: Translation) -> Result<(), Error> {
         if let Some(reply) = map.get(&entry.opposite)?.filter(|it| it.opposite == key) {
             put(map, entry.opposite, flagged(reply, TRANSLATION_ORPHAN))?;
@@ -185,7 +187,7 @@ impl<'a> Sweep<'a> {
         Ok(())
     }
 
-    /// On a gateway node: has the next segment of an outside client answered with a RST.
+    /// Makes this gateway node answer an outside client's next segment with a RST.
     fn reset_client(&self, tuple: ConnectionKey) -> Result<(), Error> {
         let choice = StationChoice {
             seen: milliseconds(),

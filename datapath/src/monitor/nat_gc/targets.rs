@@ -1,4 +1,4 @@
-//! What a domain's translations may refer to.
+//! Checks a domain's NAT translations against its current endpoints, backends and external addresses.
 
 use std::collections::{HashMap, HashSet};
 
@@ -15,10 +15,10 @@ use crate::lower::routes;
 use crate::table::registry::Tables;
 use crate::table::tables::{address, ip};
 
-/// An attached endpoint whose host is not lost.
+/// An attached endpoint whose host is not considered down.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Workload {
-    /// Its number, if it is on this host.
+    /// The endpoint's local ID, if it is on this host.
     pub(super) endpoint: Option<u32>,
     pub(super) mac: [u8; 6],
     pub(super) router_mac: [u8; 6],
@@ -30,9 +30,9 @@ pub(super) struct Targets {
     tables: Tables,
     pools: Pools,
     masquerades: bool,
-    /// The domain has an edge but no segment on this host, so `tables` lacks its addresses.
+    /// The domain has a gateway or load balancer but no network on this host, so `tables` lacks its addresses.
     idle: bool,
-    /// The addresses for which another host translates.
+    /// The addresses of remote endpoints, whose NAT is done by their own hosts.
     pub(super) remote: HashSet<Address>,
     pub(super) workloads: HashMap<Address, Workload>,
     stations: HashSet<StationKey>,
@@ -73,7 +73,7 @@ impl Targets {
         targets
     }
 
-    /// Whether a connection can keep the translation of its initiator's packets.
+    /// Whether a connection's forward translation is still valid under this configuration.
     pub(super) fn support(&self, key: &ConnectionKey, entry: &Translation) -> bool {
         let (inner, outer) = match entry.flags & TRANSLATION_INBOUND {
             0 => (key.source, entry.opposite.destination),
@@ -81,14 +81,14 @@ impl Targets {
         };
         let (is, workload) = (|flag| entry.flags & flag != 0, self.workloads.get(&inner));
         if self.idle && !(is(TRANSLATION_INBOUND) && is(TRANSLATION_SERVICE)) {
-            // The host's last endpoint is detached. Its next host will import its translations.
+            // The domain's last local endpoint was detached. Keep the translations for its next host to import.
             true
         } else if is(TRANSLATION_SERVICE) && is(TRANSLATION_TFTP) {
             self.workloads.contains_key(&entry.opposite.source)
         } else if is(TRANSLATION_SERVICE) {
             self.serve(key, entry.opposite.source)
         } else if is(TRANSLATION_FLOATING) {
-            // The floating IP of a detached endpoint is not programmed, but still its own.
+            // The floating IP of a detached endpoint is not programmed, but still belongs to that endpoint.
             self.external(outer).map_or(workload.is_none(), |it| {
                 it.kind == EXTERNAL_FLOATING && it.inner == inner
             })
@@ -102,7 +102,8 @@ impl Targets {
         }
     }
 
-    /// Whether a load balancer's connection may stay with its backend: for TCP while that exists, otherwise while it is in the pool.
+    /// Whether a load balancer's connection may keep its backend. For TCP the backend only has to exist; for other
+    /// protocols it must still be in the pool.
     pub(super) fn serve(&self, tuple: &ConnectionKey, backend: Address) -> bool {
         let key = NatKey {
             domain: tuple.domain,
@@ -121,7 +122,7 @@ impl Targets {
             })
     }
 
-    /// Whether the tuple is a load balancer's, and the backend's station is gone.
+    /// Whether the connection goes to a load balancer's external address, and its backend's FDB entry is gone.
     pub(super) fn lack_backend(&self, tuple: &ConnectionKey, station: &StationKey) -> bool {
         !self.stations.contains(station)
             && self

@@ -1,5 +1,5 @@
-//! Makes a silent TCP peer send a segment, which the datapath can answer with a valid RST. A RST needs the exact sequence number,
-//! and the ACK that an unacceptable segment provokes reveals it (RFC 9293 section 3.10.7.4).
+//! Sends "tickle" ACKs, which make an idle TCP peer reply so that the datapath can reset its connection. A RST needs
+//! the exact sequence number, and the peer's reply to an out-of-window ACK reveals it (RFC 9293 section 3.10.7.4).
 
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
@@ -36,13 +36,13 @@ impl Tickler {
         })
     }
 
-    /// Tickles the local workload that sends `tuple`.
+    /// Sends a tickle ACK to the local workload that is the source of `tuple`.
     pub(super) fn workload(&self, port: PortId, workload: &Workload, tuple: &ConnectionKey) {
         self.sender.send(port, &frame(workload.router_mac, workload.mac, tuple));
     }
 
-    /// Tickles the outside client that sends `tuple`, if this is a gateway node. A formerly active one does so too,
-    /// because its successor has never seen a silent connection.
+    /// Sends a tickle ACK to the outside client that is the source of `tuple`. Inactive gateway nodes do this too,
+    /// because the active node has no entry for connections that have been idle since a failover.
     pub(super) fn client(&self, uplink: u64, tuple: &ConnectionKey) -> Result<(), Error> {
         let Some(uplink) = self.uplinks.get(&uplink)?.filter(|it| it.ifindex != 0) else {
             return Ok(());
@@ -62,7 +62,7 @@ impl Tickler {
     }
 }
 
-/// An ACK against the direction of `tuple`, with arbitrary numbers.
+/// Builds an ACK addressed to the source of `tuple`, with arbitrary sequence and acknowledgement numbers.
 fn frame(from: [u8; 6], to: [u8; 6], tuple: &ConnectionKey) -> Vec<u8> {
     let ethernet = PacketBuilder::ethernet2(from, to);
     let packet = match (ip(tuple.destination), ip(tuple.source)) {

@@ -329,7 +329,7 @@ mod tests {
         }
     }
 
-    /// The peer reads half of a test in one tick and the rest in the next, so it replies twice.
+    /// The peer receives the individual segments in one tick and the GSO packet in the next, so it replies twice.
     #[test]
     fn partial_replies_are_merged() {
         let mut asker = Asker::default();

@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn halves_share_ports_but_differ_in_acknowledgement() {
+    fn single_segments_and_gso_packet_share_ports_but_not_ack_number() {
         for ends in ends() {
             let frames = test(ends, NONCE);
             let headers = frames.iter().map(|frame| {

@@ -149,7 +149,7 @@ fn healthy_path_is_up_with_rtt_loss_and_mtu() {
 }
 
 #[test]
-fn probes_are_sequential_small_and_rotate_lanes() {
+fn probes_are_sequential_small_and_rotate_source_ports() {
     let mut sim = Sim::new(&[B]);
     sim.rounds(10, lost);
     let sequences: Vec<u32> = sim.sent.iter().map(|request| request.sequence).collect();

@@ -51,7 +51,7 @@ fn version(dice: &mut Dice) -> PolicyVersion {
     }
 }
 
-/// Allows only connections from label 0 to label 1. With default deny, only their replies pass otherwise.
+/// Allows only connections from label 0 to label 1. Under default deny, only replies pass in the other direction.
 pub(crate) fn one_way() -> Policies {
     let [zero, one] = [0, 1].map(selector);
     let allow = |peer: &Selector| vec![rule(Action::Allow, Some(Peer::Selector(peer.clone())), Traffic::Any)];

@@ -14,7 +14,7 @@ use super::hosts::{HERE, node};
 use super::statistics::Statistics;
 use super::world::{Entrance, World};
 
-/// The number of packets per random world.
+/// The number of packets per random network configuration.
 const WORLD: usize = 400;
 /// The usual time between two packets. It is long enough that an endpoint's ICMP error bucket never empties.
 const STEP: Duration = Duration::from_millis(11);
@@ -83,7 +83,7 @@ impl Programs for Alone {
     }
 }
 
-/// Drives a world through time, in both the model and the implementation under test.
+/// Feeds packets, configuration changes and time jumps to both the model and the implementation under test.
 pub(crate) struct Play<'a> {
     pub(crate) world: World,
     model: Model,
@@ -180,12 +180,12 @@ impl<'a> Play<'a> {
     }
 }
 
-/// Sends `packets` packets through random worlds, taking seeds from the shared counter. A mismatch panics with
-/// everything needed to reproduce it.
+/// Sends `packets` packets through random network configurations, taking seeds from the shared counter. A mismatch with
+/// the model panics with everything needed to reproduce it.
 pub(crate) fn run(seeds: &AtomicU64, packets: usize, programs: &mut dyn Programs) -> Statistics {
     let mut statistics = Statistics::default();
     while statistics.packets < packets {
-        // Each world has its own seed, so that it can be replayed alone.
+        // Each configuration has its own seed, so that it can be replayed alone.
         let seed = seeds.fetch_add(1, Ordering::Relaxed);
         world(seed, WORLD.min(packets - statistics.packets), programs, &mut statistics);
     }
@@ -250,7 +250,8 @@ fn scenes(
     Ok(())
 }
 
-/// Occasionally repeats a workload's frame, either with an empty slow-path bucket or as sent out of its host side.
+/// Occasionally repeats a workload's frame, either with its slow-path token bucket empty, or as if the host had sent
+/// the frame out of the workload's interface.
 fn beside(dice: &mut Dice, sent: &Sent) -> Option<Sent> {
     let Entrance::Port(domain, endpoint) = sent.entrance else {
         return None;

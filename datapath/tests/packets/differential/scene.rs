@@ -216,7 +216,7 @@ impl Scene<'_> {
         }
     }
 
-    /// Changes the world and reapplies the given domains.
+    /// Changes the network configuration and reapplies the given domains.
     pub(crate) fn change(&mut self, what: &str, domains: &[usize], change: impl FnOnce(&mut World)) {
         self.become_of(what, domains, false, change);
     }

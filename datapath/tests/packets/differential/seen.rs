@@ -46,7 +46,7 @@ pub(crate) struct Copies {
     pub(crate) hosts: BTreeSet<Address>,
 }
 
-/// The context of a comparison: the world, and the local IDs that the maps use for it.
+/// The context of a comparison: the network configuration, and the local IDs that the maps use for it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Place<'a> {
     pub(crate) world: &'a World,

@@ -1,4 +1,4 @@
-//! The simulated world: a few domains on this host, and the peers.
+//! The simulated network configuration: a few domains on this host, and the peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -155,8 +155,8 @@ async fn plan<'a>(
     Ok((plan::plans(store, verdicts, Pruned::new(), documents)?, locks))
 }
 
-/// Plans on a copy of the catalogue. If another domain takes a VNI or an external address meanwhile, the conflict is
-/// resolved like concurrent writes on two nodes.
+/// Plans the writes against a snapshot of all domains' objects. If another domain takes a VNI or an external address
+/// meanwhile, the conflict is resolved like concurrent writes on two nodes.
 fn plan_on_snapshot(
     store: &ObjectStore,
     author: &Author,

@@ -27,7 +27,7 @@ pub(super) struct Plan {
     pub(super) order: Batches,
 }
 
-/// Finds the stored objects that are missing from the manifests, and removes them from the catalogue.
+/// Finds the stored objects that are missing from the manifests, and removes them from the snapshot `catalogue`.
 pub(super) fn prune(catalogue: &mut Catalogue, objects: &[Object]) -> Result<Pruned, ApiError> {
     let (mut parts, mut pruned) = (BTreeMap::<_, Vec<_>>::new(), Pruned::new());
     objects

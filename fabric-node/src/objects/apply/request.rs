@@ -136,7 +136,7 @@ pub(super) fn admitted(verdicts: Verdicts, documents: &[Document]) -> Result<Vec
     ))
 }
 
-/// Replaces the line number in each error detail, which is that of the document, with that of the field.
+/// Points each error detail at the line of the offending field, instead of the line of its document.
 pub(super) fn with_field_lines(mut error: ApiError, manifests: &[Manifest]) -> ApiError {
     for manifest in manifests {
         let own = error

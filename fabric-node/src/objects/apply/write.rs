@@ -38,7 +38,7 @@ pub(super) fn guarded(plans: &[Plan], documents: &[Document], asked: Vec<(usize,
         .collect()
 }
 
-/// Writes all batches, and returns marks with which to wait for their replication.
+/// Writes all batches, and returns identifiers of the writes, so that the caller can wait for their replication.
 pub(super) async fn write(
     store: &ObjectStore,
     author: &str,
@@ -58,8 +58,8 @@ pub(super) async fn write(
     } in plans
     {
         let (scope, before) = (Scope::Domain(domain.clone()), progress.written);
-        // Unchanged objects need marks too: they may have just been written and not yet replicated. One record stands
-        // for its whole batch, so a sample is enough.
+        // The caller must wait for unchanged objects too: they may have just been written and not yet replicated. One
+        // record stands for its whole batch, so a sample is enough.
         let mut keys: BTreeSet<_> = changes
             .iter()
             .rev()

@@ -39,8 +39,8 @@ pub struct Chain {
     refused: BTreeSet<Digest>,
 }
 
-/// The form of a chain on disk and in join responses, where it is always the last field. Releases without a cluster
-/// version stop reading after `steps`, and write nothing after it.
+/// The form of a chain on disk and in join responses, where it is always the last field. Releases that predate the
+/// `wire` field stop reading after `steps`, and write nothing after it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Kept {
     base: Standing,
@@ -68,7 +68,7 @@ impl<'de> de::Visitor<'de> for KeptVisitor {
         let missing = |place| move || de::Error::invalid_length(place, &Self);
         let base: Standing = parts.next_element()?.ok_or_else(missing(0))?;
         let steps = parts.next_element()?.ok_or_else(missing(1))?;
-        // A missing field means the first version: any release that can raise the version also writes the field.
+        // Default to the first wire version: a release that omits this field cannot have raised the version.
         let wire = parts.next_element().ok().flatten().unwrap_or(FIRST);
         let base = base.with_wire(wire);
         Ok(Kept { base, steps, wire })

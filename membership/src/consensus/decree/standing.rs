@@ -64,7 +64,7 @@ fn first_wire() -> u16 {
 /// Why a change cannot be applied to a configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Illegal {
-    /// It belongs to another cluster, has the wrong version, or references a different predecessor.
+    /// The change belongs to another cluster, has the wrong version, or references a different predecessor.
     #[error("the cluster record changed meanwhile, or the change belongs to another cluster")]
     NotNext,
     /// Too few anchors signed it.

@@ -1,8 +1,8 @@
 //! Encodes and decodes chitchat's envelopes. Their encoding is private to chitchat, so they are passed through
 //! chitchat's own UDP socket on loopback, with a plain socket at the other end.
 //!
-//! chitchat silently drops undecodable datagrams, so a known sentinel envelope is sent after each input. If the
-//! sentinel comes out first, the input was invalid.
+//! chitchat silently drops undecodable datagrams, so a known message, the sentinel, is sent as an end marker after each
+//! input. If the sentinel comes out first, the input was invalid.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -87,7 +87,7 @@ impl Codec {
         Ok(())
     }
 
-    /// The next decoded envelope, or `None` for the sentinel. Cancel-safe.
+    /// The next decoded message, or `None` for the end marker that follows each input. Cancel-safe.
     pub(crate) async fn decoded(&mut self) -> anyhow::Result<Option<ChitchatEnvelope>> {
         loop {
             let outcome = self.theirs.recv().await?;

@@ -357,7 +357,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn keys_other_clusters_and_garbage_are_rejected() {
+    fn message_is_rejected_if_malformed_from_another_cluster_or_with_key_values() {
         let mut id = Vec::new();
         write_string(&mut id, "another");
         let whole = syn(&[(node(1), 1, 1)]);

@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn restart_relayed_first_is_no_offence() {
+    fn restart_first_learned_from_a_relay_is_not_reported_as_forged() {
         let now = start();
         let mut hearing = hearing(beat(7, 1), now);
         assert_eq!(hearing.believes(node(2), node(1), beat(8, 1), now), None);
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn reordered_own_heartbeats_are_no_offence() {
+    fn reordered_direct_heartbeats_are_not_reported_as_forged() {
         let now = start();
         let mut hearing = hearing(beat(1, 100), now);
         assert_eq!(hearing.believes(node(1), node(1), beat(1, 99), now), None);
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn poked_member_bypasses_pacing() {
+    fn requested_exchange_bypasses_pacing() {
         let mut hearing = Hearing::default();
         let many: BTreeSet<_> = (0..=255).map(node).collect();
         hearing.members(many);

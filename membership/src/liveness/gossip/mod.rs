@@ -122,7 +122,7 @@ impl Gossip {
     /// Records a new connection to a node, and schedules an exchange with it.
     pub(crate) fn connected(&self, node: NodeId) {
         self.wire.hearing().connection(node, true);
-        // If the queue is full, the periodic poke reaches the node soon enough.
+        // If the queue is full, the periodic retry reaches the node soon enough.
         let _full = self.pokes.try_send(node);
     }
 

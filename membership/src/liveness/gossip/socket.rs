@@ -20,7 +20,7 @@ use crate::id::{ClusterId, NodeId};
 use crate::mesh::queue::Queue;
 use crate::wallclock;
 
-/// Far above loopback latency. Loopback loses datagrams only under memory pressure.
+/// Timeout for decoding a message, far above loopback latency. Loopback loses datagrams only under memory pressure.
 const LOOPBACK_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Sends gossip to a member. Must not block.
@@ -69,7 +69,7 @@ enum Reading {
     Next(NodeId, Bytes),
     /// The bytes were submitted, and the codec's result is due by this deadline.
     Begun(NodeId, usize, tokio::time::Instant),
-    /// The envelope was returned, and its sentinel has yet to arrive.
+    /// The decoded message was passed to chitchat. The end marker that the codec sends after it has yet to be read.
     Told(tokio::time::Instant),
 }
 
@@ -155,7 +155,7 @@ impl Socket for MeshSocket {
                 }
                 Reading::Next(from, message) => {
                     let (from, message) = (*from, message.clone());
-                    // If cancelled, this is retried from the start; the sentinel keeps the results in step.
+                    // If cancelled, this is retried from the start; the codec's end marker separates the results.
                     self.codec.begin(&message).await?;
                     self.reading = Reading::Begun(from, message.len(), tokio::time::Instant::now() + LOOPBACK_DEADLINE);
                 }
@@ -176,7 +176,7 @@ impl Socket for MeshSocket {
                 }
                 Reading::Told(deadline) => {
                     let deadline = *deadline;
-                    // An envelope instead of the sentinel is a duplicate from a retried submission.
+                    // A message that arrives before the codec's end marker is a duplicate from a retried submission.
                     if self.decoded(deadline).await?.is_none() {
                         self.reading = Reading::Nothing;
                     }

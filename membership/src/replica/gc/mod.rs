@@ -5,9 +5,9 @@
 //! **Published state.** Each member may publish one [`Seen`] fact per scope. It holds the digest of the *member list*
 //! that it refers to, and a [`Column`] per writer: the counter that the member's tombstones need confirmed (`want`),
 //! the member's own *confirmation* (`seen`), and the counter that all members have confirmed (`floor`). It also holds a
-//! *statement*: the digest sum of the member's own unsuperseded versions up to a counter c. A node whose stored
-//! versions of that writer have matched the sum may confirm the writer up to c. This trusts neither relays nor
-//! contexts, and a false statement harms only its writer's versions.
+//! checksum, the *digest sum*, of the member's own unsuperseded versions up to a counter c. A node that computes the
+//! same sum from its stored versions has them all, and may confirm that writer up to c. This trusts neither relays nor
+//! causal contexts, and a false sum harms only its writer's versions.
 //!
 //! **Collection.** A writer's floor is the lowest `seen` of all members, provided that all refer to the same list. A
 //! tombstone is collected when the floors cover its dot and its whole context. By then every member has stored it or a
@@ -43,9 +43,9 @@ pub const SEEN_KIND: &str = "Seen";
 pub const SEEN_NAME: &str = "seen";
 /// Maximum writers in one [`Seen`], at about 40 bytes each. Tombstones that involve further writers are kept.
 pub const WRITERS_MAX: usize = 256;
-/// Maximum statements about removed writers in one [`Seen`].
+/// Maximum number of digest sums ([`Stated`]) for removed writers in one [`Seen`].
 const ORPHANS_MAX: usize = 64;
-/// Maximum statements in one [`Seen`]: those about removed writers, plus two about the publisher.
+/// Maximum number of digest sums in one [`Seen`]: those for removed writers, plus two for the publisher.
 const STATED_MAX: usize = ORPHANS_MAX + 2;
 /// Format version of the body.
 const BODY_VERSION: u16 = 1;
@@ -57,8 +57,9 @@ pub struct Seen {
     pub epoch: u64,
     /// Digest of the member list that it refers to.
     pub list: Digest,
-    /// The publisher's statements. The first covers all its own versions; during a conflict, a second ends below that
-    /// conflict. The member with the lowest ID adds statements for removed writers.
+    /// Checksums with which peers verify that they store all of a writer's versions. The first covers everything that
+    /// the publisher wrote. If one of its deletions is in a conflict, a second covers only its earlier versions. The
+    /// member with the lowest ID also publishes checksums on behalf of removed nodes.
     pub stated: Vec<Stated>,
     /// The publisher's counters for each writer.
     pub columns: BTreeMap<NodeId, Column>,
@@ -69,13 +70,13 @@ pub struct Seen {
 pub struct Column {
     /// The counter that must be confirmed before the node's tombstones can be collected.
     pub want: u64,
-    /// The node's confirmation: its stored versions have matched the writer's statement up to this counter.
+    /// The node's confirmation: its stored versions have matched the writer's digest sum up to this counter.
     pub seen: u64,
     /// The counter that all members have confirmed.
     pub floor: u64,
 }
 
-/// A statement: the digest sum of one writer's unsuperseded versions, excluding collected tombstones.
+/// A checksum of one writer's current object versions: the sum of their digests, excluding collected tombstones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stated {
     /// The writer of the versions.
@@ -176,7 +177,8 @@ pub fn authorities(replica: &Replica, scope: &Scope, me: NodeId, members: &BTree
     others.filter(knows).copied().collect()
 }
 
-/// A node's latest statement about its own versions, even if invalidated. It must not write at or below that counter.
+/// The latest digest sum that a node published for its own versions, even if invalidated. The node must not reuse the
+/// counters that the sum covers.
 #[must_use]
 pub fn stated(replica: &Replica, scope: &Scope, writer: NodeId) -> Option<Stated> {
     let (_, seen) = said(replica, scope, writer)?;
@@ -290,7 +292,7 @@ impl Observer<'_> {
         }
     }
 
-    /// Confirms the writers whose statements match the stored versions.
+    /// Raises this node's confirmed counter for each writer whose published checksum matches the versions stored here.
     fn vouch(&self, draft: &mut Seen, others: &BTreeMap<NodeId, Seen>, survey: &Survey) {
         let speaker = self.members.first().copied();
         let mut stated: BTreeMap<(NodeId, u64), (Stated, VersionVector)> = BTreeMap::new();
@@ -304,7 +306,7 @@ impl Observer<'_> {
         let held = self
             .replica
             .sums_of(self.scope, stated.iter().map(|(&at, (_, floor))| (at, floor)));
-        // In ascending order, so that the highest matching statement wins.
+        // In ascending order, so that the highest counter with a matching digest sum wins.
         for (&(writer, upto), (entry, _)) in &stated {
             let same = held.get(&(writer, upto)).copied().unwrap_or_default() == entry.sum;
             if same && !survey.is_open(writer, upto) {
@@ -342,7 +344,7 @@ impl Observer<'_> {
         }
     }
 
-    /// Whether another member is waiting for a statement from this node.
+    /// Whether another member is waiting for this node to publish a digest sum ([`Stated`]).
     fn is_asked(&self, draft: &Seen, others: &BTreeMap<NodeId, Seen>) -> bool {
         let waits = |(writer, column): (&NodeId, &Column)| self.speaks_for(*writer) && column.want > column.seen;
         let theirs = others.values().filter(|seen| seen.list == draft.list);
@@ -358,7 +360,9 @@ impl Observer<'_> {
             .collect();
         let orphans = writers.into_iter().filter(|writer| *writer != self.me);
         let own = (self.me, self.last_of(self.me));
-        // Only this node's full statement may span an open conflict. It reserves the counters, but cannot be confirmed.
+        // Peers never confirm a tombstone that is in an unresolved conflict. So for each writer, publish a checksum of
+        // only the versions before its first such tombstone. The checksum of all this node's versions (`own`) is always
+        // published too, because it records the highest counter that this node has used.
         let settled = std::iter::once(self.me)
             .chain(orphans.take(ORPHANS_MAX))
             .map(|writer| (writer, survey.settled(writer, self.last_of(writer))));

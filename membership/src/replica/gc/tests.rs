@@ -255,7 +255,7 @@ fn conflict_does_not_block_collection_below_it() {
 }
 
 #[test]
-fn seen_from_earlier_epoch_is_invalid() {
+fn gc_state_from_earlier_epoch_is_invalid() {
     let mut cluster = Cluster::new(1);
     let red = domain("red");
     let old = Seen {
@@ -278,7 +278,7 @@ fn tombstone_is_small() {
 }
 
 #[test]
-fn largest_seen_fits_in_one_record() {
+fn largest_gc_state_fits_in_one_record() {
     let writer = |n: u64| NodeId::of_key(&[u8::try_from(n % 256).unwrap(); 32]);
     let column = Column {
         want: u64::MAX,

@@ -84,8 +84,8 @@ pub enum AuthorError {
 /// Maximum signed size of a node's facts in one scope, so that a peer can receive the full set at once.
 pub const SET_BYTES_MAX: usize = 3 * 1024 * 1024;
 
-/// How far ahead of the clock this node's counter may plausibly be in other versions' contexts, in milliseconds. One
-/// day allows for a clock that was set back.
+/// Write counters follow the clock, in milliseconds. If a causal context lists a counter of this node that is further
+/// ahead of the clock than this, it is ignored as forged. One day allows for a clock that was set back.
 pub(crate) const BELIEVED_AHEAD: u64 = 24 * 60 * 60 * 1_000;
 
 /// Withdrawal markers are kept until they exceed both this number and half of the set.
@@ -102,10 +102,11 @@ pub fn facts(
     Turn::default().facts(replica, signer, scope, writes, stamp)
 }
 
-/// Handles [`Effect::Reclaim`]: merges this node's facts from a peer with the local ones, and republishes them in an
-/// epoch above both. The later timestamp wins per key, and facts withdrawn below the floor are omitted.
+/// Recovers this node's own facts from a peer's copy, as after a disk restore ([`Effect::Reclaim`]). Merges that copy
+/// with the local one, and republishes the result in an epoch above both. The later timestamp wins per key. Facts
+/// whose withdrawal marker the peer's copy has already garbage-collected are omitted.
 ///
-/// If the local head is higher, only the missing facts are republished; returns `None` if there are none.
+/// If the local copy is at least as new, only the facts that it lacks are republished; returns `None` if it lacks none.
 ///
 /// [`Effect::Reclaim`]: crate::sync::Effect::Reclaim
 pub fn reclaim(replica: &Replica, signer: &dyn Signer, theirs: &FactBatch) -> Result<Option<Authored>, AuthorError> {
@@ -137,7 +138,7 @@ pub fn reclaim(replica: &Replica, signer: &dyn Signer, theirs: &FactBatch) -> Re
         latest.retain(|_, fact| fact.value().body.is_some());
     }
     let mut chain = Chain::empty(signer, scope.clone(), epoch);
-    // A non-zero floor shows comparisons with older epochs that withdrawal markers were dropped.
+    // Keep `floor` non-zero if withdrawal markers were dropped, so that facts of older epochs are not revived later.
     let has_forgotten = theirs.head().value().floor > 0 || held.is_some_and(|held| held.head.value().floor > 0);
     chain.head.floor = u64::from(has_forgotten);
     for fact in latest.into_values().map(Signed::value) {
@@ -249,7 +250,8 @@ impl<'a> Chain<'a> {
         Ok(())
     }
 
-    /// Raises the floor to `first` and drops the withdrawal markers below it, once enough have accumulated.
+    /// Once enough withdrawal markers have accumulated, drops those below the sequence number `first`, and records that
+    /// number as the head's `floor`.
     fn forget_withdrawn(&mut self, first: u64) {
         let withdrawn = self.current.values().filter(|fact| fact.value().body.is_none()).count();
         if withdrawn > WITHDRAWN_KEPT && withdrawn > self.current.len() / 2 {
@@ -298,7 +300,7 @@ pub(crate) fn last_counter(replica: &Replica, scope: &Scope, writer: NodeId, sta
 }
 
 /// The context for a new version of `key`: the stored versions' dots and contexts. For an absent or deleted object it
-/// includes the floor, because peers may still have tombstones that were collected here.
+/// includes the garbage collection floor, because peers may still have tombstones that were collected here.
 fn context(replica: &Replica, scope: &Scope, key: &Key, dot: Dot) -> VersionVector {
     let mut context = VersionVector::default();
     let held = replica.intent(scope, key);

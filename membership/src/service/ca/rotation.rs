@@ -72,9 +72,9 @@ impl From<PkiError> for RotateError {
 /// Which of the two roots to drop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Goes {
-    /// The old root, to finish the rotation.
+    /// Drop the old root, which finishes the rotation.
     Former,
-    /// The new root, to cancel the rotation.
+    /// Drop the new root, which cancels the rotation.
     Latter,
 }
 

@@ -60,8 +60,8 @@ impl Warden {
         let anchors = state.roster().cluster().anchors.nodes.clone();
         state.shut_out(mesh.is_shut_out_by(&anchors));
         let anchor = state.roster().standing().seat(state.own()).is_some();
-        // A removed node may never receive the configuration change, so being rejected by the anchors is enough. If
-        // that was a false signal, the key is fetched again from another anchor.
+        // Only anchors may keep CA keys. A removed node may never receive its removal, so it also deletes the keys when
+        // the anchors reject its connections. If it turns out to still be an anchor, it fetches the key again.
         if !anchor || state.is_out() {
             trouble(state, "authority-not-dropped", authority::drop_all(state));
             return;

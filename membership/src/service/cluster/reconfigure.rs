@@ -243,14 +243,14 @@ async fn tries(state: &Arc<State>, mesh: &Mesh, mut act: Act) -> Result<(), Decr
         if standing.seat(own).is_none() {
             return Err(DecreeError::NotAnchor(standing.cluster().anchors.nodes));
         }
-        // If the anchors changed, a former anchor may know the candidate's key.
+        // If the anchors changed, a former anchor may know the private key of the proposed root.
         if let Act::AddRoot(root) = &act
             && !authority::is_made_for(state, root, &standing)
         {
             return Err(DecreeError::Busy);
         }
-        // Recompute the cutoff, since the node may have written more. A cutoff of zero invalidates all writes and
-        // stays.
+        // Recompute the last valid write counter of the node being removed, since it may have written more. A cutoff of
+        // zero invalidates all its writes and is never raised.
         if let Act::Remove(removal) = &mut act
             && removal.cut > 0
         {

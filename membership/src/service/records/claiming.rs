@@ -35,7 +35,7 @@ pub(crate) async fn claim(state: &Arc<State>, mesh: &Mesh, scope: Scope, key: &s
     if !(1..=KEY_MAX).contains(&key.len()) {
         return Err(ClaimError::Key(key.len()));
     }
-    // A restored disk may hold claims that have since been released.
+    // Wait for the initial comparison with a peer, because a restored disk may hold claims that were since released.
     state.settled().await;
     let began = wallclock::monotonic();
     if releasing::is_given_up(state, &scope, key).await {

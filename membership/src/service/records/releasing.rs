@@ -43,7 +43,7 @@ impl Membership {
     /// still consider the key this node's, and retry until it returns true.
     pub async fn free(&self, scope: &Scope, key: &str) -> Result<bool, WriteError> {
         let (state, mesh) = (&self.0.state, &self.0.mesh);
-        // A restored disk may list keys as being released that are in use again.
+        // Wait for the initial comparison with a peer: a restored disk may have release records for keys in use.
         state.settled().await;
         let _no_doubt_meanwhile = state.freeing.read().await;
         if !is_given_up(state, scope, key).await {

@@ -174,7 +174,7 @@ async fn kept(state: &State, mut marks: Vec<Mark>) -> bool {
             return false;
         }
     }
-    // A visible write may not be queued for the disk yet. The engine replies to an empty batch once it is.
+    // A write in the replica may not be queued for the disk yet. An empty command to the engine acts as a barrier.
     let (done, handed) = oneshot::channel();
     let told = state.commands.send(Command::Local(Vec::new(), done)).await;
     told.is_ok() && handed.await.is_ok() && state.disk.commit(Vec::new()).await.is_ok()

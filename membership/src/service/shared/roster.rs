@@ -255,7 +255,7 @@ mod tests {
         Write { key, body: Some(body) }
     }
 
-    /// Otherwise a member could keep most others from learning of its removal.
+    /// A member must not be able to hide its own removal by publishing many invalid configuration changes.
     #[test]
     fn flood_of_invalid_changes_does_not_hide_valid_one() {
         let mut hosts = [1, 2, 3].map(Host::new);

@@ -111,7 +111,7 @@ impl Certify for Certifier {
                 lock(&self.0.known).insert(leaf.node, Known::of(&leaf));
                 Some(leaf.key)
             }
-            // A node known without a name may have had one certified under a root that has since been dropped.
+            // Accept a known key: the certificate that added the node's name may be from a root that was since dropped.
             Err(_) => known.map(|known| known.key),
         }
     }
@@ -152,7 +152,7 @@ mod tests {
         }
     }
 
-    /// Endpoints can be restricted to hosts by name.
+    /// Node names must be authentic, because endpoints can be restricted to hosts by name.
     #[test]
     fn node_cannot_use_another_nodes_name() {
         let cluster = ClusterId::from_random([1; 16]);

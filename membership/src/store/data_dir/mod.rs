@@ -118,7 +118,7 @@ pub(crate) struct Bootstrap {
     pub(crate) decrees: Option<Kept>,
 }
 
-/// The format of [`Bootstrap`] in releases without configuration changes.
+/// The legacy format of [`Bootstrap`], which lacks the chain of cluster configuration changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Unchained {
     cluster: Cluster,

@@ -168,7 +168,7 @@ fn siblings_per_writer_are_bounded() {
 }
 
 #[test]
-fn response_puts_smallest_writer_first() {
+fn pull_response_starts_with_writer_that_uses_least_storage() {
     let (enemy, friend) = (Host::new(2), Host::new(3));
     let mut stage = Stage::new(&[&enemy, &friend]);
     let (red, large) = (domain("red"), "x".repeat(15_000));

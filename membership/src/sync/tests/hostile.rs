@@ -265,7 +265,7 @@ fn truncated_and_corrupted_frames_change_nothing() {
     assert_ne!(stage.honest.replica().root_of_roots(), root);
 }
 
-/// A node that joins later could not verify this origin's facts, and so would never learn its key.
+/// If such a head were accepted, a node that joins later could not verify the origin's facts or learn its key.
 #[test]
 fn head_without_matching_facts_is_rejected() {
     let mut stage = Stage::new();
@@ -308,7 +308,7 @@ fn push_of(versions: impl Iterator<Item = Signed<Intent>>) -> Message {
     })
 }
 
-/// Merging them would take quadratic time.
+/// Merging that many concurrent versions of one object would take quadratic time.
 #[test]
 fn batch_above_sibling_limit_is_rejected() {
     let mut stage = Stage::new();

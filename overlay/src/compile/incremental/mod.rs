@@ -34,11 +34,11 @@ pub struct Followed {
     here: NodeId,
     /// The current forwarding state, without FDB entries and conditions.
     forwarding: Forwarding,
-    /// Each endpoint's primary FDB entry.
+    /// The FDB entry for each endpoint's own MAC address.
     placed: BTreeMap<EndpointName, Placed>,
     /// The FDB keys of each endpoint's additional MAC addresses.
     secondary: BTreeMap<EndpointName, Vec<(Vni, Mac)>>,
-    /// The number of primary FDB entries per segment and remote host.
+    /// The number of endpoints in `placed`, per VNI and remote host.
     counts: BTreeMap<(Vni, NodeId), u32>,
     holdings: Holdings,
     /// The selector of each group.

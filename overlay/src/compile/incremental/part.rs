@@ -63,7 +63,7 @@ impl Followed {
             waiting: Vec::new(),
             claims: touched.iter().filter(|key| &*key.kind == ADDRESS_CLAIM_KIND).collect(),
         };
-        // Each endpoint is compared with each changed claim.
+        // Each endpoint is compared with each changed claim, so fall back to a full compile if that is too costly.
         if reach.claims.len() * touched.len() > 1 << 22 {
             return None;
         }

@@ -3,8 +3,8 @@
 //! A policy that was changed on two nodes concurrently has several versions until it is applied again. It denies what
 //! any version denies, and allows only what all allow.
 //!
-//! If the versions differ in priority, each is evaluated at its own, but can only deny there, because a run that lacks
-//! a version allows nothing. All versions are evaluated together at the lowest priority. An undecodable version denies
+//! If the versions differ in priority, each is evaluated at its own, but can only deny there, because allowing needs
+//! all versions to agree. All versions are evaluated together at the lowest priority. An undecodable version denies
 //! everything, because its selectors are unknown.
 
 use std::cmp::Reverse;
@@ -106,7 +106,7 @@ struct Part<'a> {
 enum What<'a> {
     /// All rules.
     All(&'a SecurityPolicySpec),
-    /// All but the audit rules, which count only in the run that has all versions.
+    /// All but the audit rules, which count only at the priority where all versions are evaluated together.
     Decisions(&'a SecurityPolicySpec),
     /// Deny everything.
     Nothing,

@@ -21,7 +21,7 @@ fn policies(named: &[(&str, &[PolicyVersion])]) -> BTreeMap<PolicyName, Vec<Poli
     policies.collect()
 }
 
-/// Policy, version, versions, action and direction of each rule.
+/// Formats each compiled rule as `policy i/n action direction`, where `i` indexes the policy's `n` concurrent versions.
 fn shown(policies: &BTreeMap<PolicyName, Vec<PolicyVersion>>) -> Vec<String> {
     let rules = Ruleset::of(policies).unwrap().rules;
     let line = |rule: &Rule| {

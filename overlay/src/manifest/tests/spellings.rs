@@ -24,7 +24,7 @@ fn each_sample_parses_like_its_canonical_form() {
     let read = |path: &Path| {
         let mut objects = objects(&decode(std::fs::read(path).unwrap()).unwrap());
         for object in &mut objects {
-            // Admission does this, since it needs the function's schema.
+            // Normalize Chains here. In production, admission does so, because it needs the function's schema.
             if let Spec::Chain(chain) = &mut object.spec {
                 chain.normalize(&BTreeMap::new());
             }

@@ -212,7 +212,7 @@ pub(super) fn blame(world: &World) -> Result<()> {
         site.tenant.apply(&[NICS[1].endpoint(labels)])?;
         ensure!(same(&path(code)?["since"], &latest()?), "a label change is not found");
     }
-    // The policy is older than the load balancer, so it never reversed this verdict.
+    // The policy is older than the load balancer, so this path was never allowed and the trace has no `since`.
     let balancer = "addresses: [10.1.0.200], ports: [{protocol: udp, port: 80, targetPort: 5432}]";
     site.tenant.apply(&[object(
         "LoadBalancer",

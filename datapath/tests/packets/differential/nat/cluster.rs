@@ -87,7 +87,7 @@ impl Cluster {
         self.set_next_hop(NEXT_HOP);
     }
 
-    /// The external interface is the loopback, whose MAC address is zero.
+    /// Sets the gateway's next hop. The external interface is the loopback, whose MAC address is zero.
     pub(super) fn set_next_hop(&mut self, mac: [u8; 6]) {
         let id = self.domains[0].1.edge.gateways.values().next().unwrap().uplink();
         for ((bench, _), ifindex) in self.hosts.iter_mut().zip([LOOPBACK, 0]) {
@@ -109,7 +109,7 @@ impl Cluster {
         }
     }
 
-    /// Evicts everything that a flood of new connections could.
+    /// Empties the maps whose entries a flood of new connections could evict.
     pub(super) fn evict(&mut self) {
         for (bench, _) in &mut self.hosts {
             bench.empty::<ConnectionKey, Translation>("NAT_HALF_OPEN");
@@ -130,7 +130,7 @@ impl Cluster {
         (ip, FIRST_HOST_PORT).into()..=(ip, u16::MAX).into()
     }
 
-    /// Workloads send everything to their router.
+    /// Runs a packet until it is received or dropped. Workloads address all frames to their router's MAC address.
     pub(super) fn send(&mut self, sent: &Flow, shape: Shape) -> Result<Received, Dropped> {
         let (mut host, mut hook, mut macs) = (
             usize::from(tunnel_ends(B).contains(&sent.destination.ip())),

@@ -233,7 +233,7 @@ async fn absent_member_is_retried_periodically() {
         count.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     });
     lab.nodes[&own].0.members(BTreeSet::from([absent]));
-    // Only pokes make chitchat contact a node that it does not know.
+    // chitchat contacts a node that it does not know only when explicitly asked to.
     until("the member was tried three times", || {
         tried.load(std::sync::atomic::Ordering::Relaxed) >= 3
     })

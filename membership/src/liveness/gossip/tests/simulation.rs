@@ -310,7 +310,7 @@ async fn rolling_restarts_cause_no_false_alarms() {
     assert!(took.iter().all(|took| *took <= Duration::from_secs(5)), "{took:?}");
 }
 
-/// After five minutes each half has purged the other. Members are then poked, as they are when connections return.
+/// After five minutes each half has purged the other. The test then requests gossip exchanges, as a reconnect does.
 #[tokio::test(start_paused = true)]
 async fn partition_longer_than_grace_period_heals() {
     const HALF: usize = 3;

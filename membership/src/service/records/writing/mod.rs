@@ -111,7 +111,7 @@ pub(crate) async fn intent(
         saw,
     };
     check_place(state)?;
-    // A restored disk may hold deleted objects.
+    // Wait for the initial comparison with a peer, because a restored disk may hold deleted objects.
     state.settled().await;
     state.check_clock()?;
     wish(state, what).await?.ok_or(WriteError::Closed)

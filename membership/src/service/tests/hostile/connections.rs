@@ -5,7 +5,7 @@ use super::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn protocol_violation_closes_stream_or_connection() {
     let stage = Stage::new().await;
-    // Otherwise the attacker's mesh would redial whenever a test connection replaces its own.
+    // Close the attacker's mesh, which would redial whenever a test connection replaces its own.
     stage.mesh.close().await;
     let before = counter(&stage.b, "links_down");
     let protocol = VarInt::from_u32(Close::Protocol as u32);

@@ -26,7 +26,7 @@ enum Heard {
     Up(NodeId),
     Frame(NodeId, Bytes),
     Tick,
-    /// End of the recording, with the expected root of roots.
+    /// End of the recording, with the expected hash of the whole replica.
     Whole(Digest),
 }
 
@@ -59,6 +59,7 @@ fn next(diary: &mut impl Read) -> (Duration, Heard) {
     postcard::from_bytes(&entry).unwrap()
 }
 
+/// Measures the time, CPU and memory that an empty node needs to pull the full state.
 #[test]
 #[ignore = "benchmark"]
 fn full() {

@@ -29,6 +29,7 @@ fn push_alone_reaches_all_nodes_of_large_cluster() {
     assert!(copies <= 6.0, "{copies}");
 }
 
+/// Measures write propagation time, idle repair traffic and partition recovery time for several cluster sizes.
 #[test]
 #[ignore = "benchmark"]
 fn state() {

@@ -227,7 +227,8 @@ impl World {
         self.event(node, Event::LocalBatch(made.batch));
     }
 
-    /// Writes an object and returns the time until all nodes have it. Counts copies until forwarding stops.
+    /// Writes an object and returns the time until all nodes have it. Also counts how often the object is sent,
+    /// including the redundant forwarding after the last node has received it.
     pub(super) fn spread(&mut self, node: usize, name: &str) -> Duration {
         let (began, made) = (self.now, self.author(node, name));
         let (key, dot) = made.dots[0].clone();

@@ -26,9 +26,11 @@ impl World {
 
     /// Checks that a node sees each batch of objects entirely or not at all, even with a restored disk.
     ///
-    /// Exempt are batches that were invalidated or partly replaced by invalidated versions, until convergence; all
-    /// batches while a relay is malicious, since a batch has no common signature; and the batches of a cloned or
-    /// restored writer, which supersedes its own forgotten writes object by object.
+    /// The check skips:
+    ///
+    /// * until convergence, batches that a node's removal invalidated, or that invalidated versions partly replaced;
+    /// * all batches while a relay is malicious, because a batch is not signed as a whole;
+    /// * the batches of a cloned or restored writer, which supersedes its own lost writes one object at a time.
     pub(super) fn check_wholeness(&self, node: usize) {
         if self.liar.is_some() {
             return;

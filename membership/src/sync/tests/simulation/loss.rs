@@ -41,8 +41,8 @@ impl World {
         self.acknowledged = acknowledged;
     }
 
-    /// Whether a replica has a floor that covers this version, so that it may have been collected. A deletion alone is
-    /// not enough: it may be lost too, and the replaced version may then return.
+    /// Whether this version may have been garbage-collected, according to the members' GC state in `replica`. Having
+    /// been deleted is not enough: the deletion may be lost too, and the version may then return.
     fn was_collected(&self, replica: &Replica, scope: &Scope, dot: Dot) -> bool {
         let mut said = self.nodes.iter().filter_map(|node| gc::seen(replica, scope, node.id));
         said.any(|seen| seen.floor().contains(dot))

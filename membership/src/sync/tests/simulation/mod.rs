@@ -49,7 +49,7 @@ struct Weather {
     rarely: bool,
     /// Skew clocks by an hour, and delay one node's frames by seconds.
     odd: bool,
-    /// Pause nodes, cut power to all at once, and withdraw enough facts to raise the floor.
+    /// Pause nodes, cut power to all at once, and withdraw so many facts that old withdrawal markers are dropped.
     storms: bool,
     /// Remove one node, or wipe it and rejoin it under a new identity.
     removes: bool,

@@ -111,7 +111,7 @@ impl World {
                 .any(|version| knows(version, dot))
     }
 
-    /// Ends the exemption for invalidated versions, once the nodes have converged.
+    /// Stops exempting invalidated versions from the batch atomicity check. Call it once the nodes have converged.
     pub(super) fn forget_covered(&mut self) {
         if let Some(out) = &mut self.removed {
             out.covered.clear();
@@ -223,7 +223,7 @@ fn removed_nodes_late_writes_are_invalidated_everywhere() {
 }
 
 #[test]
-fn all_writes_of_disowned_node_are_invalidated() {
+fn removal_with_zero_cutoff_invalidates_all_writes_of_the_node() {
     let mut voided = 0;
     for seed in seeds(0, 8, 320) {
         let weather = Weather {

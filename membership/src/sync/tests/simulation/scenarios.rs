@@ -262,7 +262,7 @@ fn two_restored_backups_do_not_revive_deleted_object() {
     }
 }
 
-/// The restored node overtakes the sequence number that its peers know, so it cannot detect that its disk is old.
+/// The restored node writes past the sequence number that its peers know, so that number cannot reveal the restore.
 #[test]
 fn restored_node_that_ran_in_isolation_converges() {
     let mut world = quiet(4);
@@ -476,7 +476,8 @@ fn write_that_supersedes_invalidated_write_stays_valid() {
     world.all_show(PRECIOUS, Some("over it"));
 }
 
-/// Node 5 receives the invalidated write but never the version that it replaced, and confirms that version's writer.
+/// Node 5 receives a write that is later invalidated, but not the version that this write replaced. It then publishes a
+/// garbage collection confirmation for the replaced version's writer.
 #[test]
 fn confirmation_does_not_block_restoring_replaced_version() {
     let mut world = quiet(7);
