@@ -19,7 +19,8 @@ PERMITTED_DROPS = {
     # The RARP announcement is not IP, so default deny drops it. A host removes a domain's VNIs with its last endpoint.
     "migrate": ENDPOINT_GONE | {"unknown_vni", "standby", "no_translation", "policy", "ether_type", "router_port"},
     "restart_daemons": {"router_port"},
-    "run_containers": {"unknown_port", "wrong_vtep"},
+    # The daemon refuses a router solicitation whose container is already deleted.
+    "run_containers": {"unknown_port", "wrong_vtep", "service_refused"},
     "power_off": ENDPOINT_GONE | {"no_route", "unrelated", "probe_unexpected"},
     "power_on": ENDPOINT_GONE | {"unknown_vni", "unknown_vtep", "no_program", "probe_unexpected"},
 }

@@ -101,7 +101,8 @@ class Events:
             destination = random.choice([host for host in OTHER_HOSTS if host != guest.host])
             self.recorder.log(f"  {guest.name} from {guest.host} to {destination}")
             cutover, known = await guest.migrate(destination)
-            self.recorder.excuse(partial(is_lost_in_cutover, tenant, guest, cutover - MARGIN, known + MARGIN))
+            served = {"web": tenant.internal + tenant.public, "floating": tenant.floating}.get(guest.role, ())
+            self.recorder.excuse(partial(is_lost_in_cutover, guest, served, cutover - MARGIN, known + MARGIN))
 
     async def run_containers(self, tenant, random):
         """Starts a container that sends a burst at once, and deletes it."""
@@ -192,11 +193,10 @@ def movable_backends(tenant):
     return [guest for guest in tenant.with_role("web") if guest.host != PREFERRED_NODE]
 
 
-def is_lost_in_cutover(tenant, guest, start, end, failure):
+def is_lost_in_cutover(guest, served, start, end, failure):
     """A migrating guest misses datagrams, and dnsperf does not retry. TCP requests must still succeed."""
     path = failure.path
-    served = {"web": tenant.internal + tenant.public, "floating": tenant.floating}.get(guest.role, ())
-    involved = path.client is guest or (path.tenant == tenant.name and path.address in served)
+    involved = path.client is guest or (path.tenant == guest.domain and path.address in served)
     return failure.kind in ("dns", "dhcp") and involved and start < failure.started < end
 
 
