@@ -1,15 +1,16 @@
 //! When a backend, an address or a host changes, each connection either keeps working or is reset, even if it is idle.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, TcpStream};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
 use fabric_tests::fault::pins;
-use fabric_tests::netns::{output, run};
+use fabric_tests::netns::{inside, output, run};
 use fabric_tests::sandbox::contains;
 use fabric_tests::scenario::{Step, step};
 use fabric_tests::tenant::{Nic, object};
+use fabric_tests::vm::Vm;
 
 use super::connections::Connections;
 use super::site::{NICS, SELECTOR, SERVICE, Site};
@@ -27,6 +28,7 @@ pub(super) fn steps() -> Vec<Step<World>> {
             leftovers,
         ),
         step("translations_follow_the_last_endpoint_of_a_host", last_endpoint),
+        step("reusing_a_half_closed_port_chooses_a_backend_again", half_closed),
     ]
 }
 
@@ -212,6 +214,37 @@ fn last_endpoint(world: &World) -> Result<()> {
         Ok(())
     })?;
     outbound.exchange().and(internal.exchange()).map(drop)
+}
+
+fn half_closed(world: &World) -> Result<()> {
+    let site = Site::start(world, "reused", "vxlan", &["fab2", "fab2", "fab3"])?;
+    let (client, service) = (&site.vms[2], SERVICE.addresses()[0]);
+    let balance_to = |server: &Vm<'_>| {
+        let backends = format!("addresses: [{}]", items(server.nic.addresses()));
+        site.tenant.apply(&[site.balancer(&backends, "")])?;
+        site.path(&client.netns, client.nic.addresses(), server, SERVICE.addresses())
+            .connects()
+    };
+    site.tenant.apply(&[site.gateway("mode: nat")])?;
+    balance_to(&site.vms[0])?;
+    let stream = inside(&client.netns.name, || Ok(TcpStream::connect((service, PORT))?))?;
+    let port = stream.local_addr()?.port();
+    let sockets = format!("--tcp ( sport = {port} or dport = {port} )");
+    eventually("the server has the connection", || {
+        contains(&output(&site.vms[0].netns.name, &format!("ss {sockets}"))?, &["ESTAB"])
+    })?;
+
+    // The client's host sees one FIN. Then both ends forget the connection while they are unplugged.
+    site.vms[0].unplug("fab2")?;
+    drop(stream);
+    client.unplug("fab3")?;
+    for (vm, host) in [(client, "fab3"), (&site.vms[0], "fab2")] {
+        output(&vm.netns.name, &format!("ss --kill {sockets}"))?;
+        vm.plug(host)?;
+    }
+    balance_to(&site.vms[1])?;
+    let reply = curl(&client.netns, (service, PORT), &format!("/ --local-port {port}"))?;
+    contains(&reply, &["/two "])
 }
 
 /// Whether a host's `TRANSLATIONS` map contains an address.

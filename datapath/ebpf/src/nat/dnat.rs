@@ -1,12 +1,14 @@
 //! The stage before routing: looks up a packet's translation and translates its destination.
 
 use datapath_common::Reason;
+use datapath_common::connection::State;
 use datapath_common::nat::{
     Service, TRANSLATION_DEAD, TRANSLATION_FLOATING, TRANSLATION_REPLY, TRANSLATION_SERVICE, TRANSLATION_SNAT,
 };
 
 use super::entries::{self, Found};
 use super::{balance, inbound, ports, stale};
+use crate::base::entry;
 use crate::base::headers::{Ethernet, protocol};
 use crate::base::nat::reverse_into;
 use crate::base::owner::{self, mac_words, same};
@@ -99,7 +101,7 @@ pub fn lookup(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
         Found::Missing => {}
         Found::Stale => entries::remove(&walk.nat.key),
         Found::Closed if walk.is_syn() => entries::remove(&walk.nat.key),
-        Found::Open if walk.is_syn() && walk.nat.entry.flags & TRANSLATION_DEAD != 0 => entries::remove(&walk.nat.key),
+        Found::Open if walk.is_syn() && syn_replaces(walk) => entries::remove(&walk.nat.key),
         Found::Open if walk.nat.inbound && inbound::has_other_backend(walk) => entries::retire(walk),
         // The connection of a packet from outside is unknown here from now on.
         Found::Closed | Found::Open if walk.nat.inbound && walk.nat.entry.flags & TRANSLATION_DEAD != 0 => {}
@@ -112,6 +114,17 @@ pub fn lookup(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
         Found::Closed | Found::Open => {}
     }
     Ok(())
+}
+
+/// Whether a SYN replaces the open translation that was found. A half-closed connection must not pass its backend on.
+#[inline(always)]
+fn syn_replaces(walk: &Walk) -> bool {
+    let flags = walk.nat.entry.flags;
+    flags & TRANSLATION_DEAD != 0
+        || flags & (TRANSLATION_SERVICE | TRANSLATION_REPLY) == TRANSLATION_SERVICE
+            && entry::said().is_some_and(|it| {
+                it.state == State::ClosingByInitiator as u32 || it.state == State::ClosingByResponder as u32
+            })
 }
 
 /// Whether the entry is for this packet's direction.
