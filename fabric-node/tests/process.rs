@@ -218,7 +218,12 @@ fn permission_errors_suggest_running_as_root() {
     let dir = tempfile::tempdir().expect("a directory");
     std::fs::set_permissions(dir.path(), open).expect("opened");
     let program = dir.path().join("fabric-node");
-    std::fs::copy(env!("CARGO_BIN_EXE_fabric-node"), &program).expect("copied");
+    // If this process wrote the copy, another test's child could inherit the descriptor, and exec would fail with ETXTBSY.
+    let copied = Command::new("cp")
+        .arg(env!("CARGO_BIN_EXE_fabric-node"))
+        .arg(&program)
+        .status();
+    assert!(copied.expect("cp runs").success());
     let (file, at) = (config(dir.path(), ""), |name: &str| {
         dir.path().join(name).display().to_string()
     });

@@ -36,7 +36,7 @@ class Soak:
         self.recorder = Recorder(self.tenants)
         self.load = Load(self.recorder, self.paths)
         self.connections = LongConnections(self.recorder, self.paths)
-        self.events = Events(self.random, self.recorder, self.load, self.connections, self.nat_tenants)
+        self.events = Events(self.random, self.recorder, self.load, self.connections, self.nat_tenants, long)
         self.load_seconds = 0
 
     async def run(self):

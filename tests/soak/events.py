@@ -33,6 +33,7 @@ class Events:
     load: Load
     connections: LongConnections
     tenants: list[NatTenant]
+    long: bool
 
     def planned(self):
         """The events that can run in any order."""
@@ -110,7 +111,11 @@ class Events:
         await lab.add_namespace(container.name)
         self.recorder.containers.append(container)
         await cni("ADD", tenant, host, container)
-        await self.load.burst(Path(tenant.name, "snat", container, random.choice(tenant.outside.addresses)))
+        path = Path(tenant.name, "snat", container, random.choice(tenant.outside.addresses))
+        if not self.long:
+            # A debug build may need a second to allocate both the first port block and those for the burst.
+            await self.load.curl("burst", path, f"http://{path.url_host}/page")
+        await self.load.burst(path)
         await self.recorder.sample()
         await cni("DEL", tenant, host, container)
         self.recorder.containers.remove(container)

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn losses_are_added_up_over_interfaces_that_come_and_go() {
+    fn drops_accumulate_across_replaced_interfaces() {
         let mut lost = Lost::default();
         let owners = BTreeMap::from([(5, (1, 2)), (6, (0, 0))]);
         let said = |received, sent| BTreeMap::from([(5, Statistics { received, sent }), (7, Statistics::default())]);

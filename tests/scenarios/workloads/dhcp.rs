@@ -129,7 +129,8 @@ fn is_configured(tenant: Tenant<'_>, vm: &Vm<'_>) -> Result<()> {
 fn dhclient(lab: &Lab) -> Result<()> {
     let tenant = routed(lab, "isc")?;
     let vm = Vm::unconfigured(tenant, CLIENT, "fab1")?;
-    start_dhclient(&vm, 4)?.logs(&[
+    let client = start_dhclient(&vm, 4)?;
+    client.logs(&[
         "done BOUND\n",
         "new_dhcp_server_identifier=10.1.0.1\n",
         "new_dhcp_lease_time=86400\n",
@@ -146,6 +147,9 @@ fn dhclient(lab: &Lab) -> Result<()> {
         "nameserver 10.1.0.1\n",
         "host client\n",
     ])?;
+    // Debian's hook for classless routes runs after the one that logs.
+    shows(&vm, "-4 route", &["default via 10.1.0.1 ", "10.2.0.0/24 via 10.1.0.1 "])?;
+    drop(client);
     shows(&vm, "-6 address show -tentative", &["fe80::"])?;
     start_dhclient(&vm, 6)?.logs(&[
         "done BOUND6\n",
