@@ -1,6 +1,7 @@
 //! Exports and imports the conntrack entries of a migrating endpoint.
 
 use std::collections::{HashMap, HashSet};
+use std::hash::Hash;
 use std::net::IpAddr;
 
 use datapath_common::connection::{State, elapsed};
@@ -31,21 +32,23 @@ impl Datapath {
             domain: domain.clone(),
             endpoint: None,
         });
-        let (maps, now, mut found) = (&self.state.maps, seconds(), Vec::new());
-        // Read `connections` last, so that an entry that the datapath promotes to it during the scan is not missed.
-        for map in [&maps.crowded, &maps.half_open, &maps.connections] {
-            let entries = map.read_all()?.into_iter().filter(|(key, entry)| {
+        let (maps, now) = (&self.state.maps, seconds());
+        let found = snapshot(&[&maps.crowded, &maps.half_open], &maps.connections, |map| {
+            let mut entries = map.read_all()?;
+            entries.retain(|(key, entry)| {
                 Some(key.domain) == domain
                     && !is_over(*entry, now)
                     && (covers(prefixes, key.source) || covers(prefixes, key.destination))
             });
-            found.extend(entries.map(|(key, entry)| TrackedConnection {
+            Ok(entries)
+        })?;
+        Ok(Vec::from_iter(found.into_iter().map(|(key, entry)| {
+            TrackedConnection {
                 tuple: tuple(&key),
                 state: entry.state,
                 idle: elapsed(entry.seen, now),
-            }));
-        }
-        Ok(found)
+            }
+        })))
     }
 
     /// Imports the connections of an endpoint with these prefixes, before its port is programmed. A local entry with
@@ -86,12 +89,11 @@ impl Datapath {
             endpoint: None,
         });
         let maps = &self.state.maps;
-        let all = maps
-            .nat_half_open
-            .read_all()?
-            .into_iter()
-            .chain(maps.translations.read_all()?);
-        let all: HashMap<_, _> = all.filter(|(_, entry)| Some(entry.domain) == domain).collect();
+        let all = snapshot(&[&maps.nat_half_open], &maps.translations, |map| {
+            let mut entries = map.read_all()?;
+            entries.retain(|(_, entry)| Some(entry.domain) == domain);
+            Ok(entries)
+        })?;
         let own = all.iter().filter(|(key, entry)| {
             entry.flags & TRANSLATION_REPLY == 0
                 && (entry.opposite.domain != 0 || key.protocol == TCP)
@@ -158,13 +160,7 @@ impl Datapath {
             }),
             &self.state.maps,
         );
-        let all: HashMap<_, _> = maps
-            .step_half_open
-            .read_all()?
-            .into_iter()
-            .chain(maps.step_flows.read_all()?)
-            .collect();
-        let own = all
+        let own = snapshot(&[&maps.step_half_open], &maps.step_flows, |map| map.read_all())?
             .into_iter()
             .filter(|(key, _)| Some(key.tuple.domain) == domain && covers(prefixes, key.tuple.source));
         Ok(own
@@ -241,6 +237,25 @@ impl Datapath {
     }
 }
 
+/// Reads the maps that hold one kind of entry. The datapath moves an entry to the permanent map when its connection is
+/// established, and back when it closes, so the LRU maps are read both before and after. The permanent entry wins.
+fn snapshot<M, K: Eq + Hash, V>(
+    lru: &[&M],
+    permanent: &M,
+    mut read: impl FnMut(&M) -> Result<Vec<(K, V)>, Error>,
+) -> Result<HashMap<K, V>, Error> {
+    let mut all = HashMap::new();
+    for map in lru {
+        all.extend(read(map)?);
+    }
+    let established = read(permanent)?;
+    for map in lru {
+        all.extend(read(map)?);
+    }
+    all.extend(established);
+    Ok(all)
+}
+
 /// If a connection is both in the maps and in `new`, in either direction, removes the less recently seen entry.
 /// Conntrack GC corrects the quota counters later.
 fn remove_older(maps: &Maps, new: &mut HashMap<ConnectionKey, Connection>) -> Result<(), Error> {
@@ -310,5 +325,25 @@ fn key(domain: u32, (source, destination, protocol, ports): (IpAddr, IpAddr, u32
         protocol,
         source: address(source),
         destination: address(destination),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshot_has_an_entry_that_changes_maps_during_the_scan() {
+        for (from, to) in [("half_open", "connections"), ("connections", "crowded")] {
+            for reads_before_move in 0..6 {
+                let mut reads = 0;
+                let found = snapshot(&[&"crowded", &"half_open"], &"connections", |map| {
+                    let holder = if reads < reads_before_move { from } else { to };
+                    reads += 1;
+                    Ok(Vec::from_iter((*map == holder).then_some(("entry", ()))))
+                });
+                assert_eq!(found.unwrap().len(), 1, "from {from} after {reads_before_move} reads");
+            }
+        }
     }
 }
