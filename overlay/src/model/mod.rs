@@ -324,7 +324,8 @@
 //! * C7: Either side's rules deny → `policy`. A live connection (in C4, the old one) keeps its state and is refreshed.
 //!   Otherwise a packet in flight in the other direction could reopen it with the roles reversed.
 //! * C8: Otherwise the connection makes its state transition (K) and is refreshed.
-//! * C9: As an exception to C8, a TCP packet other than SYN from an endpoint that migrated here creates no connection.
+//! * C9: As an exception to C8, a TCP packet other than SYN from an endpoint that migrated here creates no connection,
+//!   unless it goes through SNAT or a load balancer.
 //! * C10: An echo reply or a denied UDP packet without a connection may answer an earlier request. That is the case if
 //!   its reversed tuple matches a B2a record, or else a live UDP connection to port 69 in all but that port. C6 is then
 //!   evaluated with the sender as the responder of a new connection. A TFTP match creates the state *Tftp*, which rules

@@ -145,10 +145,12 @@ pub fn authorize_early(walk: &mut Walk, tunnel: bool, here: bool) -> Result<(), 
 }
 
 /// Whether a migrated workload continues a TCP connection whose entry was lost. That creates no entry: the workload may be
-/// the server, and the client's packets would then pass its ingress rules as replies.
+/// the server, and the client's packets would then pass its ingress rules as replies. A packet that has just created a
+/// translation is exempt, because the translation is only valid while its connection exists.
 #[inline(always)]
 fn resumes(walk: &Walk) -> bool {
     walk.moved
+        && !walk.nat.stateful
         && walk.tracked.state == NO_STATE
         && walk.tuple.protocol == protocol::TCP.into()
         && (walk.ip.is(IP_LATER) || walk.ip.tcp & (SYN | ACK) != SYN)

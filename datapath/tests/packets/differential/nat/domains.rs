@@ -34,6 +34,7 @@ pub(super) fn external(domain: usize, last: u8) -> [IpAddr; 2] {
 pub(super) fn domain(number: usize, mode: &str, underlay_v4: bool) -> (Plan, View) {
     let mut plan = scene::plan(number, [Encapsulation::Vxlan, Encapsulation::Geneve][number]);
     plan.endpoints[4..].iter_mut().for_each(|it| it.host = Some(B));
+    plan.endpoints[2].moved = true;
     let mut view = plan.view(
         &[HERE, B]
             .map(|host| (node(host), vtep(host, underlay_v4, !underlay_v4)))

@@ -75,6 +75,22 @@ fn programs_translate_like_the_model() {
     );
 }
 
+#[test]
+fn mid_stream_packet_of_a_migrated_client_gets_its_reply() {
+    let Some(mut cluster) = Cluster::load() else { return };
+    cluster.reset("nat", true);
+    let through_snat = outbound(&cluster, 50_000);
+    let to_load_balancer = Flow {
+        destination: (addresses(0, INTERNAL)[0], 80).into(),
+        ..through_snat.clone()
+    };
+    for sent in [to_load_balancer, through_snat] {
+        let mut send = |flow: &Flow| cluster.send(flow, Shape::Data).map(|it| parse(it.party, &it.packet));
+        let received = send(&sent).unwrap();
+        assert_eq!(send(&received.reversed()), Ok(sent.reversed()));
+    }
+}
+
 impl Run<'_> {
     fn open(&mut self, domain: usize, sent: &Flow) {
         if self.model.translate(sent).is_none() {
