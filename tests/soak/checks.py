@@ -32,7 +32,6 @@ AFTERMATH_DROPS = {"stale_connection", "unrelated"}
 PERMITTED_RETRANSMISSIONS = {
     "migrate": set(RETRANSMISSION_COUNTERS),
     "power_off": set(RETRANSMISSION_COUNTERS),
-    "power_on": {"TcpExtTCPTimeouts"},
     "replace_backend": {"TcpExtTCPTimeouts"},
     "move_floating_ip": {"TcpExtTCPTimeouts"},
 }

@@ -1,5 +1,6 @@
 //! When a backend, an address or a host changes, each connection either keeps working or is reset, even if it is idle.
 
+use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, TcpStream};
 use std::process::Command;
 
@@ -29,6 +30,7 @@ pub(super) fn steps() -> Vec<Step<World>> {
         ),
         step("translations_follow_the_last_endpoint_of_a_host", last_endpoint),
         step("reusing_a_half_closed_port_chooses_a_backend_again", half_closed),
+        step("an_unacknowledged_last_fin_is_reset", last_fin),
     ]
 }
 
@@ -245,6 +247,33 @@ fn half_closed(world: &World) -> Result<()> {
     balance_to(&site.vms[1])?;
     let reply = curl(&client.netns, (service, PORT), &format!("/ --local-port {port}"))?;
     contains(&reply, &["/two "])
+}
+
+/// Conntrack regards a connection as closed after two FINs, but the client retransmits the second until it is answered.
+fn last_fin(world: &World) -> Result<()> {
+    let site = Site::start(world, "closing", "vxlan", &["fab2", "fab3"])?;
+    let (server, client) = (&site.vms[0], &site.vms[1]);
+    let backends = format!("addresses: [{}]", items(server.nic.addresses()));
+    site.tenant
+        .apply(&[site.gateway("mode: nat"), site.balancer(&backends, "")])?;
+    site.path(&client.netns, client.nic.addresses(), server, SERVICE.addresses())
+        .connects()?;
+    let mut stream = inside(&client.netns.name, || {
+        Ok(TcpStream::connect((SERVICE.addresses()[0], PORT))?)
+    })?;
+    stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
+    stream.read_to_end(&mut Vec::new())?;
+    let sockets = format!("ss --tcp --no-header sport = {}", stream.local_addr()?.port());
+
+    server.unplug("fab2")?;
+    drop(stream);
+    contains(&output(&client.netns.name, &sockets)?, &["LAST-ACK"])?;
+    site.ctl("fab1", "delete loadbalancer web")?;
+    eventually("the client's socket is closed", || {
+        let open = output(&client.netns.name, &sockets)?;
+        ensure!(open.trim().is_empty(), "{open}");
+        Ok(())
+    })
 }
 
 /// Whether a host's `TRANSLATIONS` map contains an address.

@@ -122,7 +122,9 @@ impl<'a> Sweep<'a> {
         }
         match ended {
             Some(_) if key.protocol != TCP => self.retire(map, key, entry),
-            Some(targets) if !matches!(state, State::Closed | State::Reset) => self.reset(map, &targets, key, entry),
+            // The last FIN may be unacknowledged. Its sender retransmits it, and so needs no tickle ACK.
+            Some(_) if state == State::Closed => mark_dead(map, key, entry).map(drop),
+            Some(targets) if state != State::Reset => self.reset(map, &targets, key, entry),
             _ => Ok(()),
         }
     }
@@ -154,19 +156,14 @@ impl<'a> Sweep<'a> {
         key: ConnectionKey,
         entry: Translation,
     ) -> Result<(), Error> {
-        if entry.flags & TRANSLATION_DEAD == 0 {
-            let reply = map.get(&entry.opposite)?.filter(|it| it.opposite == key);
-            let Some(reply) = reply.filter(|_| matches!(map.get(&key), Ok(Some(now)) if now == entry)) else {
-                return Ok(());
-            };
-            put(map, key, flagged(entry, TRANSLATION_DEAD))?;
-            put(map, entry.opposite, flagged(reply, TRANSLATION_DEAD))?;
-            if entry.flags & (TRANSLATION_INBOUND | TRANSLATION_SERVICE) == TRANSLATION_INBOUND | TRANSLATION_SERVICE {
+        if mark_dead(map, key, entry)? {
+            const FROM_OUTSIDE: u32 = TRANSLATION_INBOUND | TRANSLATION_SERVICE;
+            if entry.flags & FROM_OUTSIDE == FROM_OUTSIDE {
                 self.reset_client(key)?;
             }
             return Ok(());
         }
-        if !TICKLE_TIME.contains(&elapsed(entry.created, self.started)) {
+        if entry.flags & TRANSLATION_DEAD == 0 || !TICKLE_TIME.contains(&elapsed(entry.created, self.started)) {
             return Ok(());
         }
         let sent = if entry.flags & TRANSLATION_INBOUND != 0 {
@@ -222,6 +219,21 @@ impl<'a> Sweep<'a> {
             _ => Ok(()),
         }
     }
+}
+
+/// Makes the datapath answer the connection's next segment with a RST. Returns false if the translation is marked
+/// already, or if a packet has replaced it.
+fn mark_dead(map: &Map<Translation>, key: ConnectionKey, entry: Translation) -> Result<bool, Error> {
+    if entry.flags & TRANSLATION_DEAD != 0 {
+        return Ok(false);
+    }
+    let reply = map.get(&entry.opposite)?.filter(|it| it.opposite == key);
+    let Some(reply) = reply.filter(|_| matches!(map.get(&key), Ok(Some(now)) if now == entry)) else {
+        return Ok(false);
+    };
+    put(map, key, flagged(entry, TRANSLATION_DEAD))?;
+    put(map, entry.opposite, flagged(reply, TRANSLATION_DEAD))?;
+    Ok(true)
 }
 
 fn flagged(entry: Translation, flag: u32) -> Translation {
