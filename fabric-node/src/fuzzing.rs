@@ -14,7 +14,8 @@ use crate::api::types::changes::{Resolve, Rollback};
 use crate::api::types::moment::Moment;
 use crate::api::types::version::Precondition;
 use crate::api::types::{Apply, Attach, FunctionLoad, TokenRequest, UserRequest};
-use crate::reconcile::{quarantine, wire};
+use crate::reconcile::quarantine;
+use crate::rpc;
 use crate::{backup, config, discovery, services};
 
 /// A fuzz target, which must accept arbitrary bytes.
@@ -63,7 +64,7 @@ pub fn dns(bytes: &[u8]) {
 
 /// RPCs from other nodes.
 pub fn call(bytes: &[u8]) {
-    wire::read_call(bytes);
+    rpc::read_call(bytes);
 }
 
 /// The configuration file and two files in the data directory: the saved settings and the quarantine records.
@@ -144,7 +145,7 @@ mod tests {
         for (name, target) in TARGETS {
             let made = match *name {
                 "fabric-node-api" => bodies(),
-                "fabric-node-call" => vec![wire::a_call()],
+                "fabric-node-call" => vec![rpc::a_call()],
                 "fabric-node-moment" => ["15m", "2026-01-31T14:00:00Z", "none", "\"v0\"", "*"]
                     .map(|text| text.as_bytes().to_vec())
                     .to_vec(),

@@ -8,6 +8,7 @@ pub mod backup;
 mod cluster;
 pub mod cni;
 pub mod config;
+mod context;
 pub mod ctl;
 pub mod daemon;
 mod discovery;
@@ -23,6 +24,7 @@ mod objects;
 mod observe;
 mod packages;
 mod reconcile;
+mod rpc;
 mod services;
 #[cfg(test)]
 mod sim;

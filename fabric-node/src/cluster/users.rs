@@ -15,11 +15,12 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::time::Instant;
 
+use crate::rpc;
 use crate::api::backend::Author;
 use crate::api::types::error::ApiError;
 use crate::api::types::{UserCertificate, UserInfo, UserRequest, UserRevoked, UserRole};
 use crate::display::called;
-use crate::reconcile::programmed::Waiter;
+use crate::context::Context;
 use crate::reconcile::views::Sight;
 use crate::status::unknown::{REVOKED, USER};
 use crate::wallclock;
@@ -120,8 +121,8 @@ pub(crate) fn list(sight: &Sight) -> Vec<UserInfo> {
     users
 }
 
-pub(crate) async fn revoke(waiter: &Waiter, author: &Author, name: &Label) -> Result<UserRevoked, ApiError> {
-    let (sight, mut marks) = (&waiter.sight, Vec::new());
+pub(crate) async fn revoke(context: &Context, author: &Author, name: &Label) -> Result<UserRevoked, ApiError> {
+    let (sight, mut marks) = (&context.sight, Vec::new());
     require_version(sight)?;
     let mut writes = vec![IntentWrite {
         key: Key::new(REVOKED, name.as_str()),
@@ -144,8 +145,7 @@ pub(crate) async fn revoke(waiter: &Waiter, author: &Author, name: &Label) -> Re
                 .await?,
         );
     }
-    let spread = waiter
-        .everywhere(
+    let spread = rpc::confirm(context, 
             &marks,
             &sight.names().into_keys().collect(),
             Instant::now() + SPREAD_MAX,

@@ -125,15 +125,15 @@ impl Backend for Node {
 
     async fn list(&self, kind: Kind, domain: Option<&Label>) -> Result<Vec<Object>, ApiError> {
         let mut objects = read::list(&self.objects, kind, domain)?;
-        gateway::status::complete(&self.objects.waiter, kind, &mut objects).await;
-        function::status::complete(&self.objects.waiter, kind, &mut objects).await;
+        gateway::status::complete(&self.objects.context, kind, &mut objects).await;
+        function::status::complete(&self.objects.context, kind, &mut objects).await;
         Ok(objects)
     }
 
     async fn describe(&self, kind: Kind, domain: &Label, name: &Label, programmed: bool) -> Result<Object, ApiError> {
         let mut object = read::describe(&self.objects, kind, domain, name, programmed).await?;
-        gateway::status::complete(&self.objects.waiter, kind, std::slice::from_mut(&mut object)).await;
-        function::status::complete(&self.objects.waiter, kind, std::slice::from_mut(&mut object)).await;
+        gateway::status::complete(&self.objects.context, kind, std::slice::from_mut(&mut object)).await;
+        function::status::complete(&self.objects.context, kind, std::slice::from_mut(&mut object)).await;
         Ok(object)
     }
 
@@ -223,7 +223,7 @@ impl Backend for Node {
     }
 
     async fn backup(&self) -> Result<Chunks, ApiError> {
-        backup::backup(&self.sight, &self.objects.waiter.packages)
+        backup::backup(&self.sight, &self.objects.context.packages)
     }
 
     async fn conflicts(&self, domain: Option<&Label>) -> Result<Conflicts, ApiError> {
@@ -331,7 +331,7 @@ impl Backend for Node {
 
     async fn revoke(&self, author: &Author, name: &Label) -> Result<UserRevoked, ApiError> {
         tracing::info!(%author, user = %name, "revoke certificates");
-        users::revoke(&self.objects.waiter, author, name).await
+        users::revoke(&self.objects.context, author, name).await
     }
 
     fn is_revoked(&self, name: &Label, certificate: &[u8]) -> bool {

@@ -18,6 +18,7 @@ use tokio_util::task::TaskTracker;
 
 use super::node::Node;
 use super::{Failure, credentials, host, notify, renumber, setup};
+use crate::rpc;
 use crate::api::routes::router;
 use crate::api::server::https::{self, Credentials};
 use crate::api::server::refusals::Refusals;
@@ -38,10 +39,10 @@ use crate::observe::Agent;
 use crate::observe::flow_log::{self, FlowLog};
 use crate::packages::Packages;
 use crate::reconcile::announce::Announcer;
-use crate::reconcile::programmed::Waiter;
+use crate::context::Context;
 use crate::reconcile::quarantine::Quarantine;
 use crate::reconcile::views::Sight;
-use crate::reconcile::{Handle, Reconciler, paths, wire};
+use crate::reconcile::{Handle, Reconciler, paths};
 use crate::services;
 use crate::status::sources::StatusSources;
 use crate::write_lock::Turns;
@@ -126,11 +127,11 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         error => error.into(),
     })?;
     let used = renumber::in_use(config, &addresses);
-    let waiter: Arc<OnceLock<Waiter>> = Arc::default();
+    let context: Arc<OnceLock<Context>> = Arc::default();
     let agent: Arc<OnceLock<Arc<Agent>>> = Arc::default();
     let membership = Membership::start(
         setup::membership_config(config, &host)?,
-        handler(waiter.clone(), agent.clone()),
+        handler(context.clone(), agent.clone()),
     )
     .await?;
     let kernel = datapath::Config {
@@ -176,7 +177,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
     tokio::spawn(reconcile.clone().follow_paths(paths.clone(), membership.clone()));
     let refusals: Arc<Refusals> = Arc::default();
     let discovery = discover(etcd, &membership, &addresses, stop_reconciler.clone());
-    let waiter = waiter.get_or_init(|| Waiter {
+    let context = context.get_or_init(|| Context {
         membership: membership.clone(),
         sight: sight.clone(),
         reconcile: reconcile.clone(),
@@ -185,7 +186,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
     tokio::spawn(
         stop_reconciler
             .clone()
-            .run_until_cancelled_owned(fetch::run(waiter.clone())),
+            .run_until_cancelled_owned(fetch::run(context.clone())),
     );
     let status = Arc::new(StatusSources {
         membership: membership.clone(),
@@ -210,14 +211,14 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         objects: ObjectStore {
             membership: membership.clone(),
             sight: sight.clone(),
-            waiter: waiter.clone(),
+            context: context.clone(),
             writes: writes.clone(),
             progress: Default::default(),
         },
         endpoints: Arc::new(LocalEndpoints {
             membership: membership.clone(),
             sight: sight.clone(),
-            waiter: waiter.clone(),
+            context: context.clone(),
             writes,
             quarantine: quarantine.clone(),
         }),
@@ -419,18 +420,14 @@ async fn stop_signal((terminate, interrupt): &mut (Signal, Signal)) {
     }
 }
 
-/// The handler for RPCs from other nodes. It returns an error until startup has set `waiter`.
-fn handler(waiter: Arc<OnceLock<Waiter>>, agent: Arc<OnceLock<Arc<Agent>>>) -> CallHandler {
+/// The handler for RPCs from other nodes. It returns an error until startup has set `context`.
+fn handler(context: Arc<OnceLock<Context>>, agent: Arc<OnceLock<Arc<Agent>>>) -> CallHandler {
+    const STARTING: &str = "the node is starting";
     Arc::new(move |_from, request| {
-        let (waiter, agent) = (waiter.get().cloned(), agent.get().cloned());
+        let (context, agent) = (context.get().cloned(), agent.get().cloned());
         Box::pin(async move {
-            let waiter = waiter.ok_or("the node is starting")?;
-            let request = wire::decode(&request).map_err(|error| error.to_string())?;
-            if let (wire::Request::Observe(call), Some(agent)) = (&request, agent) {
-                return agent.answer(call).await;
-            }
-            let response = waiter.answer(request).await.map_err(|error| error.to_string())?;
-            wire::encode(&response).map_err(|error| error.to_string())
+            let context = context.ok_or(STARTING)?;
+            rpc::serve(&context, &request, |call| async move { agent.ok_or(STARTING)?.answer(&call).await }).await
         })
     })
 }

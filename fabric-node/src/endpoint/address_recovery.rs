@@ -49,7 +49,7 @@ impl Lacking {
     pub(crate) async fn look(&mut self, local: &LocalEndpoints) {
         let quarantined: BTreeSet<DomainName> = local.quarantine.held().into_iter().map(|(domain, _)| domain).collect();
         let (changed, mut lacking) = {
-            let force = local.waiter.reconcile.force();
+            let force = local.context.reconcile.force();
             let force = force.borrow();
             self.had.retain(|domain, _| force.domains.contains_key(domain));
             (self.changed(&force), lacking(&force))

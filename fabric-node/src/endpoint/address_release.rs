@@ -23,6 +23,7 @@ use overlay::view::View;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
+use crate::rpc;
 use super::address_recovery::Lacking;
 use super::local::LocalEndpoints;
 use super::tunnel_claims;
@@ -382,9 +383,7 @@ pub(crate) async fn is_obeyed(local: &LocalEndpoints, scope: &Scope) -> bool {
         return true;
     };
     let members: BTreeSet<_> = local.membership.members().iter().map(|member| member.id).collect();
-    let asked = local
-        .waiter
-        .everywhere(&[mark], &members, Instant::now() + CONFIRM_MAX)
+    let asked = rpc::confirm(&local.context, &[mark], &members, Instant::now() + CONFIRM_MAX)
         .await;
     asked.pending.is_empty() && asked.unreachable.is_empty()
 }

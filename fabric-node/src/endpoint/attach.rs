@@ -16,6 +16,7 @@ use super::address_claim::{Before, claims, witnesses};
 use super::local::LocalEndpoints;
 use super::moves::{self, Next};
 use super::{binding, conntrack, placement, standby};
+use crate::rpc;
 use crate::api::types::error::{ApiError, Code};
 use crate::api::types::{Attach, Attached};
 use crate::display::{missing, no_domain};
@@ -75,7 +76,7 @@ pub(super) async fn bind(
             it.expect_namespace(&domain, &name, &path);
             Ok(())
         };
-        local.waiter.reconcile.with_datapath(expect).await?;
+        local.context.reconcile.with_datapath(expect).await?;
     }
     let migrates = conntrack::transfer(local, &view, name, cause).await;
     let said = say(local, domain, name, binding, cause, migrates).await?;
@@ -103,7 +104,7 @@ pub(super) fn result(local: &LocalEndpoints, view: &View, name: &Label, port: St
         .endpoints
         .get(name)
         .ok_or_else(|| missing(Kind::Endpoint, domain, name))?;
-    let workload = local.waiter.reconcile.directory.find(domain, name);
+    let workload = local.context.reconcile.directory.find(domain, name);
     Ok(Attached {
         domain: domain.to_string(),
         endpoint: name.to_string(),
@@ -165,7 +166,7 @@ async fn take_back(local: &LocalEndpoints, domain: &Label, name: &Label, said: &
         .write_facts(scope, vec![FactWrite { key, body }])
         .await?;
     drop(turn);
-    if !local.waiter.here(&[mark], Instant::now() + HERE_MAX).await {
+    if !local.context.await_applied(&[mark], Instant::now() + HERE_MAX).await {
         tracing::warn!(%domain, endpoint = %name, "a failed attach was rolled back, but the datapath is not updated yet");
     }
     Ok(())
@@ -180,13 +181,13 @@ async fn fits(local: &LocalEndpoints, view: &View, name: &Label, binding: &Bindi
         return Ok(());
     }
     // A port that was just withdrawn may still occupy the interface.
-    let target = local.waiter.target(domain);
-    let mut force = local.waiter.reconcile.force();
+    let target = local.context.target(domain);
+    let mut force = local.context.reconcile.force();
     let obeyed = force.wait_for(|force| force.reached(domain, target));
     if tokio::time::timeout(SETTLE_MAX, obeyed).await.is_err() {
         tracing::debug!(%domain, endpoint = %name, "moved here while the datapath is behind");
     }
-    match local.waiter.reconcile.check(domain, name, binding).await? {
+    match local.context.reconcile.check(domain, name, binding).await? {
         None => Ok(()),
         Some(why) => Err(ApiError::refused(format!(
             "{domain}/{name} cannot move here and stays where it is: {why}"
@@ -284,8 +285,8 @@ pub(super) async fn local_port(
     name: &Label,
     deadline: Instant,
 ) -> Result<String, ApiError> {
-    let target = local.waiter.target(domain);
-    let mut force = local.waiter.reconcile.force();
+    let target = local.context.target(domain);
+    let mut force = local.context.reconcile.force();
     // The first pass that includes the attachment may be slow, but later passes seldom have a different result.
     let first = force.wait_for(|force| force.reached(domain, target));
     let reached = matches!(tokio::time::timeout_at(deadline, first).await, Ok(Ok(_)));
@@ -300,7 +301,7 @@ pub(super) async fn local_port(
     {
         return Ok(side);
     }
-    let force = local.waiter.reconcile.force();
+    let force = local.context.reconcile.force();
     let force = force.borrow();
     let why = obstacle(&force, domain, name, target);
     let message = format!("{domain}/{name} could not be programmed here: {why}");
@@ -345,10 +346,10 @@ fn conditions(force: &Force, domain: &Label, name: &Label) -> String {
 
 /// Waits for the domain's other hosts, and returns a warning if some have not confirmed by the deadline.
 async fn confirmed(local: &LocalEndpoints, domain: &Label, marks: &[Mark], deadline: Instant) -> Vec<String> {
-    let waiter = &local.waiter;
-    let mut hosts = waiter.hosts(domain);
+    let context = &local.context;
+    let mut hosts = context.hosts(domain);
     hosts.remove(&local.membership.id());
-    let programmed = waiter.everywhere(marks, &hosts, deadline).await;
+    let programmed = rpc::confirm(context, marks, &hosts, deadline).await;
     if programmed.pending.is_empty() {
         return Vec::new();
     }

@@ -11,7 +11,7 @@ use overlay::view::{SeenEndpoint, View};
 
 use super::attach::Cause;
 use super::local::LocalEndpoints;
-use crate::reconcile::wire::{self, CONNECTIONS_PAGE, Request, Response};
+use crate::rpc::{CONNECTIONS_PAGE, Client, STEP_FLOWS_PAGE, TRANSLATIONS_PAGE};
 
 /// Timeout for fetching the first page of conntrack entries. It is short because the guest has no network meanwhile.
 const CALL_MAX: Duration = Duration::from_secs(1);
@@ -57,7 +57,7 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
         Some(connections) => connections,
         None => {
             let peers = local
-                .waiter
+                .context
                 .hosts(domain)
                 .into_iter()
                 .filter(|host| *host != here && Some(*host) != source);
@@ -71,7 +71,7 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
     };
     if !connections.is_empty() {
         let (count, endpoint) = (connections.len(), (domain.clone(), name.clone()));
-        let import = local.waiter.reconcile.with_datapath(move |datapath| {
+        let import = local.context.reconcile.with_datapath(move |datapath| {
             datapath.import_connections((&endpoint.0, &endpoint.1), &prefixes, &connections)
         });
         match import.await {
@@ -85,12 +85,9 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
         tracing::warn!(%domain, endpoint = %name, error, "cannot import translations");
     }
     if let Some((host, (_, blocks))) = translator.zip(view.edge.blocks.get(name))
-        && let Ok(Response::Closed(closed)) = local
-            .waiter
-            .call(host, Request::Closed(blocks.0.clone()), ANSWERED_CALL_MAX)
-            .await
+        && let Ok(closed) = Client::new(&local.context, host, ANSWERED_CALL_MAX).closed_connections(blocks.0.clone()).await
         && let Err(error) = local
-            .waiter
+            .context
             .reconcile
             .with_datapath(move |it| it.import_closed(&closed))
             .await
@@ -124,17 +121,10 @@ async fn fetch(
 ) -> Option<Vec<TrackedConnection>> {
     let mut all = Vec::new();
     for _ in 0..PAGES_MAX {
-        let request = Request::Connections {
-            domain: domain.clone(),
-            prefixes: prefixes.to_vec(),
-            after: all.last().copied(),
-        };
-        let limit = if all.is_empty() { CALL_MAX } else { ANSWERED_CALL_MAX };
-        let answer = local.waiter.call(host, request, limit).await;
-        let answer = answer.inspect_err(|error| tracing::warn!(%domain, %host, %error, "cannot fetch connections"));
-        let Response::Connections(page) = answer.ok()? else {
-            return None;
-        };
+        let timeout = if all.is_empty() { CALL_MAX } else { ANSWERED_CALL_MAX };
+        let client = Client::new(&local.context, host, timeout);
+        let page = client.connections(domain.clone(), prefixes.to_vec(), all.last().copied()).await;
+        let page = page.inspect_err(|error| tracing::warn!(%domain, %host, %error, "cannot fetch connections")).ok()?;
         all.extend_from_slice(&page);
         if page.len() < CONNECTIONS_PAGE {
             break;
@@ -145,20 +135,14 @@ async fn fetch(
 
 /// Imports the endpoint's NAT entries, which only its previous host has.
 async fn translations(local: &LocalEndpoints, host: NodeId, domain: &Label, seen: &SeenEndpoint) -> Result<(), String> {
-    let mut after = None;
+    let (client, mut after) = (Client::new(&local.context, host, ANSWERED_CALL_MAX), None);
     for _ in 0..PAGES_MAX {
         let domain = domain.clone();
-        let request = Request::Translations {
-            domain: domain.clone(),
-            prefixes: prefixes(seen),
-            after,
-        };
-        let Response::Translations(page) = local.waiter.call(host, request, ANSWERED_CALL_MAX).await? else {
-            break;
-        };
-        after = page.get(wire::TRANSLATIONS_PAGE - 1).copied();
+        let page = client.translations(domain.clone(), prefixes(seen), after).await;
+        let page = page.map_err(|error| error.to_string())?;
+        after = page.get(TRANSLATIONS_PAGE - 1).copied();
         let import = local
-            .waiter
+            .context
             .reconcile
             .with_datapath(move |datapath| datapath.import_translations(&domain, &page));
         import.await.map_err(|error| error.to_string())?;
@@ -171,20 +155,14 @@ async fn translations(local: &LocalEndpoints, host: NodeId, domain: &Label, seen
 
 /// Imports the flow state of the endpoint's chains.
 async fn step_flows(local: &LocalEndpoints, host: NodeId, domain: &Label, seen: &SeenEndpoint) -> Result<(), String> {
-    let mut after = None;
+    let (client, mut after) = (Client::new(&local.context, host, ANSWERED_CALL_MAX), None);
     loop {
         let domain = domain.clone();
-        let request = Request::StepFlows {
-            domain: domain.clone(),
-            prefixes: prefixes(seen),
-            after,
-        };
-        let Response::StepFlows(page) = local.waiter.call(host, request, ANSWERED_CALL_MAX).await? else {
-            return Ok(());
-        };
-        after = page.get(wire::STEP_FLOWS_PAGE - 1).copied().map(Box::new);
+        let page = client.step_flows(domain.clone(), prefixes(seen), after).await;
+        let page = page.map_err(|error| error.to_string())?;
+        after = page.get(STEP_FLOWS_PAGE - 1).copied();
         local
-            .waiter
+            .context
             .reconcile
             .with_datapath(move |it| it.import_steps(&domain, &page))
             .await

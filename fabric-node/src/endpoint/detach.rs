@@ -73,7 +73,7 @@ pub(crate) async fn release(
     if was_attached {
         let mark = local.membership.write_facts(scope, writes).await?;
         drop(turn);
-        if !local.waiter.here(&[mark], Instant::now() + HERE_MAX).await {
+        if !local.context.await_applied(&[mark], Instant::now() + HERE_MAX).await {
             return Err(ApiError::try_again(
                 "withdrawn, but its interface is not detached yet; see `fabricctl status`",
             ));

@@ -6,7 +6,7 @@ use membership::service::Membership;
 use overlay::view::workload::SINCE;
 
 use crate::api::types::error::ApiError;
-use crate::reconcile::programmed::Waiter;
+use crate::context::Context;
 use crate::reconcile::quarantine::Quarantine;
 use crate::reconcile::views::Sight;
 use crate::write_lock::Turns;
@@ -16,7 +16,7 @@ use crate::write_lock::Turns;
 pub(crate) struct LocalEndpoints {
     pub(crate) membership: Membership,
     pub(crate) sight: Sight,
-    pub(crate) waiter: Waiter,
+    pub(crate) context: Context,
     /// Held from checking a change until it is written.
     pub(crate) writes: Arc<Turns>,
     pub(crate) quarantine: Quarantine,

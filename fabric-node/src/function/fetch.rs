@@ -9,8 +9,8 @@ use rand::seq::SliceRandom as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::packages;
-use crate::reconcile::programmed::Waiter;
-use crate::reconcile::wire::{Request, Response};
+use crate::context::Context;
+use crate::rpc::Client;
 
 const CALL_MAX: Duration = Duration::from_secs(3);
 /// Minimum interval between two scans of the Function objects.
@@ -20,19 +20,19 @@ const REVIEW: Duration = Duration::from_secs(3600);
 /// Nodes to ask in one attempt.
 const ASKED_MAX: usize = 8;
 
-pub(crate) async fn run(waiter: Waiter) {
+pub(crate) async fn run(context: Context) {
     let (mut present, mut reviewed) = (BTreeSet::new(), Instant::now());
     loop {
-        let mut changes = waiter.membership.changes();
-        let wanted = wanted(&waiter);
+        let mut changes = context.membership.changes();
+        let wanted = wanted(&context);
         if reviewed.elapsed() >= REVIEW {
             (present, reviewed) = (BTreeSet::new(), Instant::now());
-            if let Err(error) = waiter.packages.expire(&wanted) {
+            if let Err(error) = context.packages.expire(&wanted) {
                 tracing::warn!(%error, "cannot delete unused packages");
             }
         }
         for digest in &wanted - &present {
-            if waiter.packages.get(&digest).is_some() || fetch(&waiter, digest).await {
+            if context.packages.get(&digest).is_some() || fetch(&context, digest).await {
                 present.insert(digest);
             }
         }
@@ -41,8 +41,8 @@ pub(crate) async fn run(waiter: Waiter) {
     }
 }
 
-fn wanted(waiter: &Waiter) -> BTreeSet<Digest> {
-    waiter.membership.read(|replica| {
+fn wanted(context: &Context) -> BTreeSet<Digest> {
+    context.membership.read(|replica| {
         let functions = replica
             .scopes()
             .flat_map(|scope| replica.intents_of(scope, Kind::Function.as_str()));
@@ -53,14 +53,14 @@ fn wanted(waiter: &Waiter) -> BTreeSet<Digest> {
     })
 }
 
-async fn fetch(waiter: &Waiter, digest: Digest) -> bool {
-    let mut peers = waiter.live_peers();
+async fn fetch(context: &Context, digest: Digest) -> bool {
+    let mut peers = context.live_peers();
     peers.shuffle(&mut rand::rng());
     for peer in peers.into_iter().take(ASKED_MAX) {
-        if let Ok(Response::Package(Some(bytes))) = waiter.call(peer, Request::Package(digest), CALL_MAX).await
+        if let Ok(Some(bytes)) = Client::new(context, peer, CALL_MAX).package(digest).await
             && Digest::of(&bytes) == digest
         {
-            return waiter
+            return context
                 .store_package(bytes)
                 .await
                 .inspect_err(|error| tracing::warn!(%digest, %error))

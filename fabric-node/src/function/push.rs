@@ -15,7 +15,7 @@ use crate::api::types::error::ApiError;
 use crate::api::types::{Applied, Apply};
 use crate::objects::apply::apply;
 use crate::objects::store::ObjectStore;
-use crate::reconcile::wire::Request;
+use crate::rpc::Client;
 
 const SEND_MAX: Duration = Duration::from_secs(3);
 const PARALLEL: usize = 32;
@@ -52,17 +52,10 @@ pub(crate) async fn push(store: &ObjectStore, author: &Author, push: Push) -> Re
         .await
         .map_err(refused)?
         .map_err(refused)?;
-    store.waiter.store_package(bytes.clone()).await?;
+    store.context.store_package(bytes.clone()).await?;
     // The package precedes the object, so that hosts switch without a gap. A node that misses it fetches it later.
-    let send = async |node| {
-        drop(
-            store
-                .waiter
-                .call(node, Request::StorePackage(bytes.clone()), SEND_MAX)
-                .await,
-        )
-    };
-    stream::iter(store.waiter.live_peers())
+    let send = async |node| drop(Client::new(&store.context, node, SEND_MAX).store_package(bytes.clone()).await);
+    stream::iter(store.context.live_peers())
         .for_each_concurrent(PARALLEL, &send)
         .await;
     apply(

@@ -13,39 +13,35 @@ use crate::api::types::error::ApiError;
 use crate::api::types::{Condition, Object};
 use crate::display::called;
 use crate::reconcile::Handle;
-use crate::reconcile::programmed::Waiter;
-use crate::reconcile::wire::{Request, Response};
+use crate::context::Context;
+use crate::rpc::Client;
 
 const ASK_MAX: Duration = Duration::from_secs(1);
 
 /// Fills in the step status of Chain objects. `objects` must be of one kind and grouped by domain.
-pub(crate) async fn complete(waiter: &Waiter, kind: Kind, objects: &mut [Object]) {
+pub(crate) async fn complete(context: &Context, kind: Kind, objects: &mut [Object]) {
     if kind == Kind::Chain {
         join_all(Vec::from_iter(
             objects
                 .chunk_by_mut(|a, b| a.domain == b.domain)
-                .map(|chains| domain(waiter, chains)),
+                .map(|chains| domain(context, chains)),
         ))
         .await;
     }
 }
 
-async fn domain(waiter: &Waiter, chains: &mut [Object]) -> Option<()> {
+async fn domain(context: &Context, chains: &mut [Object]) -> Option<()> {
     let domain: Label = chains.first()?.domain.parse().ok()?;
-    let hosts = Vec::from_iter(waiter.hosts(&domain));
+    let hosts = Vec::from_iter(context.hosts(&domain));
     let answers = join_all(
         hosts
             .iter()
-            .map(|host| waiter.call(*host, Request::Steps(domain.clone()), ASK_MAX)),
+            .map(|host| Client::new(context, *host, ASK_MAX).steps(domain.clone())),
     )
     .await;
-    let names = called(&hosts, &waiter.sight.names());
+    let names = called(&hosts, &context.sight.names());
     let reports = names.iter().zip(&answers).flat_map(|(host, answer)| {
-        let reports = if let Ok(Response::Steps(reports)) = answer {
-            &reports[..]
-        } else {
-            &[]
-        };
+        let reports = answer.as_deref().unwrap_or_default();
         reports.iter().map(move |it| (host, it))
     });
     for chain in chains {

@@ -14,14 +14,14 @@ use crate::api::types::error::ApiError;
 use crate::api::types::nodes::NodeDrained;
 use crate::endpoint::local::LocalEndpoints;
 use crate::reconcile::gateways::is_drained;
-use crate::reconcile::wire::{Request, Response};
+use crate::rpc::Client;
 
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 /// The shorter wait for probe replies after a gateway is added, so that it starts working quickly.
 const FIRST_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
-    let reconcile = &local.waiter.reconcile;
+    let reconcile = &local.context.reconcile;
     let (mut force, mut wanted, mut programmed) = (reconcile.force(), BTreeMap::new(), BTreeMap::new());
     let (mut members, mut dead) = (local.membership.members_changed(), BTreeSet::new());
     force.mark_changed();
@@ -73,7 +73,7 @@ pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
 
 fn uplinks(local: &LocalEndpoints, is_stopped: impl Fn(&NodeId) -> bool) -> BTreeMap<u64, WantedUplink> {
     let edges: Vec<_> = local
-        .waiter
+        .context
         .reconcile
         .directory
         .read()
@@ -114,12 +114,8 @@ pub(crate) async fn drain(local: &LocalEndpoints, node: &str, drained: bool) -> 
         .find(|(id, name)| [id.as_str(), name.as_str()].contains(&node));
     let (id, name) =
         found.ok_or_else(|| ApiError::not_found(format!("there is no node {node:?}; see `fabricctl peers`")))?;
-    let answer = local.waiter.call(id, Request::Drain(drained), DRAIN_MAX).await;
-    let Response::Gateways(reports) =
-        answer.map_err(|error| ApiError::try_again(format!("cannot reach node {name}: {error}")))?
-    else {
-        return Err(ApiError::internal(format!("node {name} sent an unexpected reply")));
-    };
+    let reports = Client::new(&local.context, id, DRAIN_MAX).drain(drained).await;
+    let reports = reports.map_err(|error| ApiError::try_again(format!("cannot reach node {name}: {error}")))?;
     let kept = reports.iter().filter(|it| {
         drained && it.nodes.iter().any(|it| it.name == name.as_str()) && it.nodes.iter().all(|it| it.state != "ready")
     });

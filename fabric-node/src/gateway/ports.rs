@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 use super::blocks::Demand;
 use super::held::Held;
 use super::user::{Claims, User, place};
+use crate::rpc;
 use crate::api::types::error::ApiError;
 use crate::endpoint::local::LocalEndpoints;
 
@@ -70,7 +71,7 @@ impl<'a> Allocator<'a> {
     }
 
     pub(super) async fn run(mut self) {
-        let (mut force, mut passed) = (self.local.waiter.reconcile.force(), Instant::now());
+        let (mut force, mut passed) = (self.local.context.reconcile.force(), Instant::now());
         force.mark_changed();
         loop {
             // If this fails, packets are dropped instead of held.
@@ -126,7 +127,7 @@ impl<'a> Allocator<'a> {
     async fn try_pass(&mut self, domain: &DomainName, reclaim: bool) {
         if !self
             .local
-            .waiter
+            .context
             .reconcile
             .force()
             .borrow()
@@ -142,7 +143,7 @@ impl<'a> Allocator<'a> {
     /// gateway changed.
     fn follow_users(&mut self) -> bool {
         let (mut before, mut changed) = (std::mem::take(&mut self.users), false);
-        let content = self.local.waiter.reconcile.directory.read();
+        let content = self.local.context.reconcile.directory.read();
         for (number, workload) in content.workloads.iter().filter(|(_, it)| !it.port.options.standby) {
             let Some((_, gateway)) = content
                 .domains
@@ -166,7 +167,7 @@ impl<'a> Allocator<'a> {
         }
         drop(content);
         self.local
-            .waiter
+            .context
             .reconcile
             .directory
             .write()
@@ -229,7 +230,7 @@ impl<'a> Allocator<'a> {
                 staged.push(fact(&name, unused.collect())?);
             }
             local
-                .waiter
+                .context
                 .reconcile
                 .directory
                 .write()
@@ -243,7 +244,7 @@ impl<'a> Allocator<'a> {
             return Ok(());
         }
         let marks = self.publish(domain, &writes).await?;
-        local.waiter.here(&marks, Instant::now() + REST).await;
+        local.context.await_applied(&marks, Instant::now() + REST).await;
         if !grown.is_empty() {
             // Discard shortages reported before the new blocks existed. The datapath reports any that persist again.
             let _ = self.tables.take_pressure();
@@ -264,16 +265,14 @@ impl<'a> Allocator<'a> {
         }
         let marks = self.publish(domain, staged).await?;
         let confirmed = self
-            .local
-            .waiter
-            .everywhere(&marks, &nodes, Instant::now() + REST)
+            .rpc::confirm(&local.context, &marks, &nodes, Instant::now() + REST)
             .await;
         Ok(confirmed.hosts.len() == nodes.len())
     }
 
     /// The other hosts that are the active nodes of the domain's gateways.
     fn active_nodes(&self, domain: &DomainName) -> BTreeSet<NodeId> {
-        let content = self.local.waiter.reconcile.directory.read();
+        let content = self.local.context.reconcile.directory.read();
         let gateways = content
             .domains
             .get(domain)

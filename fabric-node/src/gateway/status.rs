@@ -12,37 +12,36 @@ use crate::api::types::edge::{BackendStatus, GatewayNode, Report};
 use crate::api::types::{Condition, Object, ObjectStatus};
 use crate::display::called;
 
-use crate::reconcile::programmed::Waiter;
-use crate::reconcile::wire::{Request, Response};
+use crate::context::Context;
+use crate::rpc::Client;
 
 const ASK_MAX: Duration = Duration::from_secs(1);
 
 /// Adds the live status to `objects`, which must all be of this `kind` and grouped by domain.
-pub(crate) async fn complete(waiter: &Waiter, kind: Kind, objects: &mut [Object]) {
+pub(crate) async fn complete(context: &Context, kind: Kind, objects: &mut [Object]) {
     match kind {
-        Kind::Gateway => gateways(waiter, objects).await,
+        Kind::Gateway => gateways(context, objects).await,
         Kind::FloatingIP | Kind::LoadBalancer => objects
             .chunk_by_mut(|a, b| a.domain == b.domain)
-            .for_each(|it| _ = from_replica(waiter, kind, it)),
+            .for_each(|it| _ = from_replica(context, kind, it)),
         _ => {}
     }
 }
 
 /// Fetches the gateways' status from the hosts by RPC, because port use and failover state are not replicated.
-async fn gateways(waiter: &Waiter, objects: &mut [Object]) {
+async fn gateways(context: &Context, objects: &mut [Object]) {
     let hosts: BTreeSet<_> = objects
         .iter()
         .filter_map(|it| it.domain.parse().ok())
-        .flat_map(|it| waiter.hosts(&it))
+        .flat_map(|it| context.hosts(&it))
         .collect();
-    let answers = join_all(hosts.iter().map(|host| waiter.call(*host, Request::Gateways, ASK_MAX))).await;
+    let answers = join_all(hosts.iter().map(|host| Client::new(context, *host, ASK_MAX).gateways())).await;
     let mut reports: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (host, answer) in called(&Vec::from_iter(hosts), &waiter.sight.names())
+    for (host, answer) in called(&Vec::from_iter(hosts), &context.sight.names())
         .into_iter()
         .zip(answers)
     {
-        let Ok(Response::Gateways(all)) = answer else { continue };
-        for report in all {
+        for report in answer.unwrap_or_default() {
             reports
                 .entry((report.domain.to_string(), report.gateway.to_string()))
                 .or_default()
@@ -111,17 +110,17 @@ fn gateway(status: &mut ObjectStatus, reports: &[(String, Report)]) {
     }
 }
 
-fn from_replica(waiter: &Waiter, kind: Kind, objects: &mut [Object]) -> Option<()> {
+fn from_replica(context: &Context, kind: Kind, objects: &mut [Object]) -> Option<()> {
     let domain: Label = objects.first()?.domain.parse().ok()?;
-    let view = waiter.sight.read(&domain).view?;
-    let edge = overlay::compile::edge(&view, waiter.membership.id());
-    let unreachable = waiter
+    let view = context.sight.read(&domain).view?;
+    let edge = overlay::compile::edge(&view, context.membership.id());
+    let unreachable = context
         .reconcile
         .directory
         .edge(&domain)
         .map(|it| it.health.unreachable.clone())
         .unwrap_or_default();
-    let backends = waiter
+    let backends = context
         .membership
         .read(|replica| Health::read(replica, &domain, &edge, unreachable))
         .backends(&edge);

@@ -71,7 +71,7 @@ async fn sweep_periodically(
     measured: watch::Sender<PortUse>,
 ) {
     let has_edges = || {
-        let content = local.waiter.reconcile.directory.read();
+        let content = local.context.reconcile.directory.read();
         content.domains.values().any(|it| !it.edge.is_empty())
     };
     let mut pause = REST;
@@ -91,5 +91,5 @@ async fn sweep_periodically(
 
 /// Whether all domains are applied. Until then, a restarted daemon does not know all gateways and load balancers.
 fn is_applied(local: &LocalEndpoints) -> bool {
-    local.waiter.reconcile.force().borrow().unapplied.is_empty()
+    local.context.reconcile.force().borrow().unapplied.is_empty()
 }

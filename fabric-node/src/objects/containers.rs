@@ -30,7 +30,7 @@ static DELETING: Mutex<()> = Mutex::const_new(());
 type Id = (Label, Label);
 
 pub(crate) async fn run(store: &ObjectStore, stop: CancellationToken) {
-    let (mut applied, mut scans) = (store.waiter.reconcile.force(), tokio::time::interval(SCAN_INTERVAL));
+    let (mut applied, mut scans) = (store.context.reconcile.force(), tokio::time::interval(SCAN_INTERVAL));
     scans.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut suspects = BTreeSet::new();
     loop {
@@ -52,7 +52,7 @@ pub(crate) async fn run(store: &ObjectStore, stop: CancellationToken) {
 /// Deletes the endpoints whose ports have lost their namespace.
 pub(crate) async fn delete_ended(store: &ObjectStore) {
     let mut waiting = Vec::new();
-    for (domain, applied) in &store.waiter.reconcile.force().borrow().domains {
+    for (domain, applied) in &store.context.reconcile.force().borrow().domains {
         let ports = applied
             .ports
             .iter()
@@ -69,7 +69,7 @@ fn without_port(store: &ObjectStore) -> BTreeSet<Id> {
         store.sight.with_catalogue(Catalogue::clone),
         store.membership.id().to_string(),
     );
-    let applied = store.waiter.reconcile.force().borrow().clone();
+    let applied = store.context.reconcile.force().borrow().clone();
     let mut found = BTreeSet::new();
     for (domain, applied) in &applied.domains {
         let endpoints = catalogue.domain(domain).into_iter().flat_map(|it| it.endpoints.iter());
@@ -117,7 +117,7 @@ async fn is_dead(store: &ObjectStore, id: &Id) -> bool {
     match own_binding(store, id) {
         Some(Binding::Namespace { path, .. }) => {
             let ended = store
-                .waiter
+                .context
                 .reconcile
                 .with_datapath(move |it| Ok(it.namespace_has_ended(&domain, &name, &path)));
             ended.await.unwrap_or(false)

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::store::ObjectStore;
 use super::version;
+use crate::rpc;
 use crate::api::types::error::ApiError;
 use crate::api::types::{Attachment, Condition, Object, ObjectStatus, PeerState};
 use crate::display::{missing, no_domain, rfc3339, state};
@@ -56,9 +57,9 @@ pub(crate) async fn describe(
     let mut object = found.ok_or_else(|| missing(kind, domain, name))?;
     if programmed {
         let marks = marks(store, kind, domain, name);
-        let waiter = &store.waiter;
-        let hosts = waiter.hosts(domain);
-        object.status.programmed = Some(waiter.everywhere(&marks, &hosts, Instant::now() + ASK_MAX).await);
+        let context = &store.context;
+        let hosts = context.hosts(domain);
+        object.status.programmed = Some(rpc::confirm(context, &marks, &hosts, Instant::now() + ASK_MAX).await);
     }
     Ok(object)
 }
@@ -120,7 +121,7 @@ impl<'a> Reader<'a> {
         Self {
             store,
             members,
-            force: store.waiter.reconcile.force().borrow().clone(),
+            force: store.context.reconcile.force().borrow().clone(),
         }
     }
 

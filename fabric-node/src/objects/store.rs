@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use membership::service::Membership;
 
 use crate::api::types::Progress;
-use crate::reconcile::programmed::Waiter;
+use crate::context::Context;
 use crate::reconcile::views::Sight;
 use crate::write_lock::Turns;
 
@@ -15,7 +15,7 @@ use crate::write_lock::Turns;
 pub(crate) struct ObjectStore {
     pub(crate) membership: Membership,
     pub(crate) sight: Sight,
-    pub(crate) waiter: Waiter,
+    pub(crate) context: Context,
     /// Held from checking a change until it is written.
     pub(crate) writes: Arc<Turns>,
     pub(crate) progress: Running,

@@ -17,7 +17,8 @@ use super::record::{Filter, RECORDS_MAX, Record};
 use super::{blocking, internal};
 use crate::api::types::error::ApiError;
 use crate::function;
-use crate::reconcile::{gateways, wire};
+use crate::reconcile::gateways;
+use crate::rpc;
 use crate::status::report;
 use crate::status::sources::StatusSources;
 
@@ -101,7 +102,7 @@ impl Agent {
     }
 
     pub(crate) async fn answer(&self, call: &[u8]) -> Result<Bytes, String> {
-        let answer = match wire::decode(call).map_err(|error| error.to_string())? {
+        let answer = match rpc::decode(call).map_err(|error| error.to_string())? {
             Call::Health => encode((
                 report::all_peers(&self.node),
                 gateways::reports(&self.node.reconcile.directory),
@@ -121,7 +122,7 @@ impl Agent {
             }
         };
         answer
-            .or_else(|error| wire::encode(&Err::<(), _>(error.message)))
+            .or_else(|error| rpc::encode(&Err::<(), _>(error.message)))
             .map_err(|error| error.to_string())
     }
 
@@ -245,7 +246,7 @@ impl Agent {
 }
 
 fn encode<T: Serialize>(value: T) -> Result<Bytes, ApiError> {
-    wire::encode(&Ok::<_, String>(value)).map_err(internal)
+    rpc::encode(&Ok::<_, String>(value)).map_err(internal)
 }
 
 /// Filters and truncates samples. It selects round-robin among (client, service) pairs, so that a busy one cannot hide

@@ -13,7 +13,7 @@ use crate::api::types::Peer;
 use crate::api::types::edge::Report;
 use crate::api::types::observe::{Coverage, NodePaths, PathMatrix};
 use crate::display::called;
-use crate::reconcile::wire::{self, Request};
+use crate::rpc;
 
 const CALL_MAX: Duration = Duration::from_secs(3);
 
@@ -23,15 +23,12 @@ pub(super) type HostHealth = (Vec<Peer>, Vec<Report>);
 impl Agent {
     /// Returns the agent's response or error, or `None` if the host does not respond.
     pub(super) async fn call<T: DeserializeOwned>(&self, host: NodeId, call: &Call) -> Option<Result<T, String>> {
-        let (call, membership) = (wire::encode(call).ok()?, &self.node.membership);
+        let (call, membership) = (rpc::encode(call).ok()?, &self.node.membership);
         let answer = match host == membership.id() {
             true => self.answer(&call).await.ok()?,
-            false => membership
-                .call(host, wire::encode(&Request::Observe(call)).ok()?, CALL_MAX)
-                .await
-                .ok()?,
+            false => rpc::observe(membership, host, call, CALL_MAX).await.ok()?,
         };
-        let answer: Result<T, String> = wire::decode(&answer).ok()?;
+        let answer: Result<T, String> = rpc::decode(&answer).ok()?;
         Some(answer.map_err(|error| format!("{}: {error}", self.name(host))))
     }
 

@@ -72,7 +72,7 @@ pub(crate) fn is_drained(membership: &Membership) -> bool {
 }
 
 /// Stores the flag and waits for the handover.
-pub(super) async fn set_drained(membership: &Membership, drained: bool) -> Result<(), ApiError> {
+pub(crate) async fn set_drained(membership: &Membership, drained: bool) -> Result<(), ApiError> {
     if drained != is_drained(membership) {
         let body = drained.then(|| Drained(true).encode()).transpose()?;
         membership

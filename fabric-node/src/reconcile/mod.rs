@@ -34,7 +34,6 @@ use crate::metrics::Work;
 
 pub(crate) mod announce;
 pub(crate) mod applied;
-mod calls;
 pub(crate) mod directory;
 pub(crate) mod gateways;
 mod handle;
@@ -43,14 +42,12 @@ pub(crate) mod incremental;
 pub(crate) mod initial_sync;
 mod local_ids;
 pub(crate) mod paths;
-pub(crate) mod programmed;
 pub(crate) mod quarantine;
 pub(crate) mod queue;
 #[cfg(test)]
 mod tests;
 pub(crate) mod views;
 pub(crate) mod vtep;
-pub(crate) mod wire;
 pub(crate) mod withdraw;
 
 /// Timeout for applying one domain to the datapath.

@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::ra::{SOURCE_LINK_ADDRESS, option};
+use crate::rpc;
 use crate::api::types::error::ApiError;
 use crate::endpoint::local::LocalEndpoints;
 use crate::reconcile::announce::{arp_request, nd};
@@ -81,7 +82,7 @@ impl Learners {
         let Some(request) = solicitation(workload, frame) else {
             return;
         };
-        let directory = self.local.waiter.reconcile.directory.read();
+        let directory = self.local.context.reconcile.directory.read();
         let bridges = directory.workloads.values().filter(|it| {
             it.port.vni == workload.port.vni
                 && it.domain == workload.domain
@@ -94,7 +95,7 @@ impl Learners {
     }
 
     pub(super) fn forget_idle(&mut self) {
-        let directory = self.local.waiter.reconcile.directory.read();
+        let directory = self.local.context.reconcile.directory.read();
         self.tasks
             .retain(|endpoint, _| directory.workloads.contains_key(endpoint));
     }
@@ -106,7 +107,7 @@ async fn learn(
     endpoint: u32,
     mut observations: mpsc::Receiver<Observation>,
 ) {
-    let directory = &local.waiter.reconcile.directory;
+    let directory = &local.context.reconcile.directory;
     let (mut batch, mut refused) = (Vec::new(), HashMap::new());
     while observations.recv_many(&mut batch, BACKLOG).await > 0 {
         let (batch, now) = (std::mem::take(&mut batch), Instant::now());
@@ -175,12 +176,10 @@ async fn publish(local: &LocalEndpoints, workload: &Workload, addresses: &[Learn
             }],
         )
         .await?];
-    local.waiter.here(&marks, Instant::now() + HOLD_DOWN).await;
-    local
-        .waiter
-        .everywhere(
+    local.context.await_applied(&marks, Instant::now() + HOLD_DOWN).await;
+    rpc::confirm(&local.context, 
             &marks,
-            &local.waiter.hosts(&workload.domain),
+            &local.context.hosts(&workload.domain),
             Instant::now() + CONFIRM_MAX,
         )
         .await;

@@ -94,7 +94,7 @@ pub(crate) async fn run(
 
 impl Server {
     fn new(local: Arc<LocalEndpoints>, sender: Arc<ServiceSender>, hold: Hold) -> Self {
-        let directory = local.waiter.reconcile.directory.clone();
+        let directory = local.context.reconcile.directory.clone();
         Self {
             resolver: dns::Resolver::new(directory.clone(), sender.clone()),
             learners: learning::Learners::new(local.clone(), sender.clone()),

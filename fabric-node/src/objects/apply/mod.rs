@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use self::plan::{Plan, Pruned};
 use super::store::ObjectStore;
 use super::{privilege, replicas, version};
+use crate::rpc;
 use crate::api::backend::Author;
 use crate::api::types::error::ApiError;
 use crate::api::types::version::{Precondition, Version};
@@ -240,5 +241,5 @@ fn shown(change: &Change, version: Option<Version>) -> AppliedObject {
 /// Waits for all nodes, because each stores every domain and may be the next to attach one of its endpoints.
 async fn wait(store: &ObjectStore, marks: &[Mark]) -> Programmed {
     let nodes: BTreeSet<NodeId> = store.membership.members().into_iter().map(|member| member.id).collect();
-    store.waiter.everywhere(marks, &nodes, Instant::now() + WAIT_MAX).await
+    rpc::confirm(&store.context, marks, &nodes, Instant::now() + WAIT_MAX).await
 }

@@ -32,13 +32,13 @@ const RETRY: Duration = Duration::from_secs(10);
 type Running = HashMap<Target, (AbortOnDropHandle<()>, Option<bool>)>;
 
 pub(super) async fn run(local: Arc<LocalEndpoints>, sender: Arc<ServiceSender>, replies: Replies) {
-    let (mut force, mut running) = (local.waiter.reconcile.force(), Running::new());
+    let (mut force, mut running) = (local.context.reconcile.force(), Running::new());
     let (report, mut results) = mpsc::unbounded_channel();
     // The first pass covers all domains, to withdraw the results of an earlier run of the daemon.
     let mut published = local.sight.domains();
     loop {
         let (wanted, mut before) = (
-            targets(&local.waiter.reconcile.directory.read()),
+            targets(&local.context.reconcile.directory.read()),
             std::mem::take(&mut running),
         );
         for (_, target) in wanted.values().flatten() {

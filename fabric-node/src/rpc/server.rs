@@ -2,24 +2,38 @@
 
 use std::time::Duration;
 
-use datapath::Datapath;
+use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::gateways;
-use super::programmed::Waiter;
-use super::wire::{CONNECTIONS_PAGE, Request, Response, STEP_FLOWS_PAGE, TRANSLATIONS_PAGE};
+use super::wire::{self, CONNECTIONS_PAGE, Request, Response, STEP_FLOWS_PAGE, TRANSLATIONS_PAGE};
 use crate::api::types::error::ApiError;
+use crate::context::Context;
+use crate::reconcile::gateways;
 
 /// Upper bound on the timeout that a caller may request.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-impl Waiter {
-    pub(crate) async fn answer(&self, request: Request) -> Result<Response, ApiError> {
-        let reconcile = &self.reconcile;
+/// Answers an encoded request. The calls of traces and captures go to `observe`.
+pub(crate) async fn serve<Reply: Future<Output = Result<Bytes, String>>>(
+    context: &Context,
+    request: &[u8],
+    observe: impl FnOnce(Bytes) -> Reply,
+) -> Result<Bytes, String> {
+    match wire::decode(request).map_err(|error| error.to_string())? {
+        Request::Observe(call) => observe(call).await,
+        request => {
+            let response = handle(context, request).await.map_err(|error| error.to_string())?;
+            wire::encode(&response).map_err(|error| error.to_string())
+        }
+    }
+}
+
+pub(super) async fn handle(context: &Context, request: Request) -> Result<Response, ApiError> {
+        let reconcile = &context.reconcile;
         Ok(match request {
             Request::AwaitProgrammed { marks, millis } => {
                 let deadline = Instant::now() + Duration::from_millis(millis.into()).min(WAIT_MAX);
-                if self.here(&marks, deadline).await {
+                if context.await_applied(&marks, deadline).await {
                     Response::Programmed
                 } else {
                     Response::NotYet
@@ -60,31 +74,20 @@ impl Waiter {
                 closed.truncate(2 * CONNECTIONS_PAGE);
                 Response::Closed(closed)
             }
-            Request::Observe(_) => return Err(ApiError::try_again("the node is starting")),
+            Request::Observe(_) => return Err(ApiError::internal("the observer handles this call")),
             Request::Gateways => Response::Gateways(gateways::reports(&reconcile.directory)),
             Request::Drain(drained) => {
-                gateways::set_drained(&self.membership, drained).await?;
+                gateways::set_drained(&context.membership, drained).await?;
                 Response::Gateways(gateways::reports(&reconcile.directory))
             }
-            Request::StorePackage(bytes) => self.store_package(bytes).await.map(|()| Response::Programmed)?,
-            Request::Package(digest) => Response::Package(self.packages.get(&digest)),
+            Request::StorePackage(bytes) => context.store_package(bytes).await.map(|()| Response::Programmed)?,
+            Request::Package(digest) => Response::Package(context.packages.get(&digest)),
             Request::Steps(domain) => {
                 let all = reconcile.with_datapath(|it| it.steps()).await?;
                 Response::Steps(all.into_iter().filter(|it| it.place.0 == domain).collect())
             }
         })
     }
-
-    /// Writes a package to disk, and retries the chain steps whose package was missing.
-    pub(crate) async fn store_package(&self, bytes: Vec<u8>) -> Result<(), ApiError> {
-        let packages = self.packages.clone();
-        let stored = tokio::task::spawn_blocking(move || packages.put(&bytes))
-            .await
-            .unwrap_or_else(|error| Err(error.into()));
-        stored.map_err(|error| ApiError::internal(format!("cannot store the package: {error}")))?;
-        Ok(self.reconcile.with_datapath(Datapath::retry_packages).await?)
-    }
-}
 
 /// The entries that follow `after`. Only a full page is sorted.
 fn page<T, K: Ord>(mut all: Vec<T>, after: Option<T>, size: usize, key: fn(&T) -> K) -> Vec<T> {

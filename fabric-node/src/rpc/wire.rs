@@ -24,7 +24,7 @@ pub(crate) const TRANSLATIONS_PAGE: usize = CONNECTIONS_PAGE / 2;
 pub(crate) const STEP_FLOWS_PAGE: usize = CONNECTIONS_PAGE / 4;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Request {
+pub(super) enum Request {
     /// Replies once the marked writes are applied, or after the timeout.
     AwaitProgrammed {
         marks: Vec<Mark>,
@@ -66,7 +66,7 @@ pub(crate) enum Request {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Response {
+pub(super) enum Response {
     /// The writes are applied.
     Programmed,
     /// The writes were not applied before the timeout.

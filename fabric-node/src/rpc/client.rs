@@ -1,0 +1,147 @@
+//! One typed method for each call.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use datapath::StepReport;
+use ipnet::IpNet;
+use membership::id::{Label, NodeId};
+use membership::service::{CallError, Mark, Membership};
+use overlay::forwarding::TrackedConnection;
+use overlay::forwarding::chain::TrackedStep;
+use overlay::forwarding::edge::{ClosedConnection, TrackedTranslation};
+use overlay::function::Digest;
+use overlay::view::edge::PortBlock;
+
+use super::server;
+use super::wire::{self, Request, Response, WireError};
+use crate::api::types::edge::Report;
+use crate::context::Context;
+
+/// The part of the timeout that is reserved for the round trip.
+const ROUND_TRIP: Duration = Duration::from_millis(50);
+
+/// Calls one host, which may be this one.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Client<'a> {
+    context: &'a Context,
+    host: NodeId,
+    timeout: Duration,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RpcError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Wire(#[from] WireError),
+    /// The call went to this host, and failed.
+    #[error("{0}")]
+    Local(String),
+    #[error("unexpected reply")]
+    UnexpectedReply,
+}
+
+/// Sends a request and unwraps the one response variant that answers it.
+macro_rules! call {
+    ($client:expr, $request:expr => $variant:ident) => {
+        match $client.call($request).await? {
+            Response::$variant(value) => Ok(value),
+            _ => Err(RpcError::UnexpectedReply),
+        }
+    };
+}
+
+impl<'a> Client<'a> {
+    pub(crate) fn new(context: &'a Context, host: NodeId, timeout: Duration) -> Self {
+        Self { context, host, timeout }
+    }
+
+    /// Whether the host applies the writes that `marks` identify before the timeout.
+    pub(super) async fn await_applied(self, marks: &[Mark]) -> Result<bool, RpcError> {
+        let request = Request::AwaitProgrammed {
+            marks: marks.to_vec(),
+            millis: u32::try_from(self.timeout.saturating_sub(ROUND_TRIP).as_millis()).unwrap_or(u32::MAX),
+        };
+        Ok(self.call(request).await? == Response::Programmed)
+    }
+
+    /// The page of conntrack entries that follows `after`.
+    pub(crate) async fn connections(
+        self,
+        domain: Label,
+        prefixes: Vec<IpNet>,
+        after: Option<TrackedConnection>,
+    ) -> Result<Vec<TrackedConnection>, RpcError> {
+        call!(self, Request::Connections { domain, prefixes, after } => Connections)
+    }
+
+    /// The page of NAT entries that follows `after`.
+    pub(crate) async fn translations(
+        self,
+        domain: Label,
+        prefixes: Vec<IpNet>,
+        after: Option<TrackedTranslation>,
+    ) -> Result<Vec<TrackedTranslation>, RpcError> {
+        call!(self, Request::Translations { domain, prefixes, after } => Translations)
+    }
+
+    /// The page of the chain steps' flow state that follows `after`.
+    pub(crate) async fn step_flows(
+        self,
+        domain: Label,
+        prefixes: Vec<IpNet>,
+        after: Option<TrackedStep>,
+    ) -> Result<Vec<TrackedStep>, RpcError> {
+        let after = after.map(Box::new);
+        call!(self, Request::StepFlows { domain, prefixes, after } => StepFlows)
+    }
+
+    /// The newest closed SNAT connections in these blocks.
+    pub(crate) async fn closed_connections(self, blocks: Vec<PortBlock>) -> Result<Vec<ClosedConnection>, RpcError> {
+        call!(self, Request::Closed(blocks) => Closed)
+    }
+
+    pub(crate) async fn gateways(self) -> Result<Vec<Report>, RpcError> {
+        call!(self, Request::Gateways => Gateways)
+    }
+
+    /// Sets the host's drain flag, and returns its gateways after the handover.
+    pub(crate) async fn drain(self, drained: bool) -> Result<Vec<Report>, RpcError> {
+        call!(self, Request::Drain(drained) => Gateways)
+    }
+
+    pub(crate) async fn store_package(self, package: Vec<u8>) -> Result<(), RpcError> {
+        self.call(Request::StorePackage(package)).await.map(drop)
+    }
+
+    pub(crate) async fn package(self, digest: Digest) -> Result<Option<Vec<u8>>, RpcError> {
+        call!(self, Request::Package(digest) => Package)
+    }
+
+    /// The status of a domain's chain steps.
+    pub(crate) async fn steps(self, domain: Label) -> Result<Vec<StepReport>, RpcError> {
+        call!(self, Request::Steps(domain) => Steps)
+    }
+
+    async fn call(self, request: Request) -> Result<Response, RpcError> {
+        let membership = &self.context.membership;
+        if self.host == membership.id() {
+            let response = server::handle(self.context, request).await;
+            return response.map_err(|error| RpcError::Local(error.message));
+        }
+        let response = membership.call(self.host, wire::encode(&request)?, self.timeout).await?;
+        Ok(wire::decode(&response)?)
+    }
+}
+
+/// Passes an encoded call to another host's observer, and returns its encoded reply.
+pub(crate) async fn observe(
+    membership: &Membership,
+    host: NodeId,
+    call: Bytes,
+    timeout: Duration,
+) -> Result<Bytes, RpcError> {
+    let request = wire::encode(&Request::Observe(call))?;
+    Ok(membership.call(host, request, timeout).await?)
+}

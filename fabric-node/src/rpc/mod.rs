@@ -1,0 +1,15 @@
+//! Calls between daemons, carried by the membership layer's connections.
+
+mod client;
+mod confirm;
+mod server;
+mod wire;
+
+pub(crate) use self::client::{Client, observe};
+pub(crate) use self::confirm::confirm;
+pub(crate) use self::server::serve;
+#[cfg(test)]
+pub(crate) use self::wire::a_call;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) use self::wire::read_call;
+pub(crate) use self::wire::{CONNECTIONS_PAGE, STEP_FLOWS_PAGE, TRANSLATIONS_PAGE, decode, encode};
