@@ -145,7 +145,7 @@ pub(crate) fn name_is_taken(path: &Path, interface: &str) -> Waiting {
 fn open(path: &Path) -> Result<(Namespace, Identity), Waiting> {
     let words = |e: io::Error| match e.kind() {
         io::ErrorKind::NotFound => Waiting(format!(
-            "there is not a network namespace {}: it is attached once it exists",
+            "there is no network namespace {}: it is attached once it exists",
             path.display()
         )),
         _ => Waiting(format!("cannot open the network namespace {}: {e}", path.display())),

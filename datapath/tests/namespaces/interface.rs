@@ -106,7 +106,7 @@ fn unusable_interfaces_are_rejected_and_other_ports_programmed() {
         ("lo", "loopback"),
         ("addressed", "203.0.113.1"),
         ("tap-2", "already attached as red/tap-1"),
-        ("absent", "there is not a network namespace /run/netns/absent"),
+        ("absent", "there is no network namespace /run/netns/absent"),
         ("own", "host's own network namespace"),
         ("file", "not a network namespace"),
         ("conflict", "already has an interface lo"),
@@ -201,7 +201,7 @@ fn waiting_port_attaches_when_namespace_appears() {
     ];
     let wanted = domain("red", 100, &workloads, &a, &[&b]);
     drop(web);
-    assert!(waits(&a.apply(&wanted).ports[&label("web")]).contains("there is not a network namespace"));
+    assert!(waits(&a.apply(&wanted).ports[&label("web")]).contains("there is no network namespace"));
     let before = a.changes();
     let web = Namespace::named(name);
     eventually("the new namespace is reported", || a.changes() > before);

@@ -115,7 +115,7 @@ fn is_namespace(path: &Path) -> Result<(), ApiError> {
         Ok(found) if found.filesystem_type() == nix::sys::statfs::NSFS_MAGIC && is_for_networks(path) => Ok(()),
         Ok(_) => Err(ApiError::refused(format!("{shown} is not a network namespace"))),
         Err(nix::errno::Errno::ENOENT | nix::errno::Errno::ENOTDIR) => Err(ApiError::not_found(format!(
-            "there is not a network namespace {shown}; make it with `ip netns add`"
+            "there is no network namespace {shown}; make it with `ip netns add`"
         ))),
         Err(error) => Err(ApiError::refused(format!("{shown}: {error}"))),
     }
