@@ -8,6 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use overlay::forwarding::ConditionReason;
 use overlay::condition::Conditions;
 use overlay::name::{DomainName, EndpointName};
 use overlay::object::Kind;
@@ -123,7 +124,7 @@ impl Had {
 fn lacking(force: &Force) -> Vec<Name> {
     let lacks = |conditions: &Conditions, name: &EndpointName| {
         let found = conditions.get(&(Kind::Endpoint, name.to_string()));
-        found.is_some_and(|found| found.iter().any(|condition| condition.reason == "AddressPending"))
+        found.is_some_and(|found| found.iter().any(|condition| condition.is(ConditionReason::AddressPending)))
     };
     let domains = force.domains.iter();
     domains

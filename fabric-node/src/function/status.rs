@@ -5,6 +5,7 @@ use std::time::Duration;
 use datapath::{StepProblem, StepReport};
 use futures::future::join_all;
 use membership::id::Label;
+use overlay::forwarding::ConditionReason;
 use overlay::object::{ChainSpec, Kind};
 use serde::Deserialize as _;
 
@@ -99,9 +100,9 @@ fn sum<'a>(name: String, reports: impl Iterator<Item = &'a StepReport>) -> StepS
 fn conditions(host: &str, report: &StepReport) -> impl Iterator<Item = Condition> {
     let problem = report.problem.iter().map(|problem| {
         let reason = match problem {
-            StepProblem::PackageMissing => "PackageMissing",
-            StepProblem::LoadFailed(_) => "LoadFailed",
-            StepProblem::OverBudget => "OverBudget",
+            StepProblem::PackageMissing => ConditionReason::PackageMissing,
+            StepProblem::LoadFailed(_) => ConditionReason::LoadFailed,
+            StepProblem::OverBudget => ConditionReason::OverBudget,
         };
         (reason, problem.to_string())
     });
@@ -111,12 +112,11 @@ fn conditions(host: &str, report: &StepReport) -> impl Iterator<Item = Condition
         .filter(|(_, healthy)| !**healthy)
         .map(|(name, _)| {
             (
-                "InstanceUnhealthy",
+                ConditionReason::InstanceUnhealthy,
                 format!("instance {name} does not pass the health probe, a ping from 169.254.0.1 to 169.254.0.2"),
             )
         });
-    problem.chain(unhealthy).map(move |(reason, text)| Condition {
-        reason: reason.into(),
-        message: format!("step {} ({}) on {host}: {text}", report.place.2, report.name),
+    problem.chain(unhealthy).map(move |(reason, text)| {
+        Condition::new(reason, format!("step {} ({}) on {host}: {text}", report.place.2, report.name))
     })
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use membership::id::Label;
+use overlay::forwarding::ConditionReason;
 use overlay::forwarding::backends::{Backend, BackendState, Health};
 use overlay::object::Kind;
 
@@ -63,23 +64,23 @@ fn gateway(status: &mut ObjectStatus, reports: &[(String, Report)]) {
         (status.active, status.nodes) = (best.active.clone(), best.nodes.clone());
     }
     if status.active.is_none() && !status.nodes.is_empty() {
-        add(status, "NoActiveNode", "no gateway node reaches a next hop");
+        add(status, ConditionReason::NoActiveNode, "no gateway node reaches a next hop");
     }
     for GatewayNode { name, state } in status.nodes.clone() {
         match (&*state, status.active.as_ref() == Some(&name)) {
             ("drained", true) => add(
                 status,
-                "DrainedNodeActive",
+                ConditionReason::DrainedNodeActive,
                 "the active node is drained, because no other node is ready",
             ),
             ("drained", false) => add(
                 status,
-                "NodeDrained",
+                ConditionReason::NodeDrained,
                 &format!("{name} is drained; `fabricctl node undrain {name}` returns it to service"),
             ),
             ("stopped", _) => add(
                 status,
-                "NodeNotReady",
+                ConditionReason::NodeNotReady,
                 &format!("{name}: its daemon is down, so its link is not monitored"),
             ),
             _ => {}
@@ -88,7 +89,7 @@ fn gateway(status: &mut ObjectStatus, reports: &[(String, Report)]) {
     for (host, report) in reports {
         status.ports.extend_from_slice(&report.ports);
         if let Some(problem) = &report.problem {
-            add(status, "NodeNotReady", &format!("{host}: {problem}"));
+            add(status, ConditionReason::NodeNotReady, &format!("{host}: {problem}"));
         }
     }
     status.ports.sort_by(|a, b| a.endpoint.cmp(&b.endpoint));
@@ -106,7 +107,7 @@ fn gateway(status: &mut ObjectStatus, reports: &[(String, Report)]) {
             "{} ran out of SNAT ports within the last minute; {advice}",
             exhausted.join(", ")
         );
-        add(status, "PortsExhausted", &message);
+        add(status, ConditionReason::PortsExhausted, &message);
     }
 }
 
@@ -133,7 +134,7 @@ fn from_replica(context: &Context, kind: Kind, objects: &mut [Object]) -> Option
             {
                 add(
                     &mut object.status,
-                    "UnknownEndpoint",
+                    ConditionReason::UnknownEndpoint,
                     &format!("backends.draining names {name}, which does not exist"),
                 );
             }
@@ -148,7 +149,7 @@ fn from_replica(context: &Context, kind: Kind, objects: &mut [Object]) -> Option
         {
             add(
                 &mut object.status,
-                "NotAttached",
+                ConditionReason::NotAttached,
                 &format!("endpoint {endpoint} does not exist or is not attached"),
             );
         }
@@ -166,16 +167,13 @@ fn balancer(status: &mut ObjectStatus, backends: &[Backend<'_>]) {
         Some(BackendState::Healthy) => {}
         None | Some(BackendState::Draining) => add(
             status,
-            "NoBackend",
+            ConditionReason::NoBackend,
             "no attached endpoint within reach matches spec.backends, or all are draining",
         ),
-        Some(_) => add(status, "NoHealthyBackend", "no backend is healthy, so all are used"),
+        Some(_) => add(status, ConditionReason::NoHealthyBackend, "no backend is healthy, so all are used"),
     }
 }
 
-fn add(status: &mut ObjectStatus, reason: &str, message: &str) {
-    status.conditions.push(Condition {
-        reason: reason.to_owned(),
-        message: message.to_owned(),
-    });
+fn add(status: &mut ObjectStatus, reason: ConditionReason, message: &str) {
+    status.conditions.push(Condition::new(reason, message));
 }

@@ -7,6 +7,7 @@ use membership::id::{Label, NodeId, Scope};
 use membership::record::{Fact, Key};
 use membership::replica::Siblings;
 use membership::service::{Mark, Member};
+use overlay::forwarding::ConditionReason;
 use overlay::compile::networks;
 use overlay::forwarding::Segment;
 use overlay::object::{Kind, Spec};
@@ -214,10 +215,7 @@ impl<'a> Reader<'a> {
         });
         let port = in_force.ports.get(name).filter(|_| kind == Kind::Endpoint);
         let waiting = port.and_then(|port| match port {
-            datapath::PortState::Waiting(why) => Some(Condition {
-                reason: "PortWaiting".to_owned(),
-                message: why.clone(),
-            }),
+            datapath::PortState::Waiting(why) => Some(Condition::new(ConditionReason::PortWaiting, why)),
             datapath::PortState::Programmed { .. } => None,
         });
         known.chain(waiting).collect()

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use membership::id::{Label, NodeId};
 
-use super::{Condition, GROUPS_MAX, RULES_MAX};
+use super::{Condition, ConditionReason, GROUPS_MAX, RULES_MAX};
 use crate::function::ConfigError;
 use crate::object::Kind;
 use crate::object::chain::{FunctionName, STEPS_MAX};
@@ -161,48 +161,48 @@ impl Cause {
         }
     }
 
-    fn reason(&self) -> &'static str {
+    fn reason(&self) -> ConditionReason {
         match self {
-            Self::Unreadable(_) => "Unreadable",
-            Self::NoVni => "NoVni",
-            Self::NoFunction(_) => "NoFunction",
-            Self::UntrustedSigner(_) => "UntrustedSigner",
-            Self::InvalidConfig(..) => "InvalidConfig",
-            Self::TooManySteps => "TooManySteps",
-            Self::AddressConflict(..) => "AddressConflict",
-            Self::NoRouter(_) => "NoRouter",
-            Self::UnknownNode(_) => "UnknownNode",
-            Self::DefaultRouteTaken(_) => "RouteShadowed",
-            Self::NoSubnetOrPool(_) => "AddressOutside",
-            Self::VniConflict { .. } => "VniConflict",
-            Self::SubnetOverlap { .. } => "SubnetOverlap",
-            Self::MtuTooLarge { .. } => "MtuTooLarge",
-            Self::NoNetwork(_) => "NoNetwork",
-            Self::NetworkDenied(_) => "NetworkDenied",
-            Self::NoMac => "NoMac",
-            Self::DuplicateMac { .. } => "DuplicateMac",
-            Self::DuplicateAddress { .. } => "DuplicateAddress",
-            Self::AddressLost { .. } => "AddressLost",
-            Self::AddressOutside { .. } => "AddressOutside",
-            Self::AddressUnusable { .. } => "AddressUnusable",
-            Self::AddressPending(_) => "AddressPending",
-            Self::AddressMissing(_) => "AddressMissing",
-            Self::NotAttached | Self::TargetDetached(_) => "NotAttached",
-            Self::HostNotAllowed(_) => "HostNotAllowed",
-            Self::NoTunnel(_) => "NoTunnel",
-            Self::NoTunnelFamily { .. } => "NoTunnelFamily",
-            Self::MacOfRouter { .. } => "MacOfRouter",
-            Self::PrefixOfOther { .. } => "PrefixOfOther",
-            Self::PrefixOfGateway { .. } => "PrefixOfGateway",
-            Self::NothingToJoin(_) => "NoNetwork",
-            Self::NetworkJoined { .. } => "NetworkJoined",
-            Self::RouterConflict(_) | Self::PolicyConflict(_) => "Conflict",
-            Self::RouteShadowed(_) => "RouteShadowed",
-            Self::HopMissing { .. } => "HopMissing",
-            Self::RouteUnreachable(_) => "RouteUnreachable",
-            Self::ApplyUnfinished => "ApplyUnfinished",
-            Self::PolicyUnreadable => "DeniesAll",
-            Self::TooManyRules { .. } => "TooManyRules",
+            Self::Unreadable(_) => ConditionReason::Unreadable,
+            Self::NoVni => ConditionReason::NoVni,
+            Self::NoFunction(_) => ConditionReason::NoFunction,
+            Self::UntrustedSigner(_) => ConditionReason::UntrustedSigner,
+            Self::InvalidConfig(..) => ConditionReason::InvalidConfig,
+            Self::TooManySteps => ConditionReason::TooManySteps,
+            Self::AddressConflict(..) => ConditionReason::AddressConflict,
+            Self::NoRouter(_) => ConditionReason::NoRouter,
+            Self::UnknownNode(_) => ConditionReason::UnknownNode,
+            Self::DefaultRouteTaken(_) => ConditionReason::RouteShadowed,
+            Self::NoSubnetOrPool(_) => ConditionReason::AddressOutside,
+            Self::VniConflict { .. } => ConditionReason::VniConflict,
+            Self::SubnetOverlap { .. } => ConditionReason::SubnetOverlap,
+            Self::MtuTooLarge { .. } => ConditionReason::MtuTooLarge,
+            Self::NoNetwork(_) => ConditionReason::NoNetwork,
+            Self::NetworkDenied(_) => ConditionReason::NetworkDenied,
+            Self::NoMac => ConditionReason::NoMac,
+            Self::DuplicateMac { .. } => ConditionReason::DuplicateMac,
+            Self::DuplicateAddress { .. } => ConditionReason::DuplicateAddress,
+            Self::AddressLost { .. } => ConditionReason::AddressLost,
+            Self::AddressOutside { .. } => ConditionReason::AddressOutside,
+            Self::AddressUnusable { .. } => ConditionReason::AddressUnusable,
+            Self::AddressPending(_) => ConditionReason::AddressPending,
+            Self::AddressMissing(_) => ConditionReason::AddressMissing,
+            Self::NotAttached | Self::TargetDetached(_) => ConditionReason::NotAttached,
+            Self::HostNotAllowed(_) => ConditionReason::HostNotAllowed,
+            Self::NoTunnel(_) => ConditionReason::NoTunnel,
+            Self::NoTunnelFamily { .. } => ConditionReason::NoTunnelFamily,
+            Self::MacOfRouter { .. } => ConditionReason::MacOfRouter,
+            Self::PrefixOfOther { .. } => ConditionReason::PrefixOfOther,
+            Self::PrefixOfGateway { .. } => ConditionReason::PrefixOfGateway,
+            Self::NothingToJoin(_) => ConditionReason::NoNetwork,
+            Self::NetworkJoined { .. } => ConditionReason::NetworkJoined,
+            Self::RouterConflict(_) | Self::PolicyConflict(_) => ConditionReason::Conflict,
+            Self::RouteShadowed(_) => ConditionReason::RouteShadowed,
+            Self::HopMissing { .. } => ConditionReason::HopMissing,
+            Self::RouteUnreachable(_) => ConditionReason::RouteUnreachable,
+            Self::ApplyUnfinished => ConditionReason::ApplyUnfinished,
+            Self::PolicyUnreadable => ConditionReason::DeniesAll,
+            Self::TooManyRules { .. } => ConditionReason::TooManyRules,
         }
     }
 }
@@ -214,13 +214,13 @@ pub(crate) struct Report(Conditions);
 impl Report {
     pub(crate) fn add(&mut self, kind: Kind, name: &str, cause: &Cause) {
         let condition = Condition {
-            reason: cause.reason(),
+            reason: cause.reason().name(),
             message: cause.message(),
         };
-        let told = self.0.entry((kind, name.to_owned())).or_default();
-        if let Err(place) = told.binary_search(&condition) {
-            told.reserve_exact(1);
-            told.insert(place, condition);
+        let conditions = self.0.entry((kind, name.to_owned())).or_default();
+        if let Err(place) = conditions.binary_search(&condition) {
+            conditions.reserve_exact(1);
+            conditions.insert(place, condition);
         }
     }
 

@@ -4,6 +4,7 @@
 pub mod backends;
 pub mod chain;
 pub mod condition;
+mod condition_reason;
 pub mod edge;
 mod workload;
 
@@ -19,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use self::condition::Conditions;
 use self::edge::Edge;
+pub use self::condition_reason::ConditionReason;
 pub use self::workload::{PortOptions, SERVICE_LINK_LOCAL, Services, Sharing, TrackedConnection, Zone, host_bits};
 use crate::object::Kind;
 use crate::object::kinds::domain::{DefaultPolicy, Encapsulation};
@@ -259,8 +261,16 @@ pub enum Place {
 /// Why an object is not fully applied.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Condition {
-    /// A stable identifier, such as `VniConflict`.
+    /// The name of a [`ConditionReason`].
     pub reason: &'static str,
     /// What is wrong and what to do.
     pub message: Cow<'static, str>,
+}
+
+impl Condition {
+    /// Whether the condition has this reason.
+    #[must_use]
+    pub fn is(&self, reason: ConditionReason) -> bool {
+        self.reason == reason.name()
+    }
 }

@@ -7,6 +7,7 @@ use axum::extract::{ConnectInfo, MatchedPath, RawPathParams, Request, State};
 use axum::http::header::CONTENT_LENGTH;
 use axum::middleware::Next;
 use axum::response::Response;
+use overlay::forwarding::ConditionReason;
 use serde_json::Value;
 
 use super::{Daemon, query};
@@ -86,13 +87,11 @@ fn conceal(json: &mut Value, author: &Author) {
             items.iter_mut().for_each(|it| conceal(it, author));
         }
         Value::Object(fields) => {
-            if fields
-                .get("reason")
-                .is_some_and(|it| it == "VniConflict" || it == "AddressConflict")
+            let reason = fields.get("reason").and_then(Value::as_str);
+            if let Some(reason) = reason.and_then(ConditionReason::from_name)
+                && let Some((redacted, message)) = reason.redacted_message().zip(fields.get_mut("message"))
             {
-                fields
-                    .entry("message")
-                    .and_modify(|it| *it = "an older object has its VNI or address; ask an admin".into());
+                *message = redacted.into();
             }
             fields.values_mut().for_each(|it| conceal(it, author));
         }

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use overlay::forwarding::ConditionReason;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -86,6 +87,15 @@ pub struct Condition {
     pub reason: String,
     /// What is wrong and what to do.
     pub message: String,
+}
+
+impl Condition {
+    pub(crate) fn new(reason: ConditionReason, message: impl Into<String>) -> Self {
+        Self {
+            reason: reason.name().to_owned(),
+            message: message.into(),
+        }
+    }
 }
 
 /// Where an endpoint is attached.
