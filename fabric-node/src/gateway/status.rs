@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use membership::id::Label;
+use overlay::forwarding::edge::NodeState;
 use overlay::forwarding::ConditionReason;
 use overlay::forwarding::backends::{Backend, BackendState, Health};
 use overlay::object::Kind;
 
-use crate::api::types::edge::{BackendStatus, GatewayNode, Report};
+use crate::api::types::edge::{BackendStatus, Report};
 use crate::api::types::{Condition, Object, ObjectStatus};
 use crate::display::called;
-
 use crate::context::Context;
 use crate::rpc::Client;
 
@@ -66,19 +66,20 @@ fn gateway(status: &mut ObjectStatus, reports: &[(String, Report)]) {
     if status.active.is_none() && !status.nodes.is_empty() {
         add(status, ConditionReason::NoActiveNode, "no gateway node reaches a next hop");
     }
-    for GatewayNode { name, state } in status.nodes.clone() {
-        match (&*state, status.active.as_ref() == Some(&name)) {
-            ("drained", true) => add(
+    for node in status.nodes.clone() {
+        let name = &node.name;
+        match (node.state(), status.active.as_ref() == Some(name)) {
+            (Some(NodeState::Drained), true) => add(
                 status,
                 ConditionReason::DrainedNodeActive,
                 "the active node is drained, because no other node is ready",
             ),
-            ("drained", false) => add(
+            (Some(NodeState::Drained), false) => add(
                 status,
                 ConditionReason::NodeDrained,
                 &format!("{name} is drained; `fabricctl node undrain {name}` returns it to service"),
             ),
-            ("stopped", _) => add(
+            (Some(NodeState::Stopped), _) => add(
                 status,
                 ConditionReason::NodeNotReady,
                 &format!("{name}: its daemon is down, so its link is not monitored"),

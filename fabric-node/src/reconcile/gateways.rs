@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use membership::id::Scope;
 use membership::service::{FactWrite, Membership};
+use overlay::forwarding::edge::NodeState;
 use overlay::fact::Content as _;
-
 use overlay::view::edge::Drained;
 
 use super::directory::Directory;
@@ -32,7 +32,7 @@ pub(crate) fn reports(directory: &Directory) -> Vec<Report> {
             .collect();
         let active = status
             .and_then(|it| nodes.get(it.uplink.active as usize))
-            .filter(|it| matches!(&*it.state, "ready" | "drained" | "stopped"));
+            .filter(|it| it.state().is_some_and(NodeState::forwards));
         let local = content
             .workloads
             .values()

@@ -36,6 +36,50 @@ pub struct Gateway {
     pub networks: BTreeSet<NetworkName>,
 }
 
+/// A gateway node's state, as one host sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NodeState {
+    Ready,
+    /// It is used only if no other node is ready.
+    Drained,
+    /// It still forwards, but its daemon is down.
+    Stopped,
+    /// It reaches no next hop.
+    Down,
+    /// It does not answer probes.
+    Unreachable,
+}
+
+impl NodeState {
+    /// Its name in the API.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::Drained => "drained",
+            Self::Stopped => "stopped",
+            Self::Down => "down",
+            Self::Unreachable => "unreachable",
+        }
+    }
+
+    /// The state with this name in the API.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        let all = [Self::Ready, Self::Drained, Self::Stopped, Self::Down, Self::Unreachable];
+        all.into_iter().find(|state| state.name() == name)
+    }
+
+    /// Whether a node in this state can carry traffic.
+    #[must_use]
+    pub fn forwards(self) -> bool {
+        match self {
+            Self::Ready | Self::Drained | Self::Stopped => true,
+            Self::Down | Self::Unreachable => false,
+        }
+    }
+}
+
 /// A compiled LoadBalancer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Balancer {

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use datapath_common::gateway::NODES_MAX;
+use overlay::forwarding::edge::NodeState;
 
 /// Rounds without a reply after which the last one expires.
 pub(super) const MISSES: u8 = 3;
@@ -71,12 +72,12 @@ impl Readiness {
         }
     }
 
-    pub(super) fn name(self) -> &'static str {
+    pub(super) fn state(self) -> NodeState {
         match self.level {
-            0 => "down",
-            _ if self.stopped => "stopped",
-            level if level % 2 == 1 => "drained",
-            _ => "ready",
+            0 => NodeState::Down,
+            _ if self.stopped => NodeState::Stopped,
+            level if level % 2 == 1 => NodeState::Drained,
+            _ => NodeState::Ready,
         }
     }
 }
@@ -163,7 +164,7 @@ mod tests {
             election.nodes[0].update(Some(Readiness::new(1, false, 1500).without_daemon()));
             election.nodes[1].update(Some(Readiness::new(families, false, 1500)));
             election.choose();
-            assert_eq!((election.active, election.nodes[0].last.name()), (active, "stopped"));
+            assert_eq!((election.active, election.nodes[0].last.state()), (active, NodeState::Stopped));
         }
     }
 

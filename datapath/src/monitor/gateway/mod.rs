@@ -54,7 +54,7 @@ pub struct WantedUplink {
 pub struct UplinkStatus {
     /// The input of [`crate::Datapath::set_uplinks`].
     pub uplink: Uplink,
-    /// The state of each node: `ready`, `drained`, `stopped`, `down` or `unreachable`.
+    /// The name of each node's [`overlay::forwarding::edge::NodeState`].
     pub nodes: Vec<&'static str>,
     /// What is wrong with this host as a gateway node.
     pub problem: Option<String>,

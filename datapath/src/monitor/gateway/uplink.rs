@@ -1,6 +1,7 @@
 //! The failover state of one gateway uplink, updated once per round.
 
 use datapath_common::gateway::{NODES_MAX, Uplink};
+use overlay::forwarding::edge::NodeState;
 
 use super::election::{Election, Heartbeat, MISSES, Readiness, Recent};
 use super::neighbours::OnLinkMap;
@@ -98,7 +99,7 @@ impl Watched {
             nodes: nodes
                 .iter()
                 .take(wanted.nodes.len())
-                .map(|it| it.get().map_or("unreachable", Readiness::name))
+                .map(|it| it.get().map_or(NodeState::Unreachable, Readiness::state).name())
                 .collect(),
             problem: self.node.problem.clone(),
         };

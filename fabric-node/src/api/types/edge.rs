@@ -1,6 +1,7 @@
 //! The status of gateways and load balancers.
 
 use membership::id::Label;
+use overlay::forwarding::edge::NodeState;
 use overlay::forwarding::backends::BackendState;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -12,6 +13,13 @@ pub struct GatewayNode {
     pub name: String,
     /// `ready`, `drained`, `stopped` (its daemon is down), `down` or `unreachable`.
     pub state: String,
+}
+
+impl GatewayNode {
+    /// `None` for a state that a later release has added.
+    pub(crate) fn state(&self) -> Option<NodeState> {
+        NodeState::from_name(&self.state)
+    }
 }
 
 /// An endpoint's SNAT ports.
