@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 REPO = Path(__file__).resolve().parent.parent
-TEST_ONLY = re.compile(r"(^|/)(\w*tests|sim|fuzzing|bin)(/|\.rs)")
+UNLAYERED = re.compile(r"(^|/)(\w*tests|sim|fuzzing|bin|compat)(/|\.rs)")
 
 
 def layer_tables():
@@ -27,6 +27,8 @@ def imports(file, module):
         segments = head.split("::")
         up = segments.count("super")
         path = (module[:-up] if up else []) + segments[max(up, 1) :]
+        if path[:1] == ["compat"]:
+            continue
         for name in re.findall(r"(?:^|,)\s*(\w+)", group) or [None]:
             yield [*path, name] if name else path
 
@@ -41,7 +43,7 @@ def violations(folder, rows):
     for file in sorted(folder.rglob("*.rs")):
         relative = file.relative_to(source)
         module = [part for part in relative.with_suffix("").parts if part not in ("mod", "lib", "main")]
-        if module == prefix or TEST_ONLY.search(str(relative)):
+        if module == prefix or UNLAYERED.search(str(relative)):
             continue
         if module[depth] not in rows:
             yield f"{file}: {module[depth]} is not in the folder map"

@@ -6,6 +6,7 @@
 //! `deploy/guide/architecture.md` has the folder map.
 
 pub mod admission;
+mod compat;
 pub mod compile;
 pub mod forwarding;
 pub mod function;

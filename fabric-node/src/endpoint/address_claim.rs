@@ -8,7 +8,7 @@ use membership::claim::ClaimError;
 use membership::id::{Label, NodeId, Scope};
 use membership::service::FactWrite;
 use overlay::address::claim_key;
-use overlay::fact::{ADDRESS_CLAIM_KIND, AddressClaim, Content as _};
+use overlay::fact::{AddressClaim, Content as _, FactKind};
 use overlay::view::View;
 use tokio::time::Instant;
 
@@ -184,7 +184,7 @@ fn says(local: &LocalEndpoints, host: NodeId, scope: &Scope, endpoint: &Label, a
 fn claims_of(local: &LocalEndpoints, host: NodeId, scope: &Scope) -> Vec<AddressClaim> {
     local.membership.read(|replica| {
         let facts = replica.facts_from(scope, host);
-        let claims = facts.filter(|fact| &*fact.key.kind == ADDRESS_CLAIM_KIND);
+        let claims = facts.filter(|fact| FactKind::AddressClaim.matches(&fact.key));
         claims
             .filter_map(|fact| AddressClaim::decode(fact.body.as_ref()?).ok())
             .collect()

@@ -16,7 +16,7 @@ use ipnet::IpNet;
 use membership::id::Scope;
 use membership::record::{Digest, Fact, Key};
 use membership::service::{FactWrite, Liveness, Mark, WriteError};
-use overlay::fact::{ADDRESS_CLAIM_KIND, AddressClaim, Content as _};
+use overlay::fact::{AddressClaim, Content as _, FactKind};
 use overlay::name::{DomainName, EndpointName};
 use overlay::object::Kind;
 use overlay::view::View;
@@ -262,7 +262,7 @@ impl Said {
 
     fn of<'a>(facts: impl Iterator<Item = &'a Fact>) -> Self {
         let mut all = Self::default();
-        for fact in facts.filter(|fact| &*fact.key.kind == ADDRESS_CLAIM_KIND) {
+        for fact in facts.filter(|fact| FactKind::AddressClaim.matches(&fact.key)) {
             match fact.body.as_ref().map(AddressClaim::decode) {
                 Some(Ok(said)) => drop(all.claims.insert(said.claim.key.to_string(), said)),
                 Some(Err(_)) => all.is_partly_unreadable = true,

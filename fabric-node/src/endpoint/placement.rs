@@ -2,7 +2,7 @@
 
 use membership::id::{Label, Scope};
 use membership::record::Fact;
-use overlay::fact::{ATTACHMENT_KIND, Attachment, Binding, Content as _};
+use overlay::fact::{Attachment, Binding, Content as _, FactKind};
 use overlay::object::Kind;
 use overlay::view::{SeenEndpoint, View};
 
@@ -10,7 +10,7 @@ use super::binding;
 use super::local::LocalEndpoints;
 use crate::api::types::error::ApiError;
 use crate::display::missing;
-use overlay::view::workload::{STANDBY_KIND, Standby};
+use overlay::view::workload::Standby;
 
 /// Returns the endpoint if it is allowed on this host and no other endpoint uses the binding.
 pub(super) fn check<'a>(
@@ -76,9 +76,9 @@ fn other_user(local: &LocalEndpoints, view: &View, name: &Label, binding: &Bindi
 
 /// The binding of an attachment or a standby port.
 pub(super) fn bound_to(fact: &Fact) -> Option<Binding> {
-    match &*fact.key.kind {
-        ATTACHMENT_KIND => Some(Attachment::decode(fact.body.as_ref()?).ok()?.binding),
-        STANDBY_KIND => Some(Standby::decode(fact.body.as_ref()?).ok()?.binding),
+    match FactKind::of(&fact.key) {
+        Some(FactKind::Attachment) => Some(Attachment::decode(fact.body.as_ref()?).ok()?.binding),
+        Some(FactKind::Standby) => Some(Standby::decode(fact.body.as_ref()?).ok()?.binding),
         _ => None,
     }
 }

@@ -10,7 +10,7 @@ use membership::claim::ClaimError;
 use membership::id::Scope;
 use membership::service::{FactWrite, Membership, WriteError};
 use overlay::address::tunnel_key;
-use overlay::fact::{Content as _, TUNNEL_CLAIM_KIND, TunnelClaim, Vtep};
+use overlay::fact::{Content as _, TunnelClaim, Vtep, FactKind};
 
 use super::address_release::is_obeyed;
 use super::local::LocalEndpoints;
@@ -44,7 +44,7 @@ impl Own {
             let vtep = replica.fact(&Scope::System, here, &Vtep::key())?;
             let vtep = Vtep::decode(vtep.body.as_ref()?).ok()?;
             let facts = replica.facts_from(&Scope::System, here);
-            let claims = facts.filter(|fact| &*fact.key.kind == TUNNEL_CLAIM_KIND);
+            let claims = facts.filter(|fact| FactKind::TunnelClaim.matches(&fact.key));
             let claims = claims.filter_map(|fact| TunnelClaim::decode(fact.body.as_ref()?).ok());
             Some(Self {
                 has: vtep.addresses().collect(),

@@ -8,11 +8,11 @@ use datapath::{GATEWAY_INTERVAL, NatTables, PortUse};
 use membership::id::{NodeId, Scope};
 use membership::record::{BATCH_RECORDS_MAX, Key};
 use membership::service::{FactWrite, Mark};
-use overlay::fact::Content as _;
+use overlay::fact::{Content as _, FactKind};
 use overlay::forwarding::Place;
 use overlay::name::{DomainName, EndpointName};
 use overlay::object::Kind;
-use overlay::view::edge::{PORT_BLOCKS_KIND, PortBlock, PortBlocks, SeenEdge};
+use overlay::view::edge::{PortBlock, PortBlocks, SeenEdge};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -319,7 +319,7 @@ impl<'a> Allocator<'a> {
             };
             let own = replica
                 .facts_from(&scope, here)
-                .filter(|it| &*it.key.kind == PORT_BLOCKS_KIND && it.body.is_some());
+                .filter(|it| FactKind::PortBlocks.matches(&it.key) && it.body.is_some());
             own.filter(|it| !users.contains(&*it.key.name))
                 .map(|it| (it.key.clone(), exists(&it.key)))
                 .collect()

@@ -9,12 +9,12 @@ use membership::id::NodeId;
 use membership::id::Scope;
 use membership::record::Digest;
 use membership::replica::Replica;
+use overlay::fact::FactKind;
 use overlay::cluster::Cluster;
 use overlay::follow::{Followed, Holdings, Part};
 use overlay::forwarding::{Change, Forwarding};
 use overlay::name::DomainName;
 use overlay::view::View;
-use overlay::view::edge::CHECKS_KIND;
 
 use super::views::Sight;
 use super::withdraw::Outdated;
@@ -166,7 +166,7 @@ impl Following {
         );
         replica
             .touched(&scope, entry.moment)
-            .filter(|keys| !keys.is_empty() && keys.iter().all(|key| &*key.kind == CHECKS_KIND))?;
+            .filter(|keys| !keys.is_empty() && keys.iter().all(|key| FactKind::HealthChecks.matches(key)))?;
         entry.moment = replica.moment(&scope);
         Some(replica.root(&scope))
     }

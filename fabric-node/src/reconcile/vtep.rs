@@ -6,7 +6,7 @@ use datapath::{Datapath, UnderlayMtu};
 use membership::hlc::Stamp;
 use membership::id::Scope;
 use membership::service::{FactWrite, Membership, WriteError};
-use overlay::fact::{Content, FactError, TUNNEL_CLAIM_KIND, Vtep};
+use overlay::fact::{Content, FactError, Vtep, FactKind};
 
 use super::views::Sight;
 use crate::config::resolve::Addresses;
@@ -85,7 +85,7 @@ fn is_contested(membership: &Membership, sight: &Sight) -> bool {
     let here = membership.id();
     let is_claimed = membership.read(|replica| {
         let mut facts = replica.facts_from(&Scope::System, here);
-        facts.any(|fact| &*fact.key.kind == TUNNEL_CLAIM_KIND && fact.body.is_some())
+        facts.any(|fact| FactKind::TunnelClaim.matches(&fact.key) && fact.body.is_some())
     });
     !is_claimed && sight.tunnel_ends().clashes.values().any(|(_, holder)| *holder == here)
 }

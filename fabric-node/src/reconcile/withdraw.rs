@@ -9,10 +9,9 @@ use membership::id::{Label, NodeId, Scope};
 use membership::record::{Body, Fact, Key};
 use membership::replica::Replica;
 use membership::service::FactWrite;
-use overlay::fact::{ATTACHMENT_KIND, Attachment, Content, Detachment};
+use overlay::fact::{Attachment, Content, Detachment, FactKind};
 use overlay::name::EndpointName;
 use overlay::object::Kind;
-use overlay::view::workload::{LEARNED_KIND, STANDBY_KIND};
 use overlay::view::{View, precedence};
 
 /// One of this host's facts about an endpoint that must be replaced or withdrawn.
@@ -65,7 +64,7 @@ impl Own<'_> {
     /// yet. If the view is partial, `names` lists the endpoints that it covers.
     pub(crate) fn outdated(&self, view: Option<&View>, names: Option<&BTreeSet<EndpointName>>) -> Vec<Outdated> {
         let facts = self.replica.facts_from(self.scope, self.here);
-        let mine = facts.filter(|fact| [ATTACHMENT_KIND, STANDBY_KIND, LEARNED_KIND].contains(&&*fact.key.kind));
+        let mine = facts.filter(|fact| matches!(FactKind::of(&fact.key), Some(FactKind::Attachment | FactKind::Standby | FactKind::Learned)));
         let outdated = mine.filter_map(|fact| {
             let body = match fact.key.name.parse::<Label>() {
                 Ok(endpoint) if names.is_some_and(|names| !names.contains(&endpoint)) => return None,
@@ -100,9 +99,9 @@ impl Own<'_> {
     /// The new body for a fact: `None` keeps the fact, and `Some(None)` deletes it.
     fn instead(&self, fact: &Fact, endpoint: &EndpointName, view: Option<&View>) -> Option<Option<Body>> {
         let body = fact.body.as_ref()?;
-        match &*fact.key.kind {
-            STANDBY_KIND => return self.is_deleted(endpoint.as_str()).then_some(None),
-            LEARNED_KIND => return self.detach(&Attachment::key(endpoint)).is_none().then_some(None),
+        match FactKind::of(&fact.key) {
+            Some(FactKind::Standby) => return self.is_deleted(endpoint.as_str()).then_some(None),
+            Some(FactKind::Learned) => return self.detach(&Attachment::key(endpoint)).is_none().then_some(None),
             _ => {}
         }
         if let Ok(left) = Detachment::decode(body) {

@@ -8,11 +8,9 @@ use membership::id::Scope;
 use membership::node::{CLUSTER_KIND, NODE_KIND};
 use membership::record::{Body, Key};
 use membership::replica::Replica;
-use overlay::fact::{ADDRESS_CLAIM_KIND, ATTACHMENT_KIND, TUNNEL_CLAIM_KIND, VTEP_KIND};
+use overlay::fact::FactKind;
 use overlay::object::body::BodyError;
 use overlay::object::{Kind, Spec};
-use overlay::view::edge::{CHECKS_KIND, DRAINED_KIND, PORT_BLOCKS_KIND};
-use overlay::view::workload::{LEARNED_KIND, STANDBY_KIND};
 
 use crate::api::types::Alarm;
 
@@ -90,26 +88,11 @@ impl Unknown {
 }
 
 fn is_known_fact(scope: &Scope, key: &Key) -> bool {
-    let known: &[&str] = match scope {
-        Scope::System => &[
-            CLUSTER_KIND,
-            NODE_KIND,
-            VTEP_KIND,
-            TUNNEL_CLAIM_KIND,
-            SEEN_KIND,
-            DRAINED_KIND,
-        ],
-        Scope::Domain(_) => &[
-            ATTACHMENT_KIND,
-            ADDRESS_CLAIM_KIND,
-            STANDBY_KIND,
-            LEARNED_KIND,
-            PORT_BLOCKS_KIND,
-            CHECKS_KIND,
-            SEEN_KIND,
-        ],
+    let of_membership: &[&str] = match scope {
+        Scope::System => &[CLUSTER_KIND, NODE_KIND, SEEN_KIND],
+        Scope::Domain(_) => &[SEEN_KIND],
     };
-    known.contains(&&*key.kind)
+    of_membership.contains(&&*key.kind) || FactKind::of(key).is_some_and(|kind| kind.belongs_in(scope))
 }
 
 /// Whether this release knows an object's kind and body version. A deletion needs only a known kind.
@@ -151,7 +134,7 @@ mod tests {
             Stamp { millis: 1, logical: 0 },
         );
         let facts = vec![
-            write(ATTACHMENT_KIND, "a", 1),
+            write(FactKind::Attachment.name(), "a", 1),
             write("Mirror\n", "m", 1),
             write(SEEN_KIND, "seen", 1),
         ];

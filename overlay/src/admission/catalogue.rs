@@ -11,12 +11,12 @@ use membership::record::{Fact, Intent, Key};
 use membership::replica::Replica;
 
 pub use crate::admission::contents::Contents;
+use crate::view::fact::FactKind;
 use crate::object::GatewaySpec;
 use crate::object::age::since;
 use crate::object::{Kind, Object, Spec};
 use crate::types::name::{DomainName, EndpointName, NetworkName};
 use crate::view::claims;
-use crate::view::fact::ADDRESS_CLAIM_KIND;
 use crate::view::vni::{Owner, Owners};
 
 /// The objects of all domains.
@@ -105,7 +105,7 @@ impl Catalogue {
     /// returns false: the caller must reload the whole domain.
     #[must_use]
     pub fn follow(&mut self, replica: &Replica, domain: &DomainName, touched: &BTreeSet<Key>) -> bool {
-        if touched.iter().any(|key| &*key.kind == ADDRESS_CLAIM_KIND) {
+        if touched.iter().any(|key| FactKind::AddressClaim.matches(key)) {
             return false;
         }
         let scope = Scope::Domain(domain.clone());

@@ -10,7 +10,7 @@ use membership::id::{NodeId, Scope};
 use membership::record::Fact;
 
 use super::View;
-use super::fact::{ADDRESS_CLAIM_KIND, AddressClaim, Content};
+use super::fact::{AddressClaim, Content, FactKind};
 use crate::object::Kind;
 use crate::types::address::claim_key;
 use crate::types::name::{DomainName, EndpointName, NetworkName};
@@ -52,7 +52,7 @@ fn read(
     may_have: &dyn Fn(&EndpointName, &NetworkName) -> bool,
     verify: &dyn Fn(&Claim) -> Option<u64>,
 ) -> Option<((NetworkName, IpAddr), Held)> {
-    if &*fact.key.kind != ADDRESS_CLAIM_KIND {
+    if !FactKind::AddressClaim.matches(&fact.key) {
         return None;
     }
     let said = AddressClaim::decode(fact.body.as_ref()?).ok()?;
@@ -118,7 +118,7 @@ pub(crate) fn assign(view: &mut View, held: BTreeMap<(NetworkName, IpAddr), Held
 
 /// The endpoint named in an address claim, without verifying the claim.
 pub(crate) fn claimant(fact: &Fact) -> Option<EndpointName> {
-    if &*fact.key.kind != ADDRESS_CLAIM_KIND {
+    if !FactKind::AddressClaim.matches(&fact.key) {
         return None;
     }
     let said = AddressClaim::decode(fact.body.as_ref()?).ok()?;

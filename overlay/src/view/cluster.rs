@@ -13,7 +13,7 @@ use membership::record::{Fact, Intent};
 use membership::replica::Replica;
 
 use super::edge::{self, ExternalOwner};
-use super::fact::{Content, TUNNEL_CLAIM_KIND, TunnelClaim, Vtep};
+use super::fact::{Content, TunnelClaim, Vtep, FactKind};
 use super::vni::{Owner, Owners};
 use crate::object::age::since;
 use crate::object::{Kind, Spec};
@@ -138,7 +138,7 @@ fn claimed(
 
 /// Decodes a tunnel claim, if it matches the fact's key and origin.
 fn claim(fact: &Fact) -> Option<TunnelClaim> {
-    if &*fact.key.kind != TUNNEL_CLAIM_KIND {
+    if !FactKind::TunnelClaim.matches(&fact.key) {
         return None;
     }
     let said = TunnelClaim::decode(fact.body.as_ref()?).ok()?;

@@ -12,7 +12,8 @@ use membership::id::{Label, NodeId, Scope};
 use membership::record::{Fact, Intent, Key};
 use serde::{Deserialize, Serialize};
 
-use super::fact::{Content, FactError};
+use super::fact::{Content, FactError, FactKind};
+pub use crate::compat::view_edge::*;
 use crate::object::age::since;
 use crate::object::{FloatingIPSpec, GatewaySpec, Kind, LoadBalancerSpec, Spec};
 use crate::types::hash::Hash;
@@ -21,12 +22,6 @@ use crate::types::prefix::overlap;
 
 /// The first cluster version with these kinds and facts.
 pub const SINCE: u16 = 5;
-/// The key kind of [`PortBlocks`].
-pub const PORT_BLOCKS_KIND: &str = "PortBlocks";
-/// The key kind of [`Checks`].
-pub const CHECKS_KIND: &str = "HealthChecks";
-/// The key kind of [`Drained`].
-pub const DRAINED_KIND: &str = "Drained";
 const FIRST_PORT: u16 = 1024;
 
 /// A domain's gateways, floating IPs and load balancers, each oldest first, and its SNAT port blocks.
@@ -82,7 +77,7 @@ pub struct Drained(pub bool);
 impl SeenEdge {
     /// Reads a fact if it lists port blocks.
     pub fn read_fact(&mut self, fact: &Fact) -> Option<()> {
-        let blocks = PortBlocks::decode(fact.body.as_ref().filter(|_| &*fact.key.kind == PORT_BLOCKS_KIND)?).ok()?;
+        let blocks = PortBlocks::decode(fact.body.as_ref().filter(|_| FactKind::PortBlocks.matches(&fact.key))?).ok()?;
         let (endpoint, rank) = (fact.key.name.parse().ok()?, (fact.stamp, fact.origin));
         if self.blocks.get(&endpoint).is_none_or(|(other, _)| *other < rank) {
             self.blocks.insert(endpoint, (rank, blocks));
@@ -161,7 +156,7 @@ impl PortBlocks {
     /// The key of the fact.
     #[must_use]
     pub fn key(endpoint: &EndpointName) -> Key {
-        Key::new(PORT_BLOCKS_KIND, endpoint.as_str())
+        FactKind::PortBlocks.key(endpoint.as_str())
     }
 }
 
@@ -175,7 +170,7 @@ impl Checks {
     /// The key of the fact.
     #[must_use]
     pub fn key(balancer: &Label) -> Key {
-        Key::new(CHECKS_KIND, balancer.as_str())
+        FactKind::HealthChecks.key(balancer.as_str())
     }
 }
 
@@ -189,7 +184,7 @@ impl Drained {
     /// The key of the fact.
     #[must_use]
     pub fn key() -> Key {
-        Key::new(DRAINED_KIND, "drained")
+        FactKind::Drained.key("drained")
     }
 }
 

@@ -11,19 +11,13 @@ use membership::record::{Body, Key};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use super::fact_kind::{FactKind, Subject};
+pub use crate::compat::view_fact::*;
 use crate::object::body::{self, BodyError};
 use crate::types::subnet::unusable_address;
 
-/// Key kind of [`Vtep`], in the system scope; its only key name per origin is [`VTEP_NAME`].
-pub const VTEP_KIND: &str = "Vtep";
-/// See [`VTEP_KIND`].
+/// The name in the key of a host's [`Vtep`].
 pub const VTEP_NAME: &str = "vtep";
-/// Key kind of [`Attachment`], in the domain's scope; the key's name is the endpoint's.
-pub const ATTACHMENT_KIND: &str = "Attachment";
-/// Key kind of [`AddressClaim`], in the domain's scope; the key's name is `NETWORK/ADDRESS`.
-pub const ADDRESS_CLAIM_KIND: &str = "AddressClaim";
-/// Key kind of [`TunnelClaim`], in the system scope; the key's name is the address.
-pub const TUNNEL_CLAIM_KIND: &str = "TunnelClaim";
 /// Maximum number of migration timestamps in an attachment.
 pub const MOVES_MAX: usize = 5;
 /// Maximum length of an interface name: IFNAMSIZ minus the terminating NUL.
@@ -158,7 +152,7 @@ impl Vtep {
     /// The key of a host's VTEP fact, in the system scope.
     #[must_use]
     pub fn key() -> Key {
-        Key::new(VTEP_KIND, VTEP_NAME)
+        FactKind::Vtep.key(VTEP_NAME)
     }
 
     /// Its addresses, IPv4 first.
@@ -190,7 +184,7 @@ impl Attachment {
     /// The key of an endpoint's attachment, in its domain's scope.
     #[must_use]
     pub fn key(endpoint: &crate::types::name::EndpointName) -> Key {
-        Key::new(ATTACHMENT_KIND, endpoint.as_str())
+        FactKind::Attachment.key(endpoint.as_str())
     }
 }
 
@@ -229,7 +223,7 @@ impl AddressClaim {
     /// The key of the claim of an address, in its domain's scope.
     #[must_use]
     pub fn key(&self) -> Key {
-        Key::new(ADDRESS_CLAIM_KIND, &format!("{}/{}", self.network, self.address))
+        FactKind::AddressClaim.key(&format!("{}/{}", self.network, self.address))
     }
 }
 
@@ -243,7 +237,7 @@ impl TunnelClaim {
     /// The key of the claim of a tunnel address, in the system scope.
     #[must_use]
     pub fn key(&self) -> Key {
-        Key::new(TUNNEL_CLAIM_KIND, &self.address.to_string())
+        FactKind::TunnelClaim.key(&self.address.to_string())
     }
 }
 

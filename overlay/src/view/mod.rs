@@ -8,6 +8,7 @@ pub(crate) mod claims;
 pub mod cluster;
 pub mod edge;
 pub mod fact;
+mod fact_kind;
 pub mod vni;
 pub mod workload;
 
@@ -24,7 +25,7 @@ use membership::replica::Replica;
 
 use self::cluster::Cluster;
 use self::edge::{SeenEdge, SeenGateway};
-use self::fact::{ATTACHMENT_KIND, Attachment, Binding, Content, Detachment, Vtep};
+use self::fact::{Attachment, Binding, Content, Detachment, Vtep, FactKind};
 use self::workload::Learned;
 use crate::object::age::since;
 use crate::object::kinds::domain::DefaultPolicy;
@@ -299,7 +300,7 @@ impl View {
     }
 
     fn place(&mut self, fact: &Fact, cluster: &Cluster) {
-        if &*fact.key.kind != ATTACHMENT_KIND {
+        if !FactKind::Attachment.matches(&fact.key) {
             return;
         }
         let name = fact.key.name.parse::<EndpointName>().ok();

@@ -8,15 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use super::View;
 use super::cluster::Cluster;
-use super::fact::{Binding, Content, FactError};
+use super::fact::{Binding, Content, FactError, FactKind};
+pub use crate::compat::view_workload::*;
 use crate::types::name::EndpointName;
 
 /// The cluster version that introduced these facts, shared addresses and conntrack transfer.
 pub const SINCE: u16 = 4;
-/// Key kind of [`Standby`], in the domain's scope; the key's name is the endpoint's.
-pub const STANDBY_KIND: &str = "Standby";
-/// Key kind of [`Learned`], in the domain's scope; the key's name is the endpoint's.
-pub const LEARNED_KIND: &str = "Learned";
 /// Maximum number of learned entries per endpoint. They must fit in one record.
 pub const LEARNED_MAX: usize = 384;
 
@@ -46,7 +43,7 @@ impl Standby {
     /// The key of an endpoint's standby port.
     #[must_use]
     pub fn key(endpoint: &EndpointName) -> Key {
-        Key::new(STANDBY_KIND, endpoint.as_str())
+        FactKind::Standby.key(endpoint.as_str())
     }
 }
 
@@ -54,7 +51,7 @@ impl Learned {
     /// The key of an endpoint's learned addresses.
     #[must_use]
     pub fn key(endpoint: &EndpointName) -> Key {
-        Key::new(LEARNED_KIND, endpoint.as_str())
+        FactKind::Learned.key(endpoint.as_str())
     }
 
     /// Adds an entry in place of those that it supersedes, and evicts the oldest above the quota.
@@ -84,17 +81,15 @@ impl View {
     /// Reads a standby or learned-address fact. Attachments must be resolved first, because only the endpoint's current
     /// host may publish learned addresses.
     pub(super) fn read_workload_fact(&mut self, fact: &Fact, cluster: &Cluster) -> Option<()> {
-        let kind = [STANDBY_KIND, LEARNED_KIND]
-            .into_iter()
-            .find(|kind| **kind == *fact.key.kind)?;
+        let kind = FactKind::of(&fact.key).filter(|kind| matches!(kind, FactKind::Standby | FactKind::Learned))?;
         let endpoint = self.endpoints.get_mut(&fact.key.name.parse::<EndpointName>().ok()?)?;
         let is_host = endpoint
             .attachment
             .as_ref()
             .is_some_and(|(host, _)| *host == fact.origin);
-        if kind == LEARNED_KIND && is_host {
+        if kind == FactKind::Learned && is_host {
             endpoint.learned = Learned::decode(fact.body.as_ref()?).ok()?;
-        } else if kind == STANDBY_KIND && !is_host && endpoint.spec.allowed_hosts.allow(cluster.names.get(&fact.origin))
+        } else if kind == FactKind::Standby && !is_host && endpoint.spec.allowed_hosts.allow(cluster.names.get(&fact.origin))
         {
             endpoint
                 .standby

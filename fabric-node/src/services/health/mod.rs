@@ -10,10 +10,10 @@ use datapath::ServiceSender;
 use membership::id::Scope;
 use membership::record::{BATCH_RECORDS_MAX, Key};
 use membership::service::FactWrite;
-use overlay::fact::Content as _;
+use overlay::fact::{Content as _, FactKind};
 use overlay::name::DomainName;
 use overlay::object::load_balancer::HealthCheckType;
-use overlay::view::edge::{CHECKS_KIND, Checks};
+use overlay::view::edge::Checks;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -137,7 +137,7 @@ async fn publish(
     let old: BTreeMap<Key, Checks> = local.membership.read(|replica| {
         let own = replica
             .facts_from(&scope, here)
-            .filter(|it| &*it.key.kind == CHECKS_KIND);
+            .filter(|it| FactKind::HealthChecks.matches(&it.key));
         own.filter_map(|it| Some((it.key.clone(), Checks::decode(it.body.as_ref()?).ok()?)))
             .collect()
     });

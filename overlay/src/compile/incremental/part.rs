@@ -12,9 +12,9 @@ use crate::object::kinds::router::Target;
 use crate::object::{Kind, Spec};
 use crate::types::name::EndpointName;
 use crate::view::cluster::Cluster;
-use crate::view::edge::{PORT_BLOCKS_KIND, PortBlocks};
-use crate::view::fact::{ADDRESS_CLAIM_KIND, ATTACHMENT_KIND, Attachment};
-use crate::view::workload::{LEARNED_KIND, Learned, STANDBY_KIND, Standby};
+use crate::view::edge::PortBlocks;
+use crate::view::fact::{Attachment, FactKind, Subject};
+use crate::view::workload::{Learned, Standby};
 use crate::view::{View, claims};
 
 /// Above this many affected endpoints, the domain is compiled in full. It must exceed the number that a large apply
@@ -61,7 +61,7 @@ impl Followed {
             records,
             holds: BTreeMap::new(),
             waiting: Vec::new(),
-            claims: touched.iter().filter(|key| &*key.kind == ADDRESS_CLAIM_KIND).collect(),
+            claims: touched.iter().filter(|key| FactKind::AddressClaim.matches(key)).collect(),
         };
         // Each endpoint is compared with each changed claim, so fall back to a full compile if that is too costly.
         if reach.claims.len() * touched.len() > 1 << 22 {
@@ -115,15 +115,14 @@ struct Reach<'a> {
 
 impl Reach<'_> {
     fn touch(&mut self, key: &Key) -> Option<()> {
-        match &*key.kind {
-            ATTACHMENT_KIND | STANDBY_KIND | LEARNED_KIND | PORT_BLOCKS_KIND => {
-                self.waiting.extend(key.name.parse::<EndpointName>())
-            }
-            ADDRESS_CLAIM_KIND => {
+        match FactKind::of(key).map(FactKind::subject) {
+            Some(Subject::Endpoint) => self.waiting.extend(key.name.parse::<EndpointName>()),
+            Some(Subject::Address) => {
                 self.waiting.extend(self.records.said(key).filter_map(claims::claimant));
                 self.everybody(claimed(key));
             }
-            _ => match Kind::of_key(key) {
+            Some(Subject::Host | Subject::LoadBalancer) => {}
+            None => match Kind::of_key(key) {
                 Some((Kind::Endpoint, name)) => self.waiting.push(name),
                 Some(_) => return None,
                 // Keys of unknown kinds do not affect the view.
