@@ -4,6 +4,8 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod lab;
+#[path = "compile/services.rs"]
+mod services;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -102,10 +104,10 @@ fn show(forwarding: &Forwarding) -> Mapping {
         stations,
         hosts,
         conditions,
-        names: _,
-        zone: _,
-        edge: _,
-        chains: _,
+        names,
+        zone,
+        edge,
+        chains,
     } = forwarding;
     let networks = networks.iter().map(|(name, s)| {
         let router = s.router.as_ref().map(|router| format!(", router {router}"));
@@ -125,22 +127,19 @@ fn show(forwarding: &Forwarding) -> Mapping {
                 .iter()
                 .map(|(address, length)| format!("{address}/{length}")),
         );
-        let gateways = ("gateways", list(&port.gateways));
+        let (gateways, port_chains) = (("gateways", list(&port.gateways)), port.options.chains.clone());
         let port = format!("{}, vni {}, {}", port.network, port.vni, port.mac);
         let parts = [
             ("port", text(port)),
             ("addresses", addresses),
             gateways,
             ("at", text(binding)),
+            ("chains", services::show_port_chains(&port_chains)),
         ];
         (name.to_string(), full(parts))
     });
     let stations = stations.iter().map(|((vni, mac), station)| {
-        let place = match station.place {
-            Place::Here => "here".to_owned(),
-            Place::Host(node) => host_name(node),
-        };
-        let of = format!("{}, {place}", station.endpoint);
+        let of = format!("{}, {}", station.endpoint, show_place(station.place));
         let parts = [
             ("of", text(of)),
             ("addresses", list(&station.addresses)),
@@ -176,9 +175,12 @@ fn show(forwarding: &Forwarding) -> Mapping {
         ("ports", map(ports)),
         ("stations", map(stations)),
         ("hosts", map(hosts)),
+        ("names", services::show_names(names, zone)),
+        ("edge", services::show_edge(edge)),
+        ("chains", services::show_chains(chains)),
         ("conditions", map(conditions)),
     ];
-    let optional = |key: &str| matches!(key, "routers" | "rules");
+    let optional = |key: &str| matches!(key, "routers" | "rules" | "names" | "edge" | "chains");
     let said = parts
         .into_iter()
         .filter(|(key, value)| !optional(key) || !is_empty(value));
@@ -187,7 +189,7 @@ fn show(forwarding: &Forwarding) -> Mapping {
 
 /// Builds a mapping that omits the optional keys whose values are empty.
 fn full<const N: usize>(parts: [(&str, Value); N]) -> Value {
-    let optional = |key: &str| matches!(key, "gateways" | "prefixes" | "groups" | "members");
+    let optional = |key: &str| !matches!(key, "addresses");
     let said = parts
         .into_iter()
         .filter(|(key, value)| !optional(key) || !is_empty(value));
@@ -196,6 +198,13 @@ fn full<const N: usize>(parts: [(&str, Value); N]) -> Value {
 
 fn is_empty(value: &Value) -> bool {
     value.as_sequence().is_some_and(Vec::is_empty) || value.as_mapping().is_some_and(Mapping::is_empty)
+}
+
+fn show_place(place: Place) -> String {
+    match place {
+        Place::Here => "here".to_owned(),
+        Place::Host(node) => host_name(node),
+    }
 }
 
 fn show_router(router: &Router) -> Value {

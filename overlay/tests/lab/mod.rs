@@ -11,6 +11,7 @@ use overlay::address::claim_key;
 use overlay::fact::{AddressClaim, Attachment, Binding, Content, Detachment, Vtep};
 use overlay::manifest;
 use overlay::object::age::follow;
+use overlay::view::edge::{PortBlock, PortBlocks};
 use serde::Deserialize;
 
 /// Hosts, objects and facts.
@@ -27,6 +28,8 @@ pub(crate) struct Input {
     pub(crate) attachments: Vec<AttachmentInput>,
     #[serde(default)]
     pub(crate) claims: Vec<ClaimInput>,
+    #[serde(default)]
+    pub(crate) port_blocks: Vec<PortBlocksInput>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -75,6 +78,15 @@ pub(crate) struct ClaimInput {
     pub(crate) unwitnessed: bool,
 }
 
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct PortBlocksInput {
+    host: String,
+    endpoint: Label,
+    stamp: u64,
+    blocks: Vec<PortBlock>,
+}
+
 pub(crate) fn node(name: &str) -> NodeId {
     format!("{name:2<12}")
         .parse()
@@ -100,7 +112,11 @@ impl Input {
         let vteps = self.hosts.iter().filter_map(|(name, host)| vtep(name, host.as_ref()?));
         let attachments = self.attachments.iter().map(|said| attachment(&self.domain, said));
         let claims = self.claims.iter().map(|said| claim(&self.domain, said));
-        vteps.chain(attachments).chain(claims).collect()
+        let blocks = self.port_blocks.iter().map(|input| {
+            let (scope, key) = (Scope::Domain(self.domain.clone()), PortBlocks::key(&input.endpoint));
+            fact(node(&input.host), scope, key, input.stamp, &PortBlocks(input.blocks.clone()))
+        });
+        vteps.chain(attachments).chain(claims).chain(blocks).collect()
     }
 
     pub(crate) fn names(&self) -> BTreeMap<NodeId, Label> {
