@@ -1,0 +1,276 @@
+//! Determines which of this host's address claims are in use.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipnet::IpNet;
+use membership::id::Scope;
+use membership::record::{Fact, Key};
+use overlay::fact::{AddressClaim, Content as _, FactKind};
+use overlay::name::{DomainName, EndpointName};
+use overlay::object::Kind;
+use overlay::view::View;
+
+use super::local::LocalEndpoints;
+
+/// The claims that this host publishes in a domain, by key.
+#[derive(Debug, Default)]
+pub(super) struct Said {
+    pub(super) claims: BTreeMap<String, AddressClaim>,
+    /// One of the facts cannot be decoded by this version, so it could be about any key.
+    is_partly_unreadable: bool,
+}
+
+impl Said {
+    pub(super) fn read(local: &LocalEndpoints, domain: &DomainName) -> Self {
+        let (here, scope) = (local.membership.id(), Scope::Domain(domain.clone()));
+        local
+            .membership
+            .read(|replica| Self::of(replica.facts_from(&scope, here)))
+    }
+
+    fn of<'a>(facts: impl Iterator<Item = &'a Fact>) -> Self {
+        let mut all = Self::default();
+        for fact in facts.filter(|fact| FactKind::AddressClaim.matches(&fact.key)) {
+            match fact.body.as_ref().map(AddressClaim::decode) {
+                Some(Ok(said)) => drop(all.claims.insert(said.claim.key.to_string(), said)),
+                Some(Err(_)) => all.is_partly_unreadable = true,
+                None => {}
+            }
+        }
+        all
+    }
+
+    /// Whether this host publishes a claim on the key, or might in an undecodable fact.
+    pub(super) fn may_name(&self, key: &str) -> bool {
+        self.is_partly_unreadable || self.claims.contains_key(key)
+    }
+}
+
+/// The inputs that decide which addresses of a domain are in use. An undecodable record counts as using them.
+#[derive(Debug)]
+pub(super) struct Ground {
+    said: Said,
+    pub(super) view: Option<View>,
+    /// Whether the Domain object exists, even if it cannot be decoded.
+    is_there: bool,
+}
+
+impl Ground {
+    pub(super) fn read(local: &LocalEndpoints, domain: &DomainName) -> Self {
+        let (view, key) = (local.sight.read(domain).view, Kind::Domain.key(domain));
+        let is_there = local.membership.read(|replica| {
+            let object = replica.intent(&Scope::Domain(domain.clone()), &key);
+            object.is_some_and(|versions| versions.shown().body.is_some())
+        });
+        Self {
+            said: Said::read(local, domain),
+            view,
+            is_there,
+        }
+    }
+
+    /// The unused keys among `keys`, each with the key of the fact that publishes its claim.
+    pub(super) fn unused(&self, keys: Vec<String>) -> Vec<(String, Option<Key>)> {
+        let blocks: BTreeSet<_> = self
+            .view
+            .iter()
+            .flat_map(|view| view.edge.all_blocks())
+            .map(|it| it.claim_key())
+            .collect();
+        let unused = keys.into_iter().filter(|key| !self.uses(key) && !blocks.contains(key));
+        unused
+            .map(|key| {
+                let said = self.said.claims.get(&key).map(AddressClaim::key);
+                (key, said)
+            })
+            .collect()
+    }
+
+    /// The published claims whose address is in use, and that too few anchors have acknowledged.
+    pub(super) fn weak(&self, lacks: impl Fn(&AddressClaim) -> bool) -> Vec<AddressClaim> {
+        let said = self.said.claims.iter();
+        let weak = said.filter(|(key, said)| lacks(said) && self.uses(key));
+        weak.map(|(_, said)| said.clone()).collect()
+    }
+
+    /// Whether a claim is in use: its endpoint has the address, or a relevant record cannot be decoded. A claim whose
+    /// signatures have become invalid also counts while its endpoint has no address in that subnet, because the
+    /// endpoint could get this address back.
+    fn uses(&self, key: &str) -> bool {
+        let Some(said) = self.said.claims.get(key) else {
+            return self.said.is_partly_unreadable;
+        };
+        let Some(view) = &self.view else {
+            return self.is_there;
+        };
+        let is_unreadable = |kind, name: &str| view.unreadable.contains_key(&(kind, name.to_owned()));
+        if is_unreadable(Kind::Endpoint, &said.endpoint) || is_unreadable(Kind::Network, &said.network) {
+            return true;
+        }
+        let Ok(endpoint) = said.endpoint.parse::<EndpointName>() else {
+            return false;
+        };
+        let lacks = || {
+            let subnets = view.unaddressed(&endpoint);
+            subnets
+                .into_iter()
+                .any(|subnet| IpNet::V4(subnet).contains(&said.address))
+        };
+        view.endpoints.get(&endpoint).is_some_and(|seen| {
+            seen.spec.network.as_str() == &*said.network && (seen.claimed.contains(&said.address) || lacks())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use membership::claim::Claim;
+    use membership::hlc::Stamp;
+    use membership::id::NodeId;
+    use membership::record::{Body, Digest, Dot, Intent, VersionVector};
+    use overlay::address::claim_key;
+    use overlay::cluster::Cluster;
+    use overlay::manifest;
+
+    use super::*;
+    use crate::sim::fixture::red;
+
+    /// The claim key of an address in the network `lan`.
+    fn key(address: &str) -> String {
+        claim_key(&"lan".parse().expect("a name"), address.parse().expect("an address"))
+    }
+
+    fn fact(key: &Key, body: Option<Body>) -> Fact {
+        Fact {
+            origin: NodeId::of_key(&[1; 32]),
+            scope: red(),
+            epoch: 1,
+            seq: 1,
+            previous: Digest::default(),
+            key: key.clone(),
+            stamp: Stamp::default(),
+            body,
+        }
+    }
+
+    fn claim() -> Fact {
+        let claim = Claim {
+            scope: red(),
+            key: key("10.0.0.7").into(),
+            holder: NodeId::of_key(&[1; 32]),
+            witnesses: Vec::new(),
+        };
+        let said = AddressClaim {
+            network: "lan".to_owned(),
+            endpoint: "web".to_owned(),
+            address: "10.0.0.7".parse().expect("an address"),
+            claim,
+        };
+        fact(&said.key(), Some(said.encode().expect("within the size limit")))
+    }
+
+    /// Builds a domain from these kinds of objects, in which `web` has a claimed address.
+    fn ground(objects: &[&str], unreadable: &[&str]) -> Ground {
+        ground_if(objects, unreadable, true)
+    }
+
+    /// `counts` sets whether the claim passes verification.
+    fn ground_if(objects: &[&str], unreadable: &[&str], counts: bool) -> Ground {
+        let object = |kind: &&str| {
+            let text = match *kind {
+                "Domain" => "{kind: Domain, name: red, spec: {}}",
+                "Network" => "{kind: Network, domain: red, name: lan, spec: {subnets: [10.0.0.0/24], vni: 7}}",
+                _ => "{kind: Endpoint, domain: red, name: web, spec: {network: lan}}",
+            };
+            let object = manifest::parse("test", text)
+                .expect("a valid manifest")
+                .remove(0)
+                .object;
+            let mut body = object.spec.encode();
+            if unreadable.contains(kind) {
+                body.version = u16::MAX;
+            }
+            let (key, dot) = (
+                object.spec.kind().key(&object.name),
+                Dot {
+                    writer: NodeId::of_key(&[1; 32]),
+                    counter: 1,
+                },
+            );
+            let (context, stamp, author) = (VersionVector::default(), Stamp::default(), "alice".into());
+            Intent {
+                scope: red(),
+                key,
+                dot,
+                context,
+                stamp,
+                author,
+                body: Some(body),
+            }
+        };
+        let (intents, fact): (Vec<_>, _) = (objects.iter().map(object).collect(), claim());
+        let domain = "red".parse().expect("a name");
+        let cluster = Cluster::default();
+        Ground {
+            view: View::of(&domain, &intents, [&fact], &cluster, &|_| counts.then_some(1)),
+            said: Said::of([&fact].into_iter()),
+            is_there: objects.contains(&"Domain"),
+        }
+    }
+
+    #[test]
+    fn undecodable_records_keep_their_addresses() {
+        let all = ["Domain", "Network", "Endpoint"];
+        assert!(ground(&all, &[]).uses(&key("10.0.0.7")));
+        assert!(!ground(&all, &[]).uses(&key("10.0.0.8")), "this address is not claimed");
+        for kind in all {
+            assert!(ground(&all, &[kind]).uses(&key("10.0.0.7")), "{kind}");
+            let others: Vec<_> = all.into_iter().filter(|other| *other != kind).collect();
+            assert!(!ground(&others, &[]).uses(&key("10.0.0.7")), "{kind} is deleted");
+        }
+        let mut later = claim();
+        later.body.as_mut().expect("the fact has a body").version = u16::MAX;
+        let unreadable = Ground {
+            said: Said::of([&later].into_iter()),
+            ..ground(&all, &[])
+        };
+        assert!(unreadable.uses(&key("10.0.0.7")), "a newer version wrote the claim");
+        assert!(unreadable.said.may_name(&key("10.0.0.7")));
+    }
+
+    #[test]
+    fn invalidated_claim_is_in_use_while_endpoint_has_no_address() {
+        let all = ["Domain", "Network", "Endpoint"];
+        for counts in [true, false] {
+            let ground = ground_if(&all, &[], counts);
+            assert!(ground.uses(&key("10.0.0.7")), "{counts}");
+            assert_eq!(ground.weak(|_| false), []);
+            let weak = ground.weak(|_| true);
+            assert_eq!(
+                weak.iter().map(|said| said.address.to_string()).collect::<Vec<_>>(),
+                ["10.0.0.7"]
+            );
+        }
+        assert_eq!(ground_if(&["Domain", "Network"], &[], false).weak(|_| true), []);
+    }
+
+    #[test]
+    fn previous_address_is_the_first_candidate() {
+        let view = ground(&["Domain", "Network", "Endpoint"], &[]).view.expect("a domain");
+        let (web, subnet) = ("web".parse().expect("a name"), "10.0.0.0/24".parse().expect("a subnet"));
+        // An address in another subnet, the router address, and a usable address.
+        let had = ["10.9.0.9", "10.0.0.1", "10.0.0.200"].map(|address| address.parse().expect("an address"));
+        let first = view.candidates(&web, subnet, &had).next();
+        assert_eq!(first, Some("10.0.0.200".parse().expect("an address")));
+        assert_ne!(view.candidates(&web, subnet, &[]).next(), first);
+    }
+
+    #[test]
+    fn published_claim_is_not_freed() {
+        let (there, mut withdrawn) = (claim(), claim());
+        withdrawn.body = None;
+        assert!(Said::of([&there].into_iter()).may_name(&key("10.0.0.7")));
+        assert!(!Said::of([&there].into_iter()).may_name(&key("10.0.0.8")));
+        assert!(!Said::of([&withdrawn].into_iter()).may_name(&key("10.0.0.7")));
+    }
+}
