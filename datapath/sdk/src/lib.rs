@@ -1,5 +1,5 @@
-//! What a third-party function of a Fabric domain is written with: the packet and what the datapath knows of it
-//! ([`Context`]), what to answer ([`Answer`]), and the frame around it ([`function!`]). `README.md` is the contract.
+//! The Rust SDK of function ABI 1, which is deprecated but keeps working; new functions use `abi2/`. It provides the
+//! packet ([`Context`]), the verdict ([`Answer`]) and the entry point ([`function!`]). `README.md` is the contract.
 //!
 //! A function reads its domain's packets, keeps state in maps of its own and answers; it cannot write, redirect or skip
 //! anything. The kernel proves that when it is loaded, and what it answers cannot override a policy.

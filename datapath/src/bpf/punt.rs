@@ -90,6 +90,7 @@ impl fmt::Debug for Punts {
 
 impl Punts {
     /// Opens the ring buffer of the loaded programs and creates the tap, which is deleted on drop.
+    #[deprecated = "use `Datapath::services`"]
     pub fn open(ebpf: &mut Ebpf, interface: &str) -> Result<Self, Error> {
         let ring = ring(ebpf)?;
         let rules = HashMap::try_from(again(ebpf, RULES)?).map_err(Error::map("open", RULES))?;

@@ -230,6 +230,8 @@ impl Datapath {
     }
 
     /// Opens the punt channel, which stays active until it is dropped.
+    #[deprecated = "use `Datapath::services`"]
+    #[expect(deprecated, reason = "it opens the deprecated channel")]
     pub fn punts(&mut self) -> Result<Punts, Error> {
         Punts::open(&mut self.stubs.ebpf, PUNT_INTERFACE)
     }

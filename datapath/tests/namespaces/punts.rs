@@ -49,6 +49,7 @@ fn punt_rule_diverts_packets_until_its_owner_exits() {
     let (asks, knows) = (socket(&web, ours, 0), socket(&far, theirs, DNS));
     let from = asks.local_addr().expect("local address").port();
 
+    #[expect(deprecated, reason = "the first punt channel must keep working")]
     let mut punts = a.with(|datapath| datapath.punts()).expect("punt channel");
     let (key, rule) = (
         PuntKey {

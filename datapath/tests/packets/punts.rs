@@ -236,6 +236,7 @@ fn injected_packet_is_charged_to_its_own_sender() {
 fn punt_api_receives_and_delivers_packets() {
     let Some(mut bench) = Bench::new() else { return };
     let name = format!("punt{}", std::process::id());
+    #[expect(deprecated, reason = "the first punt channel must keep working")]
     let mut punts = Punts::open(bench.ebpf_mut(), &name).unwrap();
     let key = PuntKey {
         vni: RED,

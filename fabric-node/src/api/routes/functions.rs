@@ -20,13 +20,13 @@ pub(super) async fn push(
     daemon.push(&author, body.json()?).await.map(Json)
 }
 
-/// The functions on this host. Provisional.
+/// The functions on this host. Deprecated: use a Chain.
 #[utoipa::path(get, path = "/v1/functions", responses((status = 200, body = [Function])))]
 pub(super) async fn list(State(daemon): Daemon) -> Answer<Vec<Function>> {
     daemon.functions().await.map(Json)
 }
 
-/// Loads a function from an object file on this host, replacing any function of the same name. Provisional.
+/// Loads a function from an object file on this host, replacing any function of the same name. Deprecated: use a Chain.
 #[utoipa::path(post, path = "/v1/functions", request_body = FunctionLoad,
     responses((status = 200, body = Function), (status = 403, body = ApiError),
         (status = 409, body = ApiError, description = "the file is not a valid function, or the domain has no room for it")))]
@@ -39,7 +39,7 @@ pub(super) async fn load(
     daemon.load_function(&author, body.json()?).await.map(Json)
 }
 
-/// Removes a function from this host. Provisional.
+/// Removes a function from this host. Deprecated: use a Chain.
 #[utoipa::path(delete, path = "/v1/functions/{domain}/{name}",
     params(("domain" = String, Path), ("name" = String, Path)),
     responses((status = 200, body = FunctionRemoved), (status = 403, body = ApiError), (status = 404, body = ApiError)))]

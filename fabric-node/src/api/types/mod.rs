@@ -349,7 +349,7 @@ pub struct Drop {
     pub bytes: u64,
 }
 
-/// A third-party function on this host, as returned by `GET` and `POST /v1/functions`. Provisional.
+/// A third-party function on this host, as returned by `GET` and `POST /v1/functions`. Deprecated: use a Chain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Function {
     /// The domain whose packets it processes.
@@ -388,7 +388,7 @@ pub enum FailMode {
     Closed,
 }
 
-/// `POST /v1/functions`. Provisional.
+/// `POST /v1/functions`. Deprecated: use a Chain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FunctionLoad {
@@ -405,7 +405,7 @@ pub struct FunctionLoad {
     pub path: PathBuf,
 }
 
-/// The answer to `DELETE /v1/functions/{domain}/{name}`. Provisional.
+/// The answer to `DELETE /v1/functions/{domain}/{name}`. Deprecated: use a Chain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FunctionRemoved {
     /// The function's domain.

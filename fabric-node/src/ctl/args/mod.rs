@@ -439,20 +439,20 @@ pub enum FunctionCommand {
         file: PathBuf,
     },
 
-    /// Load a function from an object file, or replace it without packet loss (provisional)
+    /// Load or replace an ABI 1 function from an object file (deprecated)
     #[command(after_help = "Examples:
   fabricctl function load red/watch --hook packet watch.o
   fabricctl function load red/gate --hook flow --fail closed ./gate.o
 
 Requires the unix socket. The function is loaded on this host only, runs after the domain's other functions at its hook,
-and persists across restarts. See datapath/sdk/README.md to write one. The interface and this command are provisional.")]
+and persists across restarts. Replacing it loses no packet. For new functions, use `function push` and a Chain.")]
     Load(FunctionArgs),
 
-    /// List the functions on this host in execution order (provisional)
+    /// List the ABI 1 functions on this host in execution order (deprecated)
     #[command(after_help = "Examples:\n  fabricctl function list\n  fabricctl function list -o json")]
     List,
 
-    /// Remove a function from this host without packet loss (provisional)
+    /// Remove an ABI 1 function from this host (deprecated)
     #[command(after_help = "Examples:\n  fabricctl function remove red/watch")]
     Remove {
         /// DOMAIN/NAME of the function
