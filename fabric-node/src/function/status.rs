@@ -49,7 +49,7 @@ async fn domain(context: &Context, chains: &mut [Object]) -> Option<()> {
         for (index, step) in ChainSpec::deserialize(&chain.spec).ok()?.steps.iter().enumerate() {
             let own = reports
                 .clone()
-                .filter(|(_, it)| it.place.1.as_str() == chain.name && it.place.2 == index && it.name == step.name());
+                .filter(|(_, it)| it.chain().as_str() == chain.name && it.position() == index && it.name == step.name());
             chain.status.steps.push(sum(step.name(), own.clone().map(|(_, it)| it)));
             chain
                 .status
@@ -63,8 +63,8 @@ async fn domain(context: &Context, chains: &mut [Object]) -> Option<()> {
 /// The chains of a domain whose steps have problems on this host, with a message for each.
 pub(crate) async fn problems(reconcile: &Handle, host: &str, domain: Label) -> Result<Vec<(Label, String)>, ApiError> {
     let all = reconcile.with_datapath(|it| it.steps()).await?;
-    let own = all.iter().filter(|it| it.place.0 == domain);
-    let problems = own.flat_map(|step| conditions(host, step).map(|it| (step.place.1.clone(), it.message)));
+    let own = all.iter().filter(|it| *it.domain() == domain);
+    let problems = own.flat_map(|step| conditions(host, step).map(|it| (step.chain().clone(), it.message)));
     Ok(problems.collect())
 }
 
@@ -117,6 +117,6 @@ fn conditions(host: &str, report: &StepReport) -> impl Iterator<Item = Condition
             )
         });
     problem.chain(unhealthy).map(move |(reason, text)| {
-        Condition::new(reason, format!("step {} ({}) on {host}: {text}", report.place.2, report.name))
+        Condition::new(reason, format!("step {} ({}) on {host}: {text}", report.position(), report.name))
     })
 }

@@ -9,12 +9,12 @@ use prometheus_client::metrics::counter::ConstCounter;
 use super::Page;
 
 pub(super) fn write(reports: &[StepReport], page: &mut Page<'_>) -> fmt::Result {
-    let positions: Vec<_> = reports.iter().map(|it| it.place.2.to_string()).collect();
+    let positions: Vec<_> = reports.iter().map(|it| it.position().to_string()).collect();
     let steps = reports.iter().zip(&positions).map(|(it, step)| {
         (
             [
-                ("domain", it.place.0.as_str()),
-                ("chain", it.place.1.as_str()),
+                ("domain", it.domain().as_str()),
+                ("chain", it.chain().as_str()),
                 ("step", step),
                 ("name", &it.name),
             ],

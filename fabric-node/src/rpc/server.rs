@@ -84,7 +84,7 @@ pub(super) async fn handle(context: &Context, request: Request) -> Result<Respon
             Request::Package(digest) => Response::Package(context.packages.get(&digest)),
             Request::Steps(domain) => {
                 let all = reconcile.with_datapath(|it| it.steps()).await?;
-                Response::Steps(all.into_iter().filter(|it| it.place.0 == domain).collect())
+                Response::Steps(all.into_iter().filter(|it| *it.domain() == domain).collect())
             }
         })
     }

@@ -136,9 +136,9 @@ fn beside(
 ) -> Result<Vec<(Digest, Intent, Vec<u8>)>, StoreError> {
     let mut rows = Vec::new();
     for row in intents.range((of, &**kind, &**name, [0; 32])..=(of, &**kind, &**name, [u8::MAX; 32]))? {
-        let (place, row) = row?;
-        let digest = Digest(place.value().3);
-        rows.extend(read(row.value()).map(|version| (digest, version, row.value().to_vec())));
+        let (row_key, row) = row?;
+        let (.., digest) = row_key.value();
+        rows.extend(read(row.value()).map(|version| (Digest(digest), version, row.value().to_vec())));
     }
     Ok(rows)
 }

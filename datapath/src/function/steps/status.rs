@@ -41,6 +41,24 @@ pub struct StepReport {
     pub problem: Option<StepProblem>,
 }
 
+impl StepReport {
+    #[must_use]
+    pub fn domain(&self) -> &DomainName {
+        &self.place.0
+    }
+
+    #[must_use]
+    pub fn chain(&self) -> &Label {
+        &self.place.1
+    }
+
+    /// The step's index in its chain.
+    #[must_use]
+    pub fn position(&self) -> usize {
+        self.place.2
+    }
+}
+
 /// Why a function does not run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum StepProblem {
