@@ -1,4 +1,4 @@
-//! Claims IPv4 addresses for endpoints from the anchors.
+//! Allocates IPv4 addresses for endpoints. The host *claims* an address, and holds it once a quorum of anchors agrees.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::local::LocalEndpoints;
 use crate::api::types::error::ApiError;
 use crate::display::called;
 
-/// How long to wait for a quorum of anchors, and how often to poll for it.
+/// How long an attach that needs a new address waits for a quorum of anchors to become reachable.
 const ANCHORS_MAX: Duration = Duration::from_secs(4);
 
 const ANCHORS_AGAIN: Duration = Duration::from_millis(100);
@@ -24,8 +24,8 @@ const ANCHORS_AGAIN: Duration = Duration::from_millis(100);
 /// The number of candidate addresses to try in one subnet before failing.
 const CLAIMS_MAX: usize = 64;
 
-/// Waits for a quorum of anchors if the endpoint needs a new address. Calling unreachable anchors would be slow, and
-/// would block all other writes meanwhile.
+/// Waits until a quorum of anchors is reachable, if the endpoint needs a new address. Claiming one from unreachable
+/// anchors would be slow, and would block this host's other writes meanwhile.
 pub(super) async fn witnesses(local: &LocalEndpoints, view: &View, name: &Label) -> Result<(), ApiError> {
     let given_up = Instant::now() + ANCHORS_MAX;
     let needs_anchors = |subnet: &Ipv4Net| {
@@ -47,13 +47,13 @@ pub(super) async fn witnesses(local: &LocalEndpoints, view: &View, name: &Label)
     Ok(())
 }
 
-/// The addresses that an endpoint had before it lost its claims.
+/// The addresses that an endpoint has lost, and how hard to try to get the same ones again.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Before<'a> {
-    /// The previous addresses, which are tried first.
+    /// The endpoint's previous addresses, which are tried before any other.
     pub(crate) had: &'a [IpAddr],
-    /// Whether to fail instead of choosing a new address if another member still claims a previous address for this
-    /// endpoint. That member's claim may become valid again soon.
+    /// Whether to fail, instead of choosing a new address, if another member still holds one of the previous addresses
+    /// for this endpoint. That member's claim may become valid again soon.
     pub(crate) insists: bool,
 }
 
@@ -84,7 +84,7 @@ pub(crate) async fn complete(
     Ok(())
 }
 
-/// Claims an address in each subnet in which the endpoint has none.
+/// Claims an address from the anchors in each subnet in which the endpoint has none. Returns the facts to publish.
 pub(super) async fn claims(
     local: &LocalEndpoints,
     view: &View,
@@ -107,8 +107,8 @@ pub(super) async fn claims(
     Ok(writes)
 }
 
-/// The addresses that a container may reuse: those that this host still holds for deleted endpoints. No address is
-/// released while any member is offline, so without reuse, container churn would exhaust the subnet.
+/// The addresses that a container's endpoint may reuse: those that this host still holds for deleted endpoints. No
+/// address is released while any member is offline, so without reuse, container churn would exhaust the subnet.
 fn reusable(local: &LocalEndpoints, view: &View, name: &Label) -> Vec<IpAddr> {
     let Some(seen) = view
         .endpoints
@@ -174,7 +174,7 @@ async fn claim_in(
     )))
 }
 
-/// Whether `host` publishes a claim on this address for this endpoint.
+/// Whether `host` has published that it holds `address` for `endpoint`.
 fn says(local: &LocalEndpoints, host: NodeId, scope: &Scope, endpoint: &Label, address: IpAddr) -> bool {
     claims_of(local, host, scope)
         .iter()

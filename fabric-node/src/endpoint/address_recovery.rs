@@ -1,4 +1,5 @@
-//! Claims addresses again for local workloads when the host that held the claim is removed.
+//! Gets new address claims for this host's endpoints that lost their address, because the host that had claimed it was
+//! removed from the cluster.
 //!
 //! In all other cases, addresses are claimed when the endpoint is attached.
 
@@ -19,34 +20,36 @@ use super::address_claim::{self, Before};
 use super::local::LocalEndpoints;
 use crate::reconcile::applied::Force;
 
-/// Delay before the first attempt. It lets the anchors free the removed host's claims, so that the endpoint gets the
-/// same address again.
+/// How long to wait before claiming an address for an endpoint that lost its own. Meanwhile the anchors free the
+/// addresses of the removed host, so that the endpoint can get the same one again.
 const REST: Duration = Duration::from_secs(5);
 const AGAIN: Duration = Duration::from_secs(60);
-/// Limit on endpoints per scan, because each briefly blocks this host's other writes.
+/// Maximum number of endpoints for which one scan claims addresses, because each briefly blocks this host's other
+/// writes.
 const AT_ONCE: usize = 128;
 
 type Name = (DomainName, EndpointName);
 
-/// The retry schedule of endpoints that lack an address, and the addresses that they had.
+/// When to claim an address for each local endpoint that lacks one, and which addresses the endpoints had before.
 #[derive(Debug, Default)]
 pub(crate) struct Lacking {
-    /// The time of each endpoint's next attempt, and whether it is a retry.
+    /// For each endpoint, the time of the next attempt to claim an address, and whether that attempt is a retry.
     at: BTreeMap<Name, (Instant, bool)>,
     had: BTreeMap<DomainName, Had>,
 }
 
-/// The last known claimed addresses of a domain's local endpoints.
+/// The last known addresses of a domain's endpoints on this host, so that an endpoint can get a lost address back.
 #[derive(Debug, Default)]
 struct Had {
-    /// The local endpoints at the last refresh. A refresh reads the whole domain, so it happens only when this list
-    /// changes. A stale address costs only a failed claim.
+    /// The endpoints that were on this host when `addresses` was last updated. An update reads the whole domain, so it
+    /// happens only when this list changes. An outdated address costs only one failed attempt to claim it.
     here: Vec<EndpointName>,
     addresses: BTreeMap<EndpointName, Vec<IpAddr>>,
 }
 
 impl Lacking {
-    /// Claims addresses for the endpoints that are due. Call this every few seconds.
+    /// Claims addresses for the local endpoints that lack one and whose next attempt is due. Call this every few
+    /// seconds.
     pub(crate) async fn look(&mut self, local: &LocalEndpoints) {
         let quarantined: BTreeSet<DomainName> = local.quarantine.held().into_iter().map(|(domain, _)| domain).collect();
         let (changed, mut lacking) = {
@@ -82,7 +85,7 @@ impl Lacking {
         }
     }
 
-    /// The domains whose list of local endpoints has changed, each with the new list.
+    /// The domains whose endpoints on this host have changed since the last scan, each with its new list of endpoints.
     fn changed(&self, force: &Force) -> Vec<(DomainName, Vec<EndpointName>)> {
         let known = |domain| self.had.get(domain).map_or(&[][..], |had| &had.here);
         let domains = force.domains.iter();
@@ -92,7 +95,8 @@ impl Lacking {
             .collect()
     }
 
-    /// Updates the schedule, and returns the endpoints that are due and whether each attempt is a retry.
+    /// Schedules attempts to claim addresses for the endpoints in `lacking`, and forgets all other endpoints. Returns
+    /// those whose attempt is due now, each with whether it is a retry.
     fn due(&mut self, lacking: Vec<Name>, now: Instant) -> Vec<(Name, bool)> {
         let before = std::mem::take(&mut self.at);
         let at = |name: &Name| before.get(name).copied().unwrap_or((now + REST, false));
@@ -107,7 +111,8 @@ impl Lacking {
 }
 
 impl Had {
-    /// Records the endpoints' claimed addresses. An endpoint without any keeps its previous entry.
+    /// Remembers the claimed addresses of the endpoints in `here`. For an endpoint that now has none, keeps the earlier
+    /// ones.
     fn remember(&mut self, here: Vec<EndpointName>, view: &View) {
         let mut before = std::mem::take(&mut self.addresses);
         let has = |name: &EndpointName| view.endpoints.get(name).map(|seen| seen.claimed.clone());
@@ -120,7 +125,7 @@ impl Had {
     }
 }
 
-/// The local endpoints with the condition `AddressPending`.
+/// The endpoints on this host that are waiting for an address, as shown by their `AddressPending` condition.
 fn lacking(force: &Force) -> Vec<Name> {
     let lacks = |conditions: &Conditions, name: &EndpointName| {
         let found = conditions.get(&(Kind::Endpoint, name.to_string()));
@@ -142,7 +147,7 @@ mod tests {
     const NOBODY: [bool; 0] = [];
 
     #[tokio::test(start_paused = true)]
-    async fn recovery_is_delayed_and_rate_limited() {
+    async fn missing_address_is_claimed_after_five_seconds_then_once_a_minute() {
         let (mut lacking, start) = (Lacking::default(), Instant::now());
         let web = || vec![("red".parse().expect("a name"), "web".parse().expect("a name"))];
         let mut helped = |seconds: u64, who: Vec<Name>| {

@@ -1,11 +1,11 @@
-//! Releases claimed addresses that no endpoint uses.
+//! Releases the IP addresses that this host has claimed from the anchors and that no endpoint uses any more.
 //!
 //! The host withdraws its claim, waits until all members have applied the withdrawal, then asks the anchors to free the
-//! address. An absent member blocks this until it returns or is removed, because it may still map the address to the
-//! former endpoint. Objects that this version cannot decode keep their addresses.
+//! address. An offline member blocks this until it returns or is removed, because it may still map the address to the
+//! former endpoint. Objects that this software version cannot decode keep their addresses.
 //!
-//! A claim that is in use but has too few acknowledgements is sent to the anchors again, so that it stays valid if one
-//! of the acknowledging anchors is removed.
+//! This module also asks the anchors to sign a claim again if it is in use and has too few signatures. The claim then
+//! stays valid if one of the anchors that signed it is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -29,29 +29,32 @@ use super::tunnel_claims;
 const LOOK: Duration = Duration::from_secs(5);
 /// How long an address must be unused before it is released. An endpoint that is recreated meanwhile gets it back.
 const REST: Duration = Duration::from_secs(10);
-/// How long a SNAT port block must be unused before it is released. Only this host knows which of the block's ports a
-/// server may still hold in TIME-WAIT.
+/// How long a block of SNAT ports must be unused before this host releases it. Servers may still hold connections from
+/// those ports in TIME-WAIT, and another host would not know which ports to avoid.
 const PORT_BLOCK_REST: Duration = Duration::from_millis(datapath::TIME_WAIT_LENGTH as u64);
-/// Timeout for the members to confirm that they have applied a withdrawal.
+/// Timeout for all members to confirm that they have applied the withdrawal of an address claim.
 const CONFIRM_MAX: Duration = Duration::from_secs(10);
-/// Limit on claims withdrawn per scan, and on claims freed per scan and domain.
+/// Maximum number of address claims that one periodic scan withdraws, and that it frees per domain.
 const AT_ONCE: usize = 128;
-/// Limit on claims that are sent to the anchors again per scan, because each is republished to all hosts.
+/// Maximum number of address claims for which one scan asks the anchors for more signatures. Each updated claim must be
+/// republished to all hosts.
 const WITNESSED_AT_ONCE: usize = 32;
 
-/// A domain and a claim key.
+/// Identifies an address claim of this host: the domain, and the key under which the anchors granted the address.
 type Held = (DomainName, String);
 
-/// The time since which each claim has been unused.
+/// For each address claim that no endpoint uses, the time since which it has been unused.
 #[derive(Debug, Default)]
 struct Idle(BTreeMap<Held, Instant>);
 
-/// Domains whose scan panicked, with the digest of their records. They are skipped until the records change.
+/// The domains whose scan for unused addresses panicked, each with the hash of its records at the time. Such a domain
+/// is skipped until its records change.
 #[derive(Debug, Default)]
 struct Crashed(BTreeMap<DomainName, Digest>);
 
 impl Crashed {
-    /// Runs `look` and catches a panic. Returns `None` if it panics, or has panicked on the same records before.
+    /// Runs `look`, the scan of one domain, and catches a panic. Returns `None` if the scan panics, or if it panicked
+    /// before and the hash of the domain's records, `root`, is still the same.
     fn look<T>(&mut self, domain: &DomainName, root: Digest, look: impl FnOnce() -> T) -> Option<T> {
         if self.0.get(domain) == Some(&root) {
             return None;
@@ -68,16 +71,17 @@ impl Crashed {
     }
 }
 
-/// State that is kept between scans.
+/// State that is kept between the periodic scans for unused addresses.
 #[derive(Debug, Default)]
 struct Looks {
     idle: Idle,
-    /// The last claim that was sent to the anchors for more acknowledgements: a round-robin cursor.
+    /// The last address claim that was sent to the anchors for more signatures. The next scan continues after it.
     witnessed: Option<Held>,
     crashed: Crashed,
 }
 
-/// Scans periodically until stopped.
+/// Periodically releases unused addresses and claims missing ones, for endpoints and tunnels, until `stop` is
+/// cancelled.
 pub(crate) async fn run(local: Arc<LocalEndpoints>, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(LOOK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -108,10 +112,11 @@ pub(crate) async fn run(local: Arc<LocalEndpoints>, stop: CancellationToken) {
 }
 
 impl Looks {
-    /// Withdraws the claims that have been unused for long enough. Returns the claims in use that too few anchors have
-    /// acknowledged.
+    /// Withdraws the address claims that have been unused for long enough. Returns the claims that are in use but need
+    /// signatures from more anchors.
     async fn give_up(&mut self, local: &LocalEndpoints) -> Result<Weak, WriteError> {
-        // The lock ensures that no attach has obtained a claim and not yet published it.
+        // Hold the write lock, so that an address that an attach has claimed but not yet published is not taken for
+        // unused.
         let _turn = local.writes.lock().await;
         let (mut unused, mut weak, mut spare) = (BTreeMap::new(), Weak::new(), BTreeSet::new());
         let members = local.membership.members();
@@ -135,7 +140,8 @@ impl Looks {
         }
         let mut due = self.idle.due(unused.keys(), Instant::now());
         due.retain(|held| !spare.contains(held) || self.idle.0[held].elapsed() >= PORT_BLOCK_REST);
-        // A release cannot finish while a member is offline. Keep the claims, so that this host can reuse them.
+        // An address cannot be freed while a member is offline. Keep the claims, so that this host can reuse the
+        // addresses.
         if members.iter().any(|member| member.liveness != Liveness::Live) {
             return Ok(weak);
         }
@@ -152,10 +158,11 @@ impl Looks {
         Ok(weak)
     }
 
-    /// Asks the anchors for more acknowledgements of a batch of the claims in `weak`, and publishes the results. The
-    /// calls cannot race with a withdrawal: a claim must first be unused for [`REST`], which exceeds their timeout.
+    /// Asks the anchors for more signatures on some of the address claims in `weak`, and publishes the updated claims.
+    /// A claim cannot be withdrawn meanwhile: it must first be unused for [`REST`], which exceeds the requests'
+    /// timeout.
     async fn witness(&mut self, local: &LocalEndpoints, mut weak: Weak) -> Result<(), WriteError> {
-        // Resume after the last scan's batch, so that an unresponsive anchor cannot starve the remaining claims.
+        // Continue after the claims that the last scan tried, so that an unresponsive anchor cannot starve the others.
         let done = |(domain, said): &(DomainName, AddressClaim)| {
             let held = (domain.clone(), said.claim.key.to_string());
             self.witnessed.as_ref().is_some_and(|last| held <= *last)
@@ -179,7 +186,7 @@ impl Looks {
         let again = futures::future::join_all(again).await;
         let _turn = local.writes.lock().await;
         for (domain, before, after) in again.into_iter().flatten() {
-            // Do not overwrite a claim that has been republished in the meantime.
+            // Do not overwrite a claim that this host republished while it was waiting for the anchors.
             let said = said.entry(domain.clone()).or_insert_with(|| Said::read(local, &domain));
             let stands = said.claims.get(&*before.claim.key) == Some(&before);
             match after.encode() {
@@ -198,8 +205,9 @@ impl Looks {
         Ok(())
     }
 
-    /// Asks the anchors to free the withdrawn claims once every member has applied the withdrawal. A claim that this
-    /// host still publishes is never freed, even if the local store marks it as given up.
+    /// Asks the anchors to free the addresses whose claims this host withdrew, once every member has applied the
+    /// withdrawal. An address whose claim is still published is never freed, even if the local store marks it as given
+    /// up.
     async fn free(&mut self, local: &LocalEndpoints) -> Result<(), WriteError> {
         for (domain, mut keys) in by_domain(local, local.membership.keys_given_up().await?) {
             let look = || Said::read(local, &domain);
@@ -221,10 +229,11 @@ impl Looks {
     }
 }
 
-/// Claims on used addresses that the removal of an anchor could invalidate.
+/// Claims on addresses in use that have so few anchor signatures that removing one anchor could invalidate them.
 type Weak = Vec<(DomainName, AddressClaim)>;
 
-/// Groups claim keys by domain. Skips quarantined domains, whose records might crash this task too.
+/// Groups the keys of address claims by domain. Skips domains that are quarantined for causing a crash, because their
+/// records might crash this task too.
 fn by_domain(local: &LocalEndpoints, keys: Vec<(Scope, String)>) -> BTreeMap<DomainName, Vec<String>> {
     let quarantined: BTreeSet<DomainName> = local.quarantine.held().into_iter().map(|(domain, _)| domain).collect();
     let mut by_domain: BTreeMap<DomainName, Vec<String>> = BTreeMap::new();
@@ -243,7 +252,7 @@ fn root(local: &LocalEndpoints, domain: &DomainName) -> Digest {
 }
 
 impl Idle {
-    /// Records the currently unused keys, and returns those that have been unused for long enough.
+    /// Records which address claims are unused now, and returns those that have been unused for at least [`REST`].
     fn due<'a>(&mut self, unused: impl Iterator<Item = &'a Held>, now: Instant) -> Vec<Held> {
         let before = std::mem::take(&mut self.0);
         self.0 = unused
@@ -254,7 +263,8 @@ impl Idle {
     }
 }
 
-/// Whether every member has applied all of this host's facts in a domain or, for the system scope, has received them.
+/// Asks every member whether it has applied all facts that this host published in a domain, and returns true if all
+/// have. For cluster-wide facts (`Scope::System`), having received them is enough.
 pub(crate) async fn is_obeyed(local: &LocalEndpoints, scope: &Scope) -> bool {
     let here = local.membership.id();
     let mark = local.membership.read(|replica| {
@@ -267,7 +277,7 @@ pub(crate) async fn is_obeyed(local: &LocalEndpoints, scope: &Scope) -> bool {
         })
     });
     let Some(mark) = mark else {
-        // This host has never published a fact in the scope.
+        // This host has published no facts here, so there is nothing for the members to apply.
         return true;
     };
     let members: BTreeSet<_> = local.membership.members().iter().map(|member| member.id).collect();
@@ -281,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn panicking_domain_is_skipped_until_it_changes() {
+    fn domain_whose_scan_panicked_is_skipped_until_its_records_change() {
         let (mut crashed, red): (_, DomainName) = (Crashed::default(), "red".parse().expect("a name"));
         let (before, after) = (Digest::of(&[b"poison"]), Digest::of(&[b"mended"]));
         assert_eq!(crashed.look::<()>(&red, before, || panic!("deliberate panic")), None);
@@ -295,7 +305,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn address_is_released_after_the_idle_delay() {
+    async fn address_is_due_for_release_only_after_staying_unused_for_the_whole_delay() {
         let (mut idle, start) = (Idle::default(), Instant::now());
         let held = |key: &str| ("red".parse().expect("a name"), key.to_owned());
         let (a, b) = (held("a"), held("b"));

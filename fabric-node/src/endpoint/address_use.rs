@@ -1,4 +1,4 @@
-//! Determines which of this host's address claims are in use.
+//! Determines which of the IP addresses that this host has claimed from the anchors are still in use.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,11 +12,11 @@ use overlay::view::View;
 
 use super::local::LocalEndpoints;
 
-/// The claims that this host publishes in a domain, by key.
+/// The address claims that this host publishes in a domain, indexed by the key that names the address.
 #[derive(Debug, Default)]
 pub(super) struct Said {
     pub(super) claims: BTreeMap<String, AddressClaim>,
-    /// One of the facts cannot be decoded by this version, so it could be about any key.
+    /// Whether this software version cannot decode one of the claims. That claim could be for any address.
     is_partly_unreadable: bool,
 }
 
@@ -40,13 +40,15 @@ impl Said {
         all
     }
 
-    /// Whether this host publishes a claim on the key, or might in an undecodable fact.
+    /// Whether this host may still publish a claim on the address that `key` names. An undecodable claim counts as a
+    /// match.
     pub(super) fn may_name(&self, key: &str) -> bool {
         self.is_partly_unreadable || self.claims.contains_key(key)
     }
 }
 
-/// The inputs that decide which addresses of a domain are in use. An undecodable record counts as using them.
+/// The records that decide which of this host's claimed addresses in a domain are in use. If a record cannot be
+/// decoded, the addresses that depend on it count as in use.
 #[derive(Debug)]
 pub(super) struct Ground {
     said: Said,
@@ -69,7 +71,8 @@ impl Ground {
         }
     }
 
-    /// The unused keys among `keys`, each with the key of the fact that publishes its claim.
+    /// Returns those of the claims in `keys` whose address or SNAT port block nothing uses. Each comes with the key of
+    /// the fact to withdraw, if this host publishes the claim.
     pub(super) fn unused(&self, keys: Vec<String>) -> Vec<(String, Option<Key>)> {
         let blocks: BTreeSet<_> = self
             .view
@@ -86,16 +89,19 @@ impl Ground {
             .collect()
     }
 
-    /// The published claims whose address is in use, and that too few anchors have acknowledged.
+    /// The published claims whose address is in use, and for which `lacks` reports too few anchor signatures.
     pub(super) fn weak(&self, lacks: impl Fn(&AddressClaim) -> bool) -> Vec<AddressClaim> {
         let said = self.said.claims.iter();
         let weak = said.filter(|(key, said)| lacks(said) && self.uses(key));
         weak.map(|(_, said)| said.clone()).collect()
     }
 
-    /// Whether a claim is in use: its endpoint has the address, or a relevant record cannot be decoded. A claim whose
-    /// signatures have become invalid also counts while its endpoint has no address in that subnet, because the
-    /// endpoint could get this address back.
+    /// Whether the claimed address that `key` names must be kept. That is so in three cases:
+    ///
+    /// * The endpoint that it was claimed for has the address.
+    /// * That endpoint has no address in the subnet. The claim's signatures may have become invalid, and the endpoint
+    ///   could get this address back.
+    /// * The claim, or its Domain, Network or Endpoint, cannot be decoded.
     fn uses(&self, key: &str) -> bool {
         let Some(said) = self.said.claims.get(key) else {
             return self.said.is_partly_unreadable;
@@ -135,7 +141,7 @@ mod tests {
     use super::*;
     use crate::sim::fixture::red;
 
-    /// The claim key of an address in the network `lan`.
+    /// The key under which `address` is claimed in the test network `lan`.
     fn key(address: &str) -> String {
         claim_key(&"lan".parse().expect("a name"), address.parse().expect("an address"))
     }
@@ -169,12 +175,13 @@ mod tests {
         fact(&said.key(), Some(said.encode().expect("within the size limit")))
     }
 
-    /// Builds a domain from these kinds of objects, in which `web` has a claimed address.
+    /// Builds a test domain in which the endpoint `web` has claimed 10.0.0.7. `objects` lists the kinds of objects that
+    /// exist, and `unreadable` those that cannot be decoded.
     fn ground(objects: &[&str], unreadable: &[&str]) -> Ground {
         ground_if(objects, unreadable, true)
     }
 
-    /// `counts` sets whether the claim passes verification.
+    /// Builds a test domain with one address claim, whose signatures are valid only if `counts` is true.
     fn ground_if(objects: &[&str], unreadable: &[&str], counts: bool) -> Ground {
         let object = |kind: &&str| {
             let text = match *kind {
@@ -219,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn undecodable_records_keep_their_addresses() {
+    fn address_counts_as_in_use_if_its_records_cannot_be_decoded() {
         let all = ["Domain", "Network", "Endpoint"];
         assert!(ground(&all, &[]).uses(&key("10.0.0.7")));
         assert!(!ground(&all, &[]).uses(&key("10.0.0.8")), "this address is not claimed");
@@ -239,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn invalidated_claim_is_in_use_while_endpoint_has_no_address() {
+    fn address_with_invalid_claim_is_kept_while_its_endpoint_has_no_other() {
         let all = ["Domain", "Network", "Endpoint"];
         for counts in [true, false] {
             let ground = ground_if(&all, &[], counts);
@@ -255,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn previous_address_is_the_first_candidate() {
+    fn allocation_tries_the_endpoints_previous_address_first() {
         let view = ground(&["Domain", "Network", "Endpoint"], &[]).view.expect("a domain");
         let (web, subnet) = ("web".parse().expect("a name"), "10.0.0.0/24".parse().expect("a subnet"));
         // An address in another subnet, the router address, and a usable address.
@@ -266,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn published_claim_is_not_freed() {
+    fn address_counts_as_claimed_until_its_claim_is_withdrawn() {
         let (there, mut withdrawn) = (claim(), claim());
         withdrawn.body = None;
         assert!(Said::of([&there].into_iter()).may_name(&key("10.0.0.7")));

@@ -1,4 +1,4 @@
-//! Attaches endpoints, and waits until other hosts have applied it.
+//! Attaches an endpoint to this host, and waits until the other hosts have applied the attachment.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -25,17 +25,17 @@ use crate::reconcile::withdraw::Own;
 
 /// Timeout for the local datapath to apply an attachment.
 pub(super) const HERE_MAX: Duration = Duration::from_secs(10);
-/// How long a port may remain not ready after the first attempt to program it.
+/// How much longer to wait for a port that is still not ready after the datapath's first attempt to program it.
 const SETTLE_MAX: Duration = Duration::from_secs(2);
 /// Timeout for the other hosts to confirm an attachment.
 const OTHERS_MAX: Duration = Duration::from_secs(1);
 
-/// Why an endpoint is attached.
+/// What triggered the attaching of an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// A client requested it.
+    /// An API client requested the attach.
     Request,
-    /// A guest has appeared on its standby port.
+    /// A live-migrated VM sent its first frame on the standby port that was prepared for it on this host.
     Cutover,
 }
 
@@ -97,7 +97,7 @@ pub(super) async fn bind(
     })
 }
 
-/// Describes a programmed port whose host side is `port`.
+/// Builds the API response to an attach. `port` is the name of the endpoint's interface on the host side.
 pub(super) fn result(local: &LocalEndpoints, view: &View, name: &Label, port: String) -> Result<Attached, ApiError> {
     let domain = &view.domain;
     let seen = view
@@ -121,12 +121,12 @@ pub(super) fn result(local: &LocalEndpoints, view: &View, name: &Label, port: St
     })
 }
 
-/// The facts that an attach published, and the data needed to roll them back.
+/// The facts that an attach published, and the data needed to roll them back if the attach fails.
 struct Said {
     marks: Vec<Mark>,
-    /// The new attachment, or `None` if it was unchanged.
+    /// The attachment that was published. `None` if the endpoint was already attached here in the same way.
     attachment: Option<Attachment>,
-    /// The previous attachment, if it was on this host.
+    /// The endpoint's previous attachment, if that was on this host.
     before: Option<Attachment>,
     /// A message for the user about where the endpoint was before.
     moved: Option<String>,
@@ -145,12 +145,13 @@ async fn take_back(local: &LocalEndpoints, domain: &Label, name: &Label, said: &
         Attachment::decode(fact.body.as_ref()?).ok()
     });
     if stands.as_ref() != Some(failed) {
-        // A later attach, detach or delete takes precedence.
+        // Another attach, a detach or a delete has changed the attachment since. Do not undo that.
         return Ok(());
     }
     let body = match &said.before {
         Some(before) => Some(moves::back(before, failed).encode()?),
-        // Deleting the fact lets the previous host's attachment win again, if it still exists.
+        // The endpoint came from another host. Deleting this host's attachment puts that host's back in effect, if it
+        // still exists.
         None if said.moved.is_some() => None,
         None => local.membership.read(|replica| {
             let own = Own {
@@ -172,15 +173,16 @@ async fn take_back(local: &LocalEndpoints, domain: &Label, name: &Label, said: &
     Ok(())
 }
 
-/// Checks the binding with the datapath before an endpoint is moved here. Once the attachment is published, the other
-/// host disconnects its workload, so a failed move would leave the endpoint attached nowhere.
+/// Asks the datapath whether it can use the interface or namespace, before an endpoint is moved here from another host.
+/// That host disconnects its workload as soon as the move is published, so a failed move would leave the endpoint
+/// attached nowhere.
 async fn fits(local: &LocalEndpoints, view: &View, name: &Label, binding: &Binding) -> Result<(), ApiError> {
     let domain = &view.domain;
     let attachment = view.endpoints.get(name).and_then(|seen| seen.attachment.as_ref());
     if attachment.is_none_or(|(host, _)| *host == local.membership.id()) {
         return Ok(());
     }
-    // A port that was just withdrawn may still occupy the interface.
+    // Let the datapath catch up first: an endpoint that was just detached may still occupy the interface.
     let target = local.context.target(domain);
     let mut force = local.context.reconcile.force();
     let obeyed = force.wait_for(|force| force.reached(domain, target));
@@ -195,7 +197,7 @@ async fn fits(local: &LocalEndpoints, view: &View, name: &Label, binding: &Bindi
     }
 }
 
-/// Checks the placement, claims the endpoint's addresses and publishes the attachment.
+/// Checks that the endpoint may be attached here, claims its addresses, and publishes the attachment as a fact.
 async fn say(
     local: &LocalEndpoints,
     domain: &Label,
@@ -287,7 +289,8 @@ pub(super) async fn local_port(
 ) -> Result<String, ApiError> {
     let target = local.context.target(domain);
     let mut force = local.context.reconcile.force();
-    // The first pass that includes the attachment may be slow, but later passes seldom have a different result.
+    // Allow the datapath until `deadline` for its first attempt at the port, which may be slow. Retries seldom have a
+    // different result, so wait only briefly for them.
     let first = force.wait_for(|force| force.reached(domain, target));
     let reached = matches!(tokio::time::timeout_at(deadline, first).await, Ok(Ok(_)));
     let deadline = if reached {
@@ -312,7 +315,7 @@ pub(super) async fn local_port(
     })
 }
 
-/// The host-side interface of a programmed port.
+/// The name of the endpoint's interface on the host side. `None` until the datapath has programmed its port.
 fn side(force: &Force, domain: &Label, name: &Label, target: Target) -> Option<String> {
     match force.port(domain, name, target)? {
         PortState::Programmed { name, .. } => Some(name.clone()),
@@ -320,7 +323,7 @@ fn side(force: &Force, domain: &Label, name: &Label, target: Target) -> Option<S
     }
 }
 
-/// Why a port is not programmed.
+/// Explains to the user why the datapath has not programmed the endpoint's port.
 fn obstacle(force: &Force, domain: &Label, name: &Label, target: Target) -> String {
     match (force.port(domain, name, target), force.failures.get(domain)) {
         (Some(PortState::Waiting(why)), _) | (None, Some(why)) => why.clone(),
@@ -344,7 +347,8 @@ fn conditions(force: &Force, domain: &Label, name: &Label) -> String {
     }
 }
 
-/// Waits for the domain's other hosts, and returns a warning if some have not confirmed by the deadline.
+/// Waits until the domain's other hosts confirm that they have applied the writes in `marks`. Returns a warning that
+/// names the hosts that miss the deadline.
 async fn confirmed(local: &LocalEndpoints, domain: &Label, marks: &[Mark], deadline: Instant) -> Vec<String> {
     let context = &local.context;
     let mut hosts = context.hosts(domain);

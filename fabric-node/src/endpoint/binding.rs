@@ -1,7 +1,7 @@
-//! Validates the arguments of `attach`.
+//! Validates the *binding* of an attach request: the interface or network namespace to connect the endpoint to.
 //!
-//! The checks against the host only reject hopeless requests early. The datapath handles interfaces and namespaces that
-//! disappear later.
+//! The checks against the host's state only reject hopeless requests early. The datapath handles interfaces and
+//! namespaces that disappear later.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ const DEFAULT_NAME: &str = "eth0";
 /// IFNAMSIZ without the terminating NUL.
 const NAME_MAX: usize = 15;
 
-/// Parses a request into a binding, and checks that its interface or namespace exists.
+/// Extracts the interface or network namespace that an attach request names, and checks that it exists and is usable.
 pub(crate) fn of(how: Attach) -> Result<Binding, ApiError> {
     let binding = parse(how)?;
     match &binding {
@@ -78,8 +78,9 @@ fn namespace_path(netns: &str) -> Result<PathBuf, ApiError> {
     Ok(Path::new(NAMESPACES).join(netns))
 }
 
-/// Rejects an interface that the datapath would refuse anyway, before the attachment is published. A failed move would
-/// disconnect the workload on the previous host.
+/// Rejects a missing interface, the loopback interface, and one with an IP address of the host. The datapath would
+/// refuse them too, but only after the attachment is published, when a previous host has already disconnected its
+/// workload.
 fn interface_is_fit(name: &str) -> Result<(), ApiError> {
     if nix::net::if_::if_nametoindex(name).is_err() {
         return Err(ApiError::not_found(format!(
@@ -121,7 +122,7 @@ fn is_namespace(path: &Path) -> Result<(), ApiError> {
     }
 }
 
-/// Whether the namespace is a network namespace, as far as its path shows.
+/// Whether `path` may be a network namespace: false only if it is a link that names another type of namespace.
 fn is_for_networks(path: &Path) -> bool {
     let name = std::fs::read_link(path).unwrap_or_default();
     let kind = name.to_string_lossy();
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn namespace_is_a_name_or_absolute_path() {
+    fn namespace_must_be_given_as_a_name_or_absolute_path() {
         let of = |text: &str| parse(netns(text, None)).expect(text);
         assert_eq!(describe(&of("web")), "netns /run/netns/web (eth0)");
         assert_eq!(describe(&of("/proc/1/ns/net")), "netns /proc/1/ns/net (eth0)");
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_or_unsuitable_targets_are_rejected() {
+    fn missing_or_unsuitable_interface_or_namespace_is_rejected() {
         let gone = of(netns("no-such-namespace", None)).expect_err("missing");
         assert_eq!(gone.code, Code::NotFound);
         assert!(gone.message.contains("/run/netns/no-such-namespace"), "{gone}");

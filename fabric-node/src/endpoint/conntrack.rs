@@ -1,4 +1,4 @@
-//! Fetches the conntrack entries of an endpoint that moves here.
+//! Fetches the conntrack entries of an endpoint that moves to this host, so that its connections survive the move.
 
 use std::time::Duration;
 
@@ -13,12 +13,13 @@ use super::attach::Cause;
 use super::local::LocalEndpoints;
 use crate::rpc::{CONNECTIONS_PAGE, Client, STEP_FLOWS_PAGE, TRANSLATIONS_PAGE};
 
-/// Timeout for fetching the first page of conntrack entries. It is short because the guest has no network meanwhile.
+/// Timeout for fetching the first page of conntrack entries. It is short because a migrating VM has no network
+/// meanwhile.
 const CALL_MAX: Duration = Duration::from_secs(1);
-/// Timeout for further requests once the previous host has answered. It is longer because only that host has the
-/// endpoint's NAT and chain state.
+/// Timeout for further requests once the endpoint's previous host has answered. It is longer than [`CALL_MAX`] because
+/// no other host has the endpoint's NAT and chain state.
 const ANSWERED_CALL_MAX: Duration = Duration::from_secs(5);
-/// Maximum number of pages to fetch, which is more than the conntrack tables can fill.
+/// Maximum number of pages of entries to fetch from a host. Even full conntrack tables need fewer.
 const PAGES_MAX: usize = 32;
 
 /// Imports an endpoint's conntrack, NAT and chain state from its previous host. If that host does not answer, fetches
@@ -153,7 +154,7 @@ async fn translations(local: &LocalEndpoints, host: NodeId, domain: &Label, seen
     Ok(())
 }
 
-/// Imports the flow state of the endpoint's chains.
+/// Imports, from the endpoint's previous host, the per-connection state of the Chains that its traffic passes through.
 async fn step_flows(local: &LocalEndpoints, host: NodeId, domain: &Label, seen: &SeenEndpoint) -> Result<(), String> {
     let (client, mut after) = (Client::new(&local.context, host, ANSWERED_CALL_MAX), None);
     loop {

@@ -1,4 +1,4 @@
-//! Detaches endpoints and removes standby ports.
+//! Detaches endpoints from this host, and removes the standby ports that were prepared for live migrations.
 
 use membership::id::{Label, Scope};
 use membership::service::FactWrite;
@@ -16,7 +16,7 @@ use crate::display::title;
 use crate::reconcile::withdraw::Own;
 use overlay::view::workload::Standby;
 
-/// As [`release`], but fails if the endpoint is attached elsewhere or does not exist.
+/// Detaches an endpoint from this host. Fails if the endpoint is attached on another host or does not exist.
 pub(crate) async fn detach(local: &LocalEndpoints, domain: &Label, name: &Label) -> Result<Detached, ApiError> {
     let released = release(local, domain, name, &Release::default()).await?;
     if released.was_attached {
@@ -43,7 +43,8 @@ pub(crate) async fn detach(local: &LocalEndpoints, domain: &Label, name: &Label)
     }
 }
 
-/// Withdraws this host's attachment or standby port, if it has one.
+/// Detaches an endpoint from this host and removes its standby port for live migration, if it has either here. If
+/// `only` names an interface, anything bound to a different one is left alone.
 pub(crate) async fn release(
     local: &LocalEndpoints,
     domain: &Label,

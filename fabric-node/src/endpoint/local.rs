@@ -17,13 +17,14 @@ pub(crate) struct LocalEndpoints {
     pub(crate) membership: Membership,
     pub(crate) sight: Sight,
     pub(crate) context: Context,
-    /// Held from checking a change until it is written.
+    /// The write lock. It is held from validating a change until the change is written, so that nothing intervenes.
     pub(crate) writes: Arc<Turns>,
     pub(crate) quarantine: Quarantine,
 }
 
 impl LocalEndpoints {
-    /// Fails unless the cluster version supports standby ports, learned addresses and conntrack transfer.
+    /// Fails unless the cluster version supports live migration: standby ports, learned addresses and conntrack
+    /// transfer.
     pub(crate) fn require_workload_facts(&self) -> Result<(), ApiError> {
         self.require_version(SINCE)
     }

@@ -1,4 +1,4 @@
-//! Attaching endpoints to this host, and their addresses.
+//! Attaches endpoints to this host, and claims and releases their IP addresses.
 
 mod address_claim;
 pub(crate) mod address_recovery;

@@ -1,9 +1,10 @@
-//! The move counter of an endpoint, and damping of frequent moves.
+//! Numbers the attachments of an endpoint, and limits how often it may move between hosts.
 //!
-//! Two hosts publish the same counter only if the endpoint was attached on both before either learned of the other. The
-//! lower node ID then wins, and the other host detaches the endpoint and logs it. Every node derives the same winner
-//! from the two facts, in any order of arrival. Workload liveness cannot break the tie: if a host raised the counter
-//! again whenever its interface exists, both would do so, because both were just attached.
+//! Each new attachment has a higher counter than the one it replaces, and the highest wins. Two hosts publish the same
+//! counter only if the endpoint was attached on both before either learned of the other. The lower node ID then wins,
+//! and the other host detaches the endpoint and logs it. Every node derives the same winner from the two facts, in any
+//! order of arrival. The tie cannot go to the host whose workload is alive: both were just attached, so both hosts
+//! would see their interface and raise the counter again.
 
 use std::time::Duration;
 
@@ -11,32 +12,33 @@ use membership::hlc::Stamp;
 use membership::id::NodeId;
 use overlay::fact::{Attachment, Binding};
 
-/// Moves that are allowed within [`WINDOW`].
+/// How many times an endpoint may move between hosts within [`WINDOW`].
 const MOVES_IN_WINDOW: usize = 4;
-/// See [`MOVES_IN_WINDOW`].
+/// The period within which an endpoint may move between hosts at most [`MOVES_IN_WINDOW`] times.
 const WINDOW: Duration = Duration::from_secs(180);
-/// The number of move timestamps that an attachment carries.
+/// How many of an endpoint's latest moves between hosts have their time recorded in its attachment.
 const STAMPS: usize = 5;
 
-/// Why an endpoint cannot be attached.
+/// An attach was refused because the endpoint has recently moved between hosts too often.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("it moved {MOVES_IN_WINDOW} times within {} s; two hosts may be competing for it; detach it first, or try again in {wait} s", WINDOW.as_secs())]
 pub(crate) struct TooManyMoves {
-    /// Seconds until it can move again.
+    /// Seconds until the endpoint may move again.
     wait: u64,
 }
 
-/// What an attach has to publish.
+/// What this host has to publish in order to attach an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// Nothing: the endpoint is already attached here with this binding.
+    /// Nothing needs publishing: the endpoint is already attached to the same interface or namespace on this host.
     Same,
-    /// A new attachment.
+    /// This new attachment must be published.
     Say(Attachment),
 }
 
-/// Computes the attachment that supersedes `current`. For a detached endpoint, the move counter continues from `ended`,
-/// the counter of the latest stored detachment, or 0.
+/// Computes the attachment that this host must publish to attach an endpoint. Its counter is one above that of
+/// `current`, the attachment in effect, so that it wins. If the endpoint is detached, the counter is one above `ended`,
+/// which is the counter of its latest stored detachment, or 0.
 pub(crate) fn next(
     current: Option<&(NodeId, Attachment)>,
     ended: u64,
@@ -79,7 +81,8 @@ pub(crate) fn next(
     }))
 }
 
-/// The attachment that restores `before` after `failed` replaced it. The counter never decreases.
+/// The attachment that undoes a failed attach: a copy of `before` with a counter above that of `failed`, because the
+/// attachment with the highest counter wins.
 pub(crate) fn back(before: &Attachment, failed: &Attachment) -> Attachment {
     Attachment {
         counter: failed.counter.saturating_add(1),
@@ -114,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn first_attach_is_not_a_move() {
+    fn first_attach_does_not_count_as_a_move_between_hosts() {
         let first = said(next(None, 0, node(1), tap("t0"), at(1)));
         assert_eq!((first.counter, first.moves.len()), (1, 0));
         let again = said(next(None, 2, node(1), tap("t0"), at(1)));
@@ -122,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn reattach_is_idempotent_and_rebinding_is_not_a_move() {
+    fn attaching_again_on_the_same_host_does_not_count_as_a_move() {
         let current = (node(1), said(next(None, 0, node(1), tap("t0"), at(1))));
         assert_eq!(next(Some(&current), 0, node(1), tap("t0"), at(2)), Ok(Next::Same));
         let other = said(next(Some(&current), 0, node(1), tap("t1"), at(2)));
@@ -130,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn rollback_uses_a_higher_counter() {
+    fn rollback_restores_previous_interface_with_counter_above_the_failed_attachment() {
         let before = said(next(None, 0, node(1), tap("t0"), at(1)));
         let failed = said(next(Some(&(node(1), before.clone())), 0, node(1), tap("lo"), at(2)));
         let again = back(&before, &failed);
@@ -138,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn fifth_move_within_the_window_is_refused() {
+    fn fifth_move_of_an_endpoint_within_three_minutes_is_refused() {
         let mut current = (node(0), said(next(None, 0, node(0), tap("t0"), at(0))));
         for turn in 1..=4u8 {
             let here = node(turn % 2);

@@ -12,7 +12,7 @@ use crate::api::types::error::ApiError;
 use crate::display::missing;
 use overlay::view::workload::Standby;
 
-/// Returns the endpoint if it is allowed on this host and no other endpoint uses the binding.
+/// Returns the endpoint if it is allowed on this host, and no other endpoint uses the requested interface or namespace.
 pub(super) fn check<'a>(
     local: &LocalEndpoints,
     view: &'a View,
@@ -47,8 +47,9 @@ fn allowed(local: &LocalEndpoints, domain: &Label, name: &Label, seen: &SeenEndp
     )))
 }
 
-/// Finds another endpoint that is bound to the same interface or namespace. In other domains, this includes attachments
-/// and standby ports that are published but not in effect, because they would take the interface once it is free.
+/// Finds another endpoint that uses the same interface or namespace on this host. In other domains, an attachment or
+/// standby port counts even if it is published but not in effect, because it would take the interface once that is
+/// free.
 fn other_user(local: &LocalEndpoints, view: &View, name: &Label, binding: &Binding) -> Option<String> {
     let here = local.membership.id();
     let uses = |seen: &SeenEndpoint| {
@@ -74,7 +75,7 @@ fn other_user(local: &LocalEndpoints, view: &View, name: &Label, binding: &Bindi
     })
 }
 
-/// The binding of an attachment or a standby port.
+/// The interface or namespace that `fact` names, if the fact is an endpoint's attachment or standby port.
 pub(super) fn bound_to(fact: &Fact) -> Option<Binding> {
     match FactKind::of(&fact.key) {
         Some(FactKind::Attachment) => Some(Attachment::decode(fact.body.as_ref()?).ok()?.binding),

@@ -1,5 +1,6 @@
-//! Standby ports: the destination of a live migration. Hypervisors have no hook at cutover, so the guest's first frame
-//! triggers the move. QEMU sends none until the guest runs there.
+//! Standby ports: ports prepared on the destination host of a VM's live migration. Hypervisors have no hook for the
+//! moment when the VM switches hosts, so its first frame on the standby port moves the endpoint. QEMU sends no frame
+//! until the VM runs on the destination.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,8 @@ use crate::api::types::{Attached, Release};
 use crate::display::no_domain;
 use crate::reconcile::directory::Workload;
 
-/// Programs a standby port and its domain's tables, without moving the endpoint to this host.
+/// Prepares this host for a VM's live migration: programs a standby port and the domain's tables, but does not move the
+/// endpoint here yet.
 pub(super) async fn prepare(
     local: &LocalEndpoints,
     domain: &Label,
@@ -70,14 +72,14 @@ pub(super) async fn prepare(
     attach::result(local, &view, name, interface)
 }
 
-/// Moves the endpoint of a standby port here.
+/// Completes a live migration: moves the endpoint to this host once the VM has sent a frame on its standby port.
 pub(crate) async fn activate(local: Arc<LocalEndpoints>, workload: Arc<Workload>) {
     let Workload { domain, name, port, .. } = &*workload;
     match attach::bind(&local, domain, name, port.binding.clone(), Cause::Cutover).await {
         Ok(_) => tracing::info!(%domain, endpoint = %name, "migrated here"),
         Err(error) => {
             tracing::warn!(%domain, endpoint = %name, error = error.message, "cannot complete the migration");
-            // The first frame after this pause tries again.
+            // Pause, so that the migration is retried only on the first frame that the VM sends after a second.
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }

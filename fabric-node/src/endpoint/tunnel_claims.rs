@@ -1,7 +1,7 @@
-//! Claims this host's tunnel addresses and releases former ones.
+//! Claims this host's tunnel addresses from the anchors, so that no other host can use them, and releases former ones.
 //!
-//! Tunnels do not wait for the claims: a host publishes its VTEP at once, and claims the addresses when a quorum of
-//! anchors is reachable.
+//! Tunnels do not wait for the claims: a host publishes its tunnel endpoint (VTEP) at once, and claims the addresses
+//! when a quorum of anchors is reachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -27,17 +27,18 @@ pub(crate) async fn look(local: &LocalEndpoints) -> Result<(), WriteError> {
     free(local).await
 }
 
-/// This host's published tunnel addresses and claims.
+/// The tunnel addresses that this host publishes, and its published claims to hold them exclusively.
 #[derive(Debug)]
 struct Own {
-    /// The addresses of the published VTEP.
+    /// The addresses that this host currently publishes for its tunnel endpoint (VTEP).
     has: BTreeSet<IpAddr>,
-    /// The published claims, by claim key.
+    /// This host's published claims on tunnel addresses, indexed by the key that names the address to the anchors.
     said: BTreeMap<String, TunnelClaim>,
 }
 
 impl Own {
-    /// Returns `None` until the host has published its VTEP, because the VTEP determines which claims are obsolete.
+    /// Reads this host's tunnel addresses and claims from its facts. `None` until it has published its tunnel endpoint
+    /// (VTEP), because without that it cannot tell which claims are obsolete.
     fn read(membership: &Membership) -> Option<Self> {
         let here = membership.id();
         membership.read(|replica| {
@@ -53,7 +54,8 @@ impl Own {
         })
     }
 
-    /// Withdraws the claims, completed or only attempted, on addresses that this host does not have.
+    /// Withdraws this host's claims on tunnel addresses that it no longer has, including claims that were never
+    /// granted.
     async fn give_up(&self, membership: &Membership) -> Result<(), WriteError> {
         let has: BTreeSet<String> = self.has.iter().copied().map(tunnel_key).collect();
         let held = membership.keys_held().await?.into_iter();
@@ -73,8 +75,9 @@ impl Own {
         Ok(())
     }
 
-    /// Claims this host's addresses. Does nothing without a quorum of anchors, because the calls would time out. Also
-    /// does nothing while another host holds one of the addresses, so that a misconfigured host cannot take it over.
+    /// Claims this host's tunnel addresses from the anchors. Does nothing without a quorum, because the requests would
+    /// time out. Also does nothing while another host holds one of the addresses, so that a misconfigured host cannot
+    /// take that address over.
     async fn claim(&self, membership: &Membership, sight: &Sight) -> Result<(), WriteError> {
         let has_tunnel_end = sight.tunnel_ends().hosts.contains_key(&membership.id());
         if !has_tunnel_end || !membership.is_majority_there() {
@@ -109,13 +112,14 @@ impl Own {
     }
 }
 
-/// Returns the claim key if it is that of a tunnel address.
+/// Returns `key` if it names a claim on a tunnel address, and `None` for any other kind of claim.
 fn tunnel((scope, key): (Scope, String)) -> Option<String> {
     let address = key.rsplit('/').next()?.parse::<IpAddr>().ok()?;
     (scope == Scope::System && key == tunnel_key(address)).then_some(key)
 }
 
-/// Asks the anchors to free the withdrawn claims, once every member has received the withdrawal.
+/// Asks the anchors to free the tunnel addresses whose claims this host withdrew, once every member has received the
+/// withdrawal.
 async fn free(local: &LocalEndpoints) -> Result<(), WriteError> {
     let given_up = local.membership.keys_given_up().await?.into_iter();
     let keys: Vec<String> = given_up.filter_map(tunnel).collect();
@@ -138,7 +142,7 @@ mod tests {
 
     use super::*;
 
-    /// A node that is its cluster's only anchor.
+    /// Starts a cluster of one node, which is therefore the only anchor.
     async fn alone(dir: &tempfile::TempDir) -> Membership {
         let config = Config {
             data: dir.path().join("data"),
@@ -173,7 +177,7 @@ mod tests {
             .expect("the VTEP is published");
     }
 
-    /// The addresses for which the node publishes a valid claim.
+    /// The tunnel addresses for which the node publishes a claim with valid signatures from the anchors.
     fn proven(membership: &Membership) -> Vec<String> {
         let (own, cluster) = (
             Own::read(membership).expect("the VTEP is published"),
@@ -188,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn single_anchor_claims_new_address_and_releases_the_old() {
+    async fn claim_moves_to_the_new_tunnel_address_when_the_address_changes() {
         let dir = tempfile::tempdir().expect("a directory");
         let membership = alone(&dir).await;
         let sight = Sight::new(membership.clone());

@@ -1,4 +1,4 @@
-//! Recently changed keys, for incremental readers.
+//! A log of the keys of recently changed objects and facts, so that a reader can process only what changed.
 //!
 //! The log is bounded. A reader that has fallen too far behind gets `None`.
 
@@ -6,25 +6,25 @@ use std::collections::{BTreeSet, VecDeque};
 
 use crate::record::Key;
 
-/// The number of changes retained.
+/// The number of changed keys that the log retains.
 const REMEMBERED: usize = 16_384;
 
-/// The most recent changes of a scope.
+/// The log of recently changed keys for one domain, or for the cluster-wide data.
 #[derive(Debug, Default)]
 pub(crate) struct Touched {
-    /// The total number of changes so far.
+    /// The total number of changes logged so far, including those no longer retained.
     moment: u64,
     /// The keys of the retained changes, oldest first.
     keys: VecDeque<Key>,
 }
 
 impl Touched {
-    /// The current position: the total number of changes so far.
+    /// The current position in the log: the total number of changes logged so far.
     pub(crate) fn moment(&self) -> u64 {
         self.moment
     }
 
-    /// Appends changed keys.
+    /// Appends changed keys to the log, discarding the oldest entries when it is full.
     pub(crate) fn note<'a>(&mut self, keys: impl Iterator<Item = &'a Key>) {
         for key in keys {
             if self.keys.len() == REMEMBERED {
@@ -35,7 +35,8 @@ impl Touched {
         }
     }
 
-    /// The keys changed after position `moment`. `None` if some were discarded, or if that position is in the future.
+    /// The keys logged after position `moment`. `None` if the log has discarded some of them, or has not reached that
+    /// position.
     pub(crate) fn since(&self, moment: u64) -> Option<BTreeSet<Key>> {
         let ago = usize::try_from(self.moment.checked_sub(moment)?).ok()?;
         let known = self.keys.len().checked_sub(ago)?;
@@ -48,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn since_returns_changes_while_retained() {
+    fn changelog_returns_changed_keys_until_it_discards_them() {
         let key = |n: usize| Key::new("Endpoint", &format!("e{n}"));
         let mut touched = Touched::default();
         assert_eq!(touched.since(0), Some(BTreeSet::new()));

@@ -1,8 +1,9 @@
-//! The facts that one node (their *origin*) has published in one scope: a domain, or the cluster's own state.
+//! Stores and merges the facts that one node has published in one domain, or in the cluster-wide data.
 //!
-//! The origin signs a summary of its facts, the *head*, and the stored facts always match exactly one head. A batch
-//! either advances them atomically to its head or changes nothing. Heads are ordered by (epoch, seq, digest), and the
-//! highest wins. Withdrawal markers below the head's *floor*, a sequence number, have been garbage-collected.
+//! With each batch of facts, the node signs a summary of all its current facts, the *head*. The stored facts always
+//! match exactly one head: a batch either brings them up to its own head, or changes nothing. Of two heads, the one
+//! with the higher epoch (generation), then sequence number, then hash wins. A withdrawn fact leaves a marker, until
+//! the node raises the sequence number `floor` in its head above it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,20 +13,20 @@ use crate::record::hlc::Stamp;
 use crate::record::signed::Signed;
 use crate::record::{Digest, Fact, Head, Key};
 
-/// A signed head and the facts that it covers.
+/// One node's facts, with the summary (`head`) that the node signed for exactly these facts.
 #[derive(Debug, Clone)]
 pub(crate) struct OriginFacts {
     pub(crate) head: Signed<Head>,
-    /// The newest fact of each key, including withdrawal markers that are not garbage-collected yet.
+    /// The newest fact under each key. A withdrawn fact stays as a marker without a body until it is garbage-collected.
     pub(crate) current: BTreeMap<Key, Signed<Fact>>,
-    /// The total signed size of `current`.
+    /// The total size of the facts in `current`, including signatures.
     bytes: usize,
 }
 
-/// How a batch changes the stored facts of its origin.
+/// How a batch changes the stored facts of the node that published it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FactChange {
-    /// The resulting head.
+    /// The node's signed summary of its facts after the change.
     pub head: Signed<Head>,
     /// Facts to add, each replacing any fact with the same key.
     pub put: Vec<Signed<Fact>>,
@@ -33,26 +34,31 @@ pub struct FactChange {
     pub removed: Vec<Key>,
 }
 
-/// How a batch relates to the stored facts.
+/// Whether a received batch of facts can be applied to the facts already stored for the same node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Judgement {
-    /// Its head is the stored one, or older.
+    /// The batch is no newer than the stored facts.
     Stale,
-    /// It advances the stored facts to its head.
+    /// The batch is newer than the stored facts, and applying it makes this change.
     Applies(FactChange),
-    /// Its head is higher, but facts in between are missing.
+    /// The batch is newer, but cannot be applied because facts published before it are missing.
     Gap,
 }
 
-/// Orders the heads of one origin and scope.
+/// The sort key that decides which of two signed summaries of a node's facts is newer.
 pub(crate) fn rank(head: &Signed<Head>) -> (u64, u64, Digest) {
     (head.value().epoch, head.value().seq, head.digest())
 }
 
-/// Whether a batch contradicts the stored facts of its origin.
+/// Whether a batch contradicts the facts stored for the same node, as after that node's disk was restored or copied.
 ///
-/// In the same epoch, that means two heads with one seq, a broken digest chain, or a newer head with an old fact that
-/// differs from the stored one. In a higher epoch, it means that the republished set lost a newer stored fact.
+/// Within one epoch (generation of the node's facts), each of these is a contradiction:
+///
+/// * The batch and the stored facts end at the same sequence number, but their signed summaries differ.
+/// * The fact that directly follows the stored ones names a different predecessor.
+/// * The batch is newer, but includes an old fact that differs from the stored one.
+///
+/// A batch from a later epoch contradicts the stored facts if it would lose one of them.
 pub(crate) fn forked(held: Option<&OriginFacts>, batch: &FactBatch) -> bool {
     let Some(held) = held else { return false };
     let (known, head) = (held.head.value(), batch.head().value());
@@ -71,9 +77,10 @@ pub(crate) fn forked(held: Option<&OriginFacts>, batch: &FactBatch) -> bool {
     twins || newest(batch.facts()).into_values().any(|fact| contradicts(&fact))
 }
 
-/// Whether replacing the stored facts with `batch`, a full set from a higher epoch, would lose a fact. A stored fact is
-/// lost if it is newer than the batch's fact for the same key or, if the batch lacks the key, newer than all its facts.
-/// An older fact does not count, because it may have been withdrawn and its marker garbage-collected.
+/// Whether a stored fact would be lost by accepting `batch`, in which a node republished all its facts.
+///
+/// A stored fact is lost if it is newer than the batch's fact with the same key. If the batch lacks that key, the fact
+/// is lost only if it is newer than the whole batch: an older one may have been withdrawn and garbage-collected.
 fn forgets(held: &OriginFacts, batch: &FactBatch) -> bool {
     let (head, set) = (batch.head().value(), newest(batch.facts()));
     let last = set.values().map(|fact| fact.value().stamp).max();
@@ -84,9 +91,11 @@ fn forgets(held: &OriginFacts, batch: &FactBatch) -> bool {
     u64::try_from(set.len()) == Ok(head.count) && held.current.values().any(is_later)
 }
 
-/// `head` and `facts` are one branch of a fork. Returns a predicate for a fact of the other branch: whether this branch
-/// may have withdrawn it and then garbage-collected the withdrawal marker. The predicate also compares timestamps,
-/// because facts published from a restored disk reuse sequence numbers.
+/// Returns a test for whether a fact may have been withdrawn, although no withdrawal marker is left to show it.
+///
+/// After a disk restore, a node's facts exist in two diverging copies. `head` and `facts` are the copy that may have
+/// garbage-collected the marker, and the tested fact is from the other copy. The test also compares timestamps, because
+/// a restored node reuses sequence numbers.
 pub(crate) fn forgotten<'a>(head: &Head, facts: impl Iterator<Item = &'a Signed<Fact>>) -> impl Fn(&Fact) -> bool {
     let (epoch, floor) = (head.epoch, head.floor);
     let said: BTreeMap<&Key, Stamp> = facts.map(|fact| (&fact.value().key, fact.value().stamp)).collect();
@@ -97,8 +106,8 @@ pub(crate) fn forgotten<'a>(head: &Head, facts: impl Iterator<Item = &'a Signed<
     }
 }
 
-/// Returns those of an origin's `facts` that `held` has neither republished nor withdrawn. The `Seen` fact is excluded,
-/// because it described the origin's previous disk.
+/// Returns those of a node's earlier `facts` that its current facts, `held`, have neither republished nor withdrawn.
+/// Skips the node's garbage collection state (`Seen`), which described its disk before the restore.
 pub(crate) fn missing<'a>(facts: impl Iterator<Item = &'a Signed<Fact>>, held: &OriginFacts) -> Vec<&'a Signed<Fact>> {
     let is_forgotten = forgotten(held.head.value(), held.current.values());
     let confirmed = gc::key();
@@ -111,7 +120,8 @@ pub(crate) fn missing<'a>(facts: impl Iterator<Item = &'a Signed<Fact>>, held: &
     facts.filter(is_missing).collect()
 }
 
-/// Checks a batch as a continuation of the stored facts, then as a full set.
+/// Decides whether a batch can be applied: either as an update to the node's stored facts, or as a complete set that
+/// replaces them.
 pub(crate) fn judge(held: Option<&OriginFacts>, batch: &FactBatch) -> Judgement {
     if held.is_some_and(|held| rank(&held.head) >= rank(batch.head())) {
         return Judgement::Stale;
@@ -186,24 +196,24 @@ fn whole(held: Option<&OriginFacts>, batch: &FactBatch) -> Option<FactChange> {
     })
 }
 
-/// The last fact of each key. `facts` must be in ascending order.
+/// The last fact under each key. `facts` must be in ascending order of sequence number.
 fn newest(facts: &[Signed<Fact>]) -> BTreeMap<&Key, &Signed<Fact>> {
     facts.iter().map(|fact| (&fact.value().key, fact)).collect()
 }
 
-/// The sum of the digests of some facts.
+/// A checksum of `facts` that does not depend on their order: the sum of their hashes.
 pub(crate) fn sum<'a>(facts: impl Iterator<Item = &'a Signed<Fact>>) -> Digest {
     facts.fold(Digest::default(), |sum, fact| sum.plus(fact.digest()))
 }
 
 impl OriginFacts {
-    /// Wraps facts that match `head`.
+    /// Combines a node's signed summary of its facts with those facts. The caller must ensure that they match.
     pub(crate) fn of(head: Signed<Head>, current: BTreeMap<Key, Signed<Fact>>) -> Self {
         let bytes = current.values().map(|fact| fact.raw().len()).sum();
         Self { head, current, bytes }
     }
 
-    /// Returns the facts after applying a change.
+    /// Applies `change` to a node's stored facts, `held`, and returns the result.
     pub(crate) fn change(held: Option<Self>, change: &FactChange) -> Self {
         let bytes = Self::bytes_after(held.as_ref(), change);
         let mut current = held.map(|held| held.current).unwrap_or_default();
@@ -218,12 +228,12 @@ impl OriginFacts {
         }
     }
 
-    /// The total signed size of the current facts.
+    /// The total size of the node's stored facts, including signatures.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The total signed size that the set would have after a change.
+    /// The total size that a node's stored facts, `held`, would have after `change`.
     pub(crate) fn bytes_after(held: Option<&Self>, change: &FactChange) -> usize {
         let size = |key: &Key| {
             held.and_then(|held| held.current.get(key))
@@ -240,7 +250,7 @@ impl OriginFacts {
         (held.map_or(0, |held| held.bytes) + come).saturating_sub(gone)
     }
 
-    /// The current facts after `seq`, in ascending order; all of them for zero.
+    /// The stored facts with a sequence number above `seq`, in ascending order. Zero selects all of them.
     pub(crate) fn after(&self, seq: u64) -> Vec<Signed<Fact>> {
         let mut facts: Vec<_> = self
             .current

@@ -1,8 +1,9 @@
-//! Reconstructs the history of objects from the versions still known.
+//! Reconstructs the history of objects from the versions that this node still has.
 //!
-//! A version's context lists every write to the object that its writer saw, so missing versions are detected, and the
-//! affected times are reported as unknown. A context may also include the scope's garbage collection floor (see
-//! `writer`). Those dots belong to other objects, and are not gaps if their versions are known.
+//! Each version lists, in its causal context, the earlier writes to the object that its writer had seen. That reveals
+//! missing versions, and the object's state at the affected times is reported as unknown. A context may also list
+//! writes to other objects, to supersede garbage-collected deletions (see `writer`). Such a write does not count as
+//! missing if this node has its version.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,50 +11,50 @@ use crate::record::hlc::Stamp;
 use crate::record::signed::Signed;
 use crate::record::{Dot, Intent, Key, VersionVector};
 
-/// The known versions of the objects of one scope.
+/// The past and current versions that this node has of the objects in one domain, or of the cluster-wide objects.
 #[derive(Debug, Clone, Default)]
 pub struct Timeline {
-    /// Each object's versions, in ascending order of rank.
+    /// Each object's versions, oldest first by timestamp.
     objects: BTreeMap<Key, Vec<Signed<Intent>>>,
-    /// The dots of all known versions.
+    /// The IDs (writer and counter) of all versions in `objects`.
     dots: BTreeSet<Dot>,
 }
 
 /// The state of an object at a given time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Then<'a> {
-    /// It was not yet written, or was deleted.
+    /// The object had not been created yet, or had been deleted.
     Absent,
-    /// This version was visible.
+    /// The object had this version.
     Shown(&'a Signed<Intent>),
-    /// A version that may have been visible is missing on this node.
+    /// The state is unknown, because this node lacks a version that the object may have had at that time.
     Unknown,
 }
 
-/// The effect of a version on its object.
+/// What a write did to its object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Act {
-    /// It created the object.
+    /// The write created the object.
     Created,
-    /// It overwrote the object, possibly with the same content.
+    /// The write replaced the object, possibly with the same content.
     Changed,
-    /// It deleted the object.
+    /// The write deleted the object.
     Deleted,
 }
 
-/// One known version.
+/// One write in the history of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry<'a> {
-    /// The signed version.
+    /// The version of the object that was written, with its signature.
     pub version: &'a Signed<Intent>,
-    /// Its effect on the object.
+    /// Whether the write created, changed or deleted the object.
     pub act: Act,
-    /// Whether it replaced a version that is not known here.
+    /// Whether the write replaced a version that this node does not have.
     pub gap: bool,
 }
 
 impl Timeline {
-    /// Builds the timeline from versions of one scope, ignoring duplicates.
+    /// Builds the timeline from object versions in any order, ignoring duplicates. All must have the same `scope`.
     #[must_use]
     pub fn of(versions: impl IntoIterator<Item = Signed<Intent>>) -> Self {
         let (mut objects, mut known) = (BTreeMap::<Key, Vec<_>>::new(), BTreeSet::new());
@@ -70,12 +71,12 @@ impl Timeline {
         Self { objects, dots }
     }
 
-    /// The objects that have at least one known version.
+    /// The keys of the objects that have at least one version in the timeline.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         self.objects.keys()
     }
 
-    /// All versions known, newest first.
+    /// The writes to all objects in the timeline, newest first.
     #[must_use]
     pub fn entries(&self) -> Vec<Entry<'_>> {
         let mut entries: Vec<_> = self
@@ -103,7 +104,8 @@ impl Timeline {
         }
     }
 
-    /// Whether a version in `after` replaced an unknown one, which may have been visible at the time in question.
+    /// Whether this node lacks a version that the object may have had at some time. `before` and `after` are the
+    /// object's known versions up to and after that time.
     fn is_missing(&self, before: &[Signed<Intent>], after: &[Signed<Intent>]) -> bool {
         let mut replaced = VersionVector::default();
         before
@@ -113,7 +115,7 @@ impl Timeline {
         saw.any(|dot| !self.dots.contains(&dot) && !replaced.contains(dot))
     }
 
-    /// The entries for one object's versions.
+    /// Works out for each version of one object whether it created, changed or deleted the object.
     fn entries_of<'a>(&'a self, versions: &'a [Signed<Intent>]) -> impl Iterator<Item = Entry<'a>> {
         let known: BTreeMap<Dot, &Intent> = versions
             .iter()
@@ -135,7 +137,7 @@ impl Timeline {
     }
 }
 
-/// Whether none of `others` dominates `version`.
+/// Whether none of `others` supersedes `version`.
 fn is_latest(version: &Intent, others: &[&Intent]) -> bool {
     !others.iter().any(|other| other.dominates(version))
 }
@@ -144,7 +146,7 @@ fn dots(context: &VersionVector) -> impl Iterator<Item = Dot> {
     context.0.iter().map(|(&writer, &counter)| Dot { writer, counter })
 }
 
-/// The order that decides which sibling is visible.
+/// The sort key of object versions: by timestamp first. Of concurrent versions, the highest is the visible one.
 fn rank(version: &Signed<Intent>) -> impl Ord + use<> {
     (version.value().stamp, version.value().dot.writer, version.digest())
 }
@@ -156,7 +158,7 @@ mod tests {
     use crate::replica::Replica;
     use crate::sim::fixture::{Host, domain, stamp, write};
 
-    /// Writes `K/a` at `millis` and returns the version.
+    /// Writes the test object at time `millis`, or deletes it if `text` is `None`. Returns the new version.
     fn wants(host: &Host, replica: &mut Replica, millis: u64, text: Option<&str>) -> Signed<Intent> {
         let made = host.wants(replica, &domain("red"), millis, vec![write("a", text)]);
         match made.batch {
@@ -169,7 +171,7 @@ mod tests {
         Key::new("K", "a")
     }
 
-    /// The object's content at each time: `-` if absent, `?` if unknown.
+    /// The test object's content at each of the given times: `-` if it was absent, `?` if that is unknown.
     fn told(timeline: &Timeline, moments: impl IntoIterator<Item = u64>) -> Vec<String> {
         let said = |moment| match timeline.at(&key(), stamp(moment)) {
             Then::Absent => "-".to_owned(),
@@ -202,9 +204,9 @@ mod tests {
         assert_eq!(timeline.at(&Key::new("K", "b"), stamp(50)), Then::Absent);
     }
 
-    /// The oldest version was trimmed, or the node was offline while a version was replaced.
+    /// A node lacks a version if it trimmed it from its history, or was offline until the version was replaced.
     #[test]
-    fn missing_versions_are_reported_as_unknown() {
+    fn object_state_is_unknown_at_times_whose_version_is_missing() {
         let (host, mut replica) = (Host::new(1), Replica::default());
         let [one, two, three] = [10, 20, 30].map(|at| wants(&host, &mut replica, at, Some(&at.to_string())));
         let forgotten = Timeline::of([two.clone(), three.clone()]);
@@ -217,9 +219,10 @@ mod tests {
         assert_eq!(told(&Timeline::of([two]), [20, 99]), ["20", "20"]);
     }
 
-    /// A new object's context includes the scope's floor, because peers may still have collected tombstones.
+    /// A new object's first version lists earlier writes to other objects as seen, because peers may still store
+    /// deletions that this node has garbage-collected. Those writes are not missing versions of the new object.
     #[test]
-    fn gc_floor_in_causal_context_is_not_reported_as_missing_versions() {
+    fn earlier_writes_to_other_objects_are_not_reported_as_missing_versions() {
         let (host, mut replica) = (Host::new(1), Replica::default());
         let writes = |replica: &mut Replica, name, millis, text| {
             let made = host.wants(replica, &domain("red"), millis, vec![write(name, text)]);
@@ -241,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn highest_ranked_sibling_is_visible_until_resolved() {
+    fn timeline_shows_the_later_of_two_concurrent_writes() {
         let (one, two) = (Host::new(1), Host::new(2));
         let (mut here, mut there) = (Replica::default(), Replica::default());
         let a = wants(&one, &mut here, 10, Some("a"));

@@ -1,8 +1,9 @@
 //! Per-node storage quotas, and which records are kept when a node exceeds them. The result does not depend on arrival
-//! order, so merging remains a join and all nodes keep the same records (`ALGORITHM.md`, Quotas).
+//! order, so all nodes keep the same records (`ALGORITHM.md`, Quotas).
 //!
-//! Versions are kept newest first, by counter and digest. Fact sets are kept in order of scope name. An item is kept
-//! unless those ahead of it already fill the quota, so the total can exceed the quota by one version or one set.
+//! A node's object versions are kept newest first, by write counter and then hash. Its facts are kept in whole sets:
+//! the cluster-wide set first, then one per domain in order of name. A version or set is kept unless those ahead of it
+//! already fill the quota, so the total can exceed the quota by one version or one set.
 
 use std::collections::BTreeMap;
 
@@ -11,17 +12,18 @@ use crate::id::{NodeId, Scope};
 use crate::record::signed::Signed;
 use crate::record::{Digest, Intent, Key};
 
-/// Maximum facts of one node in all scopes, including withdrawal markers. Each scope is also limited by
-/// `writer::SET_BYTES_MAX`.
+/// Maximum total number of one node's facts, including the markers left by withdrawn facts. `writer::SET_BYTES_MAX`
+/// also limits their size per domain.
 pub const FACTS_MAX: usize = 400_000;
-/// Maximum signed size of one node's facts in all scopes.
+/// Maximum total size of one node's facts, including signatures.
 pub const FACT_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// Maximum object versions of one writer in all scopes.
+/// Maximum total number of stored object versions written by one node.
 pub const VERSIONS_MAX: usize = 1_000_000;
-/// Maximum signed size of one writer's versions in all scopes.
+/// Maximum total size of the stored object versions written by one node, including signatures.
 pub const VERSION_BYTES_MAX: usize = 384 * 1024 * 1024;
 
-/// 1/N of the version quota is reserved for deletions, including those of other writers' objects.
+/// One sixteenth of a node's quota of object versions is reserved for deletions. Deleting an object that another node
+/// wrote also uses quota.
 const LEFT_FOR_DELETES: usize = 16;
 
 /// The storage quotas of one node.
@@ -54,19 +56,20 @@ impl Limits {
     }
 }
 
-/// A writer's versions in eviction order: (counter, digest) → (scope, key, size).
+/// One node's object versions in the order in which they are evicted when it is over quota, oldest first. Maps a
+/// version's write counter and hash to its domain, object key and size.
 pub(super) type Queue = BTreeMap<(u64, Digest), (Scope, Key, usize)>;
 
 impl Replica {
-    /// Overrides the quotas.
+    /// Replaces the default storage quotas, for tests.
     #[cfg(test)]
     pub(crate) fn allowing(mut self, limits: Limits) -> Self {
         self.limits = limits;
         self
     }
 
-    /// Whether a node's quota allows these additional versions. Beyond it, peers would evict the node's oldest writes.
-    /// Deletions are exempt.
+    /// Whether `node` has enough quota left to write this many more object versions and bytes. Over its quota, peers
+    /// would evict its oldest writes. Deletions are exempt from this check.
     pub(crate) fn may_add(&self, node: NodeId, versions: usize, bytes: usize) -> bool {
         let usage = self.usage(node);
         let share = |limit: usize| limit - limit / LEFT_FOR_DELETES;
@@ -74,7 +77,7 @@ impl Replica {
             && usage.version_bytes.saturating_add(bytes) <= share(self.limits.version_bytes)
     }
 
-    /// Whether a node's quota allows replacing its facts in `scope` with a set of this size.
+    /// Whether `node` stays within its quota if its facts in `scope` are replaced by this many facts and bytes.
     pub(crate) fn may_say(&self, node: NodeId, scope: &Scope, facts: usize, bytes: usize) -> bool {
         let usage = self.usage(node);
         let held = self.origin(scope, node);
@@ -83,7 +86,8 @@ impl Replica {
             && usage.fact_bytes.saturating_sub(before_bytes).saturating_add(bytes) <= self.limits.fact_bytes
     }
 
-    /// Whether a new version must be refused because newer versions already fill its writer's quota.
+    /// Whether a received object version must be refused, because newer versions from the same node fill that node's
+    /// quota.
     pub(crate) fn is_crowded_out(&self, version: &Signed<Intent>) -> bool {
         let dot = version.value().dot;
         let first = self.usages.queue(dot.writer).and_then(Queue::first_key_value);
@@ -91,18 +95,19 @@ impl Replica {
             && first.is_some_and(|(first, _)| (dot.counter, version.digest()) < *first)
     }
 
-    /// Whether a node's facts in `scope` must be refused because scopes that sort earlier already fill its quota.
+    /// Whether a node's facts for a domain must be refused, because its facts that are kept in preference already fill
+    /// its quota. Those are the cluster-wide facts and those of domains whose names sort earlier.
     pub(crate) fn has_no_room_for_facts(&self, node: NodeId, scope: &Scope) -> bool {
         self.limits.facts_fill(self.usage(node)) && self.limits.facts_fill(self.facts_before(node, scope))
     }
 
-    /// The nodes whose quota has no room for facts in `scope`.
+    /// The nodes whose facts in `scope` must be refused because their storage quota is full.
     pub(crate) fn without_room_in(&self, scope: &Scope) -> impl Iterator<Item = NodeId> {
         let nodes = self.usages.nodes();
         nodes.filter(move |node| self.has_no_room_for_facts(*node, scope))
     }
 
-    /// Evicts a node's records that exceed its quota, and returns the changes to persist.
+    /// Evicts the records of `node` that exceed its storage quota, and returns the changes to write to disk.
     pub(crate) fn trim(&mut self, node: NodeId) -> Vec<Change> {
         let mut gone = self.versions_beyond(node);
         gone.extend(self.facts_beyond(node));
@@ -139,7 +144,7 @@ impl Replica {
         gone.into_iter().map(change).collect()
     }
 
-    /// Builds a writer's eviction queue when it first reaches its quota.
+    /// Lists a node's object versions in eviction order, unless that was done before. Called when it reaches its quota.
     fn queue_up(&mut self, writer: NodeId) {
         if self.usages.queue(writer).is_none() {
             let versions = self

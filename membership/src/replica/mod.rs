@@ -1,5 +1,18 @@
-//! This node's in-memory copy of the replicated state. `merge` is commutative, associative and idempotent, and takes
-//! only batches with verified signatures. This module does no I/O and reads no clock.
+//! This node's in-memory copy of the replicated objects and facts. `merge` is commutative, associative and idempotent,
+//! and takes only batches with verified signatures. This module does no I/O and reads no clock.
+//!
+//! Terms used in the code (`ALGORITHM.md` explains the design):
+//!
+//! * *Scope*: a unit of replication. Each domain is one, and the system scope holds the cluster-wide data.
+//! * *Origin*: the node that published a fact.
+//! * *Head*: a node's signed summary of its facts in one scope: their number, checksum and last sequence number.
+//! * *Epoch*: the generation of a node's facts. The node starts a new one after its disk was restored or copied.
+//! * *Version* ([`Intent`]): one write to an object. A *tombstone* is a version that deletes the object.
+//! * *Dot*: the ID of a version: the node that wrote it, and that node's write counter.
+//! * *Causal context*: the writes that a version's writer had seen. The version supersedes (*dominates*) them.
+//! * *Siblings*: concurrent versions of one object, none of which supersedes another.
+//! * *Floor*: for objects, the write counter of each node up to which all members have confirmed its writes. For facts,
+//!   the sequence number below which the markers of withdrawn facts have been dropped.
 
 mod limits;
 mod removals;
@@ -33,19 +46,20 @@ use crate::record::keyring::Keyring;
 use crate::record::signed::Signed;
 use crate::record::{Digest, Dot, Fact, Head, Intent, Key, VersionVector};
 
-/// A change to the replica. The store applies the same changes.
+/// A change to the in-memory replica. The same change is also written to the store on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// A change to one origin's facts.
+    /// A change to the facts that one node has published.
     Facts(FactChange),
-    /// A change to objects.
+    /// A change to the stored versions of objects.
     Intents(IntentChange),
-    /// Drops the given node's facts in the given scope, because scopes that sort earlier fill its quota.
+    /// Drops a node's facts in one domain, because its cluster-wide facts and those in domains whose names sort earlier
+    /// already fill its quota.
     Forgotten(Scope, NodeId),
 }
 
 impl Change {
-    /// The affected scope.
+    /// The domain that the change affects, or `System` for cluster-wide data.
     #[must_use]
     pub fn scope(&self) -> &Scope {
         match self {
@@ -55,7 +69,7 @@ impl Change {
         }
     }
 
-    /// The number of records that it adds.
+    /// The number of facts or object versions that the change adds.
     pub(crate) fn added(&self) -> usize {
         match self {
             Self::Facts(change) => change.put.len(),
@@ -64,7 +78,7 @@ impl Change {
         }
     }
 
-    /// The nodes whose records it adds, or whose fact set it drops.
+    /// The nodes whose records the change adds, or whose facts it drops.
     pub(crate) fn writers(&self) -> BTreeSet<NodeId> {
         match self {
             Self::Facts(change) => [change.head.value().origin].into(),
@@ -74,35 +88,37 @@ impl Change {
     }
 }
 
-/// How a batch changes the objects of a scope.
+/// The object versions that one change adds and removes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IntentChange {
-    /// Their scope.
+    /// The domain that the objects belong to, or `System` for cluster-wide objects.
     pub scope: Scope,
-    /// Versions to add.
+    /// The object versions to add.
     pub put: Vec<Signed<Intent>>,
-    /// Versions to remove: dominated ones, evicted ones, and tombstones that all members have confirmed.
+    /// The object versions to remove, because they are superseded, over a limit, or deletions that all members have
+    /// confirmed.
     pub removed: Vec<(Key, Digest)>,
 }
 
-/// The outcome of merging a batch.
+/// The outcome of merging a batch of facts or object versions into the replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Merged {
-    /// `None` if every record was already known or superseded.
+    /// What the merge changes. `None` if every record in the batch was already known or superseded.
     pub change: Option<Change>,
-    /// The origin, if the batch contradicts its stored facts, as after a disk was copied or restored.
+    /// The node that published the batch, if the batch contradicts its earlier facts. That happens after the node's
+    /// disk was copied or restored.
     pub forked: Option<NodeId>,
-    /// Writers that exceeded the sibling limit for an object.
+    /// The nodes that wrote more than [`SIBLINGS_MAX`] concurrent versions of one object.
     pub crowded: BTreeSet<NodeId>,
 }
 
-/// Facts between the stored head and the batch are missing, and must be pulled.
+/// A batch of facts cannot be merged, because earlier facts of the same node must first be fetched from a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("facts of node {origin} before these are missing")]
 pub struct Gap {
-    /// The origin of the missing facts.
+    /// The node that published the missing facts.
     pub origin: NodeId,
-    /// The batch contradicts the stored facts, so the full set is needed.
+    /// Whether the batch also contradicts that node's stored facts, so that all its facts must be fetched again.
     pub forked: bool,
 }
 
@@ -113,9 +129,9 @@ pub struct Replica {
     keyring: Keyring,
     usages: Usages,
     limits: Limits,
-    /// The removed nodes and their cutoffs.
+    /// The removed nodes, each with its cutoff: the highest write counter at which its writes are still valid.
     removed: BTreeMap<NodeId, u64>,
-    /// The number of changes applied in all scopes.
+    /// The total number of changes applied to this replica.
     moment: u64,
 }
 
@@ -123,35 +139,36 @@ pub struct Replica {
 struct ScopeState {
     facts: BTreeMap<NodeId, OriginFacts>,
     intents: BTreeMap<Key, Siblings>,
-    /// The union of the merged versions' dots and contexts.
+    /// For each node, its highest write counter that any merged version has as its ID or in its causal context.
     seen: VersionVector,
-    /// The counters confirmed by all members. A version below the floor that is not stored is obsolete.
+    /// For each node, the write counter up to which all members have confirmed its writes. A write up to that counter
+    /// that is not stored here is obsolete.
     floor: VersionVector,
-    /// The number of stored tombstones.
+    /// The number of stored versions that delete an object.
     tombstones: usize,
     sums: Sums,
     touched: Touched,
 }
 
-/// Queries.
+/// Read-only access to the replica.
 impl Replica {
-    /// Scopes with any record, `System` first.
+    /// Lists `System` (the cluster-wide data) and then the domains, as far as they have any record.
     pub fn scopes(&self) -> impl Iterator<Item = &Scope> {
         self.scopes.keys()
     }
 
-    /// The objects of a scope, including deleted ones, whose visible body is `None`.
+    /// The objects in `scope`, each with its current versions. Includes deleted objects, whose visible body is `None`.
     pub fn intents(&self, scope: &Scope) -> impl Iterator<Item = (&Key, &Siblings)> {
         self.scopes.get(scope).into_iter().flat_map(|state| &state.intents)
     }
 
-    /// The siblings of one object.
+    /// The current versions of one object. There are several if it was written concurrently.
     #[must_use]
     pub fn intent(&self, scope: &Scope, key: &Key) -> Option<&Siblings> {
         self.scopes.get(scope)?.intents.get(key)
     }
 
-    /// The current facts of a scope, ordered by (origin, key) and excluding withdrawn ones.
+    /// All nodes' facts in `scope`, ordered by publishing node and then by key. Excludes withdrawn facts.
     pub fn facts(&self, scope: &Scope) -> impl Iterator<Item = &Fact> {
         self.heads(scope)
             .flat_map(|held| held.current.values())
@@ -159,14 +176,14 @@ impl Replica {
             .filter(|fact| fact.body.is_some())
     }
 
-    /// One current fact, unless it is withdrawn.
+    /// The fact that the node `origin` publishes under `key`. `None` if there is none, or it was withdrawn.
     #[must_use]
     pub fn fact(&self, scope: &Scope, origin: NodeId, key: &Key) -> Option<&Fact> {
         let fact = self.origin(scope, origin)?.current.get(key)?.value();
         fact.body.is_some().then_some(fact)
     }
 
-    /// The current facts of one origin in a scope, excluding withdrawn ones.
+    /// The facts that the node `origin` publishes in `scope`, excluding withdrawn ones.
     pub fn facts_from(&self, scope: &Scope, origin: NodeId) -> impl Iterator<Item = &Fact> {
         let current = self
             .origin(scope, origin)
@@ -175,13 +192,15 @@ impl Replica {
         current.map(Signed::value).filter(|fact| fact.body.is_some())
     }
 
-    /// Each origin's current fact under `key`, excluding withdrawn ones. The cost is linear in the number of origins.
+    /// The fact that each node publishes under `key`, excluding withdrawn ones. The cost is linear in the number of
+    /// nodes.
     pub fn facts_about(&self, scope: &Scope, key: &Key) -> impl Iterator<Item = &Fact> {
         let said = self.heads(scope).filter_map(|held| held.current.get(key));
         said.map(Signed::value).filter(|fact| fact.body.is_some())
     }
 
-    /// The origin of the newest fact under a key, also if it is a withdrawal that is not garbage-collected yet.
+    /// The node that most recently published or withdrew a fact under `key`. A withdrawal counts until it is
+    /// garbage-collected.
     #[must_use]
     pub fn last_origin(&self, scope: &Scope, key: &Key) -> Option<NodeId> {
         let facts = self.heads(scope).filter_map(|held| held.current.get(key));
@@ -191,7 +210,7 @@ impl Replica {
             .map(|fact| fact.origin)
     }
 
-    /// The objects of one kind in a scope, deleted ones included.
+    /// The objects of one kind, such as `Endpoint`, including deleted ones.
     pub fn intents_of(&self, scope: &Scope, kind: &str) -> impl Iterator<Item = (&Key, &Siblings)> {
         let state = self.scopes.get(scope);
         let from = state.map(|state| state.intents.range(Key::new(kind, "")..));
@@ -200,20 +219,21 @@ impl Replica {
             .take_while(move |(key, _)| &*key.kind == kind)
     }
 
-    /// A scope's changelog position: the number of key changes since this process started.
+    /// How many times an object or fact in `scope` has changed since this process started. Pass the number to
+    /// [`Self::touched`] later to learn what changed in between.
     #[must_use]
     pub fn moment(&self, scope: &Scope) -> u64 {
         self.scopes.get(scope).map_or(0, |state| state.touched.moment())
     }
 
-    /// The number of changes applied in all scopes since this process started.
+    /// The total number of changes applied to this replica since this process started.
     #[must_use]
     pub fn moment_of_all(&self) -> u64 {
         self.moment
     }
 
-    /// The keys of the objects and facts that changed after position `since` (see [`Self::moment`]). `None` if the
-    /// changelog does not reach back that far.
+    /// The keys of the objects and facts that changed since [`Self::moment`] returned `since`. `None` if the changelog
+    /// does not reach back that far.
     #[must_use]
     pub fn touched(&self, scope: &Scope, since: u64) -> Option<BTreeSet<Key>> {
         match self.scopes.get(scope) {
@@ -222,13 +242,13 @@ impl Replica {
         }
     }
 
-    /// An origin's current head in a scope.
+    /// The latest signed summary (count, checksum, sequence number) of the facts that the node `origin` publishes.
     #[must_use]
     pub fn head(&self, scope: &Scope, origin: NodeId) -> Option<&Head> {
         Some(self.origin(scope, origin)?.head.value())
     }
 
-    /// The root hash of a scope. It is equal on two nodes exactly if they store the same records.
+    /// A hash of all records in `scope`. It is equal on two nodes exactly if they store the same records there.
     #[must_use]
     pub fn root(&self, scope: &Scope) -> Digest {
         self.scopes
@@ -237,7 +257,7 @@ impl Replica {
             .unwrap_or_default()
     }
 
-    /// A digest of the root hashes of all non-empty scopes.
+    /// A hash of all records in the replica, with which two nodes check whether they are in sync.
     #[must_use]
     pub fn root_of_roots(&self) -> Digest {
         let roots: Vec<_> = self
@@ -253,14 +273,16 @@ impl Replica {
         Digest::of(&parts)
     }
 
-    /// Whether the origin's stored head has reached (`epoch`, `seq`).
+    /// Whether this replica has received the facts of the node `origin` up to sequence number `seq` of generation
+    /// `epoch`.
     #[must_use]
     pub fn has_facts(&self, scope: &Scope, origin: NodeId, epoch: u64, seq: u64) -> bool {
         self.head(scope, origin)
             .is_some_and(|head| (head.epoch, head.seq) >= (epoch, seq))
     }
 
-    /// Whether this version or a successor is stored, or the version is below the garbage collection floor.
+    /// Whether this replica has received the object write with the ID `dot`: the write is stored, or a stored version
+    /// supersedes it, or all members have confirmed it.
     #[must_use]
     pub fn has_version(&self, scope: &Scope, key: &Key, dot: Dot) -> bool {
         let seen = |version: &Intent| version.dot == dot || version.context.contains(dot);
@@ -268,8 +290,8 @@ impl Replica {
             || self.intent(scope, key).is_some_and(|siblings| siblings.all().any(seen))
     }
 
-    /// The union of the dots and contexts of a scope's versions. As long as only causally complete states are merged,
-    /// each of these writes is stored or superseded.
+    /// For each node, its highest write counter that the merged object versions mention. No earlier write is missing
+    /// (each is stored or superseded), as long as versions are only merged together with the writes they depend on.
     #[must_use]
     pub fn seen(&self, scope: &Scope) -> VersionVector {
         self.scopes
@@ -278,7 +300,7 @@ impl Replica {
             .unwrap_or_default()
     }
 
-    /// The highest counter that this writer is known to have used in a scope.
+    /// The highest write counter that the node `writer` is known to have used in `scope`.
     #[must_use]
     pub fn last_counter(&self, scope: &Scope, writer: NodeId) -> u64 {
         self.scopes
@@ -305,7 +327,8 @@ impl Replica {
             .flat_map(|state| state.facts.values())
     }
 
-    /// Whether records of `scope` can be accepted: it already exists, or there are fewer than `most` scopes.
+    /// Whether records for `scope` can be accepted: it is already stored, or the limit of `most` scopes (one per
+    /// domain, plus `System`) is not reached.
     pub(crate) fn has_room_for(&self, scope: &Scope, most: usize) -> bool {
         self.scopes.contains_key(scope) || self.scopes.len() < most
     }
@@ -315,14 +338,14 @@ impl Replica {
     }
 }
 
-/// Updates.
+/// Methods that change the replica.
 impl Replica {
     /// Adds a node's public key, so that its records can be verified.
     pub fn learn(&mut self, public: &[u8; 32]) -> Option<NodeId> {
         self.keyring.insert(public)
     }
 
-    /// Merges a batch atomically.
+    /// Merges a batch of facts or object versions into the replica, entirely or not at all.
     pub fn merge(&mut self, batch: &Batch) -> Result<Merged, Gap> {
         let merged = self.plan(batch)?;
         if let Some(change) = &merged.change {
@@ -397,7 +420,7 @@ impl Replica {
         }
     }
 
-    /// Applies a change that `plan` computed for the current state.
+    /// Applies a change that [`Self::plan`] computed. The replica must not have changed since.
     pub(crate) fn apply(&mut self, change: &Change) {
         match change {
             Change::Facts(change) => self.apply_facts(change),

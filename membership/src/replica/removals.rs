@@ -1,7 +1,8 @@
-//! Applies node removals: the node's facts are dropped, and its versions above the cutoff are invalidated.
+//! Applies the removal of a node from the cluster. The node's facts are dropped. Its object writes are invalidated if
+//! their write counter is above the *cutoff* that the removal specifies.
 //!
-//! If a version was replaced only by invalidated versions, it is restored as if just received from a peer. The result
-//! therefore does not depend on whether the removal or the records arrive first.
+//! An object version that only invalidated writes had replaced is restored, as if just received from a peer. The result
+//! therefore does not depend on whether the removal or the writes arrive first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +14,12 @@ use crate::record::hlc::Stamp;
 use crate::record::signed::Signed;
 use crate::record::{Digest, Dot, Intent, Key, VersionVector};
 
-/// A version from the history: it was stored once, then replaced or dropped.
+/// A past version of an object: it was stored once, and then replaced or dropped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replaced {
-    /// The signed version.
+    /// The past version, with its signature.
     pub version: Signed<Intent>,
-    /// The timestamp of the version that replaced it, or its own if it was dropped without a successor.
+    /// The timestamp of the write that replaced `version`. If nothing replaced it, the timestamp of `version` itself.
     pub at: Stamp,
 }
 
@@ -28,38 +29,39 @@ impl Replaced {
     }
 }
 
-/// The effect of a removal on the replica.
+/// What changed in the replica when a node was removed from the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Removed {
     /// The changes to objects, to be persisted in this order.
     pub changes: Vec<Change>,
-    /// The invalidated versions.
+    /// The removed node's object versions that the removal invalidated.
     pub void: Vec<Signed<Intent>>,
-    /// Scopes in which something changed.
+    /// The domains in which something changed, and `System` if cluster-wide data did.
     pub scopes: Vec<Scope>,
 }
 
 impl Replica {
-    /// Whether the node was removed.
+    /// Whether `node` was removed from the cluster.
     #[must_use]
     pub fn is_out(&self, node: NodeId) -> bool {
         self.removed.contains_key(&node)
     }
 
-    /// Whether a write is invalidated: its writer was removed, and its counter is above the cutoff.
+    /// Whether the write with the ID `dot` is invalid: its writer was removed from the cluster, and its counter is
+    /// above the last one that the removal accepts.
     #[must_use]
     pub fn is_void(&self, dot: Dot) -> bool {
         self.removed.get(&dot.writer).is_some_and(|cut| dot.counter > *cut)
     }
 
-    /// The highest counter that a node is known to have used in any scope.
+    /// The highest write counter that the node `writer` is known to have used, anywhere in the replica.
     #[must_use]
     pub fn highest_counter(&self, writer: NodeId) -> u64 {
         let counters = self.scopes.values().filter_map(|state| state.seen.0.get(&writer));
         counters.copied().max().unwrap_or_default()
     }
 
-    /// The highest counter among a node's stored versions.
+    /// The highest write counter among the stored object versions that the node `writer` wrote.
     pub(crate) fn highest_held(&self, writer: NodeId) -> u64 {
         let held = self.scopes.values().flat_map(|state| state.intents.values());
         let dots = held.flat_map(super::Siblings::all).map(|version| version.dot);
@@ -67,7 +69,7 @@ impl Replica {
         counters.max().unwrap_or_default()
     }
 
-    /// The stored versions that `removal` would invalidate. Empty if the node is already removed.
+    /// The stored object versions that would become invalid if a node were removed. Empty if it is already removed.
     #[must_use]
     pub fn void_after(&self, removal: &Removal) -> Vec<Signed<Intent>> {
         if self.is_out(removal.node) {
@@ -81,11 +83,12 @@ impl Replica {
         held.filter(|version| beyond(version.value())).cloned().collect()
     }
 
-    /// Drops a node's facts and its versions above the cutoff, and refuses both in later merges.
+    /// Applies a node's removal from the cluster: drops its facts, and its object writes with a counter above
+    /// `removal.cut`. Later merges refuse both.
     ///
-    /// `past` is the history of the objects from [`Self::void_after`]. A past version is restored if it was replaced
-    /// only by invalidated versions. The node's key is kept to verify its earlier writes. Removing a node again changes
-    /// nothing.
+    /// `past` holds the earlier versions of the objects that [`Self::void_after`] returns. Such a version is restored
+    /// if only dropped writes had replaced it. The node's public key is kept to verify its remaining writes. Removing a
+    /// node again changes nothing.
     pub fn remove(&mut self, removal: &Removal, past: &[Replaced]) -> Removed {
         let mut removed = Removed::default();
         self.keyring.insert(&removal.key);
@@ -111,7 +114,8 @@ impl Replica {
         removed
     }
 
-    /// Drops invalidated versions, and restores the versions that only they had replaced.
+    /// Drops a removed node's invalid object versions, `void`, and restores the earlier versions that only they had
+    /// replaced.
     fn uncover(&mut self, scope: &Scope, void: &[Signed<Intent>], past: &[Replaced]) -> Vec<Change> {
         let removed = void
             .iter()
@@ -123,14 +127,15 @@ impl Replica {
         });
         self.apply(&dropped);
         let covered = self.covered_by(scope, void, past);
-        // The signatures in the history were verified on arrival.
+        // The past versions need no signature check: they were verified when they first arrived.
         let back = IntentBatch::new(scope.clone(), covered).ok();
         let back = back.and_then(|batch| self.plan_intents(&batch).change);
         back.iter().for_each(|change| self.apply(change));
         std::iter::once(dropped).chain(back).collect()
     }
 
-    /// The versions that `void` replaced, directly or transitively, and that no valid version has replaced.
+    /// The past object versions to restore: those that the invalid versions in `void` replaced, directly or indirectly,
+    /// and that no valid version has replaced.
     fn covered_by(&self, scope: &Scope, void: &[Signed<Intent>], past: &[Replaced]) -> Vec<Signed<Intent>> {
         let mut by_key: BTreeMap<&Key, Vec<&Replaced>> = BTreeMap::new();
         for replaced in past.iter().filter(|replaced| replaced.version.value().scope == *scope) {
@@ -180,7 +185,8 @@ impl Replica {
             .collect()
     }
 
-    /// Caps a version vector at the removal cutoffs, so that nothing waits for an invalidated write.
+    /// Lowers each removed node's counter in `seen` to that of its last valid write, so that nothing waits for a write
+    /// that will be refused.
     pub(crate) fn without_void(&self, mut seen: VersionVector) -> VersionVector {
         clamp(&mut seen, &self.removed);
         seen
@@ -213,7 +219,8 @@ mod tests {
         }
     }
 
-    /// Batches from two nodes: facts, versions below and above a cutoff of 50, and a successor of an invalidated one.
+    /// Batches of facts and object writes from two nodes. The tests remove `out` and invalidate its writes above
+    /// counter 50. In the last batch, `stays` overwrites one of those invalid writes.
     fn batches(out: &Host, stays: &Host) -> Vec<Batch> {
         let scope = domain("red");
         let mut replica = Replica::default();
@@ -246,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn removal_invalidates_only_writes_above_cutoff() {
+    fn node_removal_invalidates_only_its_writes_above_the_cutoff_counter() {
         let (out, stays) = (Host::new(1), Host::new(2));
         let mut replica = Replica::default();
         for batch in &batches(&out, &stays)[..6] {
@@ -285,14 +292,14 @@ mod tests {
             Removed::default(),
             "removing again changes nothing"
         );
-        // A version stays valid even if its context includes an invalidated one.
+        // Another node's write stays valid even though it overwrote an invalidated one.
         replica.merge(&batches(&out, &stays)[6]).unwrap();
         assert_eq!(shown(&replica, "b").as_deref(), Some("over it"));
         assert_eq!(replica.highest_counter(out.id()), 50);
     }
 
     #[test]
-    fn scope_written_only_by_removed_node_leaves_no_trace() {
+    fn domain_written_only_by_a_removed_node_does_not_affect_replica_hashes() {
         let (out, mut heard, mut spared) = (Host::new(1), Replica::default(), Replica::default());
         out.says(&mut heard, &domain("own"), 1, vec![write("a", Some("1"))]);
         out.wants(&mut heard, &domain("own"), 90, vec![write("a", Some("void"))]);
@@ -303,7 +310,7 @@ mod tests {
         assert_eq!(heard.root_of_roots(), spared.root_of_roots());
     }
 
-    /// The state that two replicas compare.
+    /// The hash and the write counters of the test domain, which are equal on replicas that have converged.
     fn digests(replica: &Replica) -> (Digest, VersionVector) {
         (replica.root(&domain("red")), replica.seen(&domain("red")))
     }
@@ -311,9 +318,10 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// Replicas converge for any order of the removal and the batches, once all batches have been redelivered.
+        /// Replicas converge whether a node's removal arrives before, between or after the batches, once all batches
+        /// have been delivered again.
         #[test]
-        fn removal_and_merges_converge_in_any_order(order in Just((0..7).collect::<Vec<usize>>()).prop_shuffle(), at in 0usize..8) {
+        fn replicas_converge_for_any_order_of_node_removal_and_writes(order in Just((0..7).collect::<Vec<usize>>()).prop_shuffle(), at in 0usize..8) {
             let (out, stays) = (Host::new(1), Host::new(2));
             let batches = batches(&out, &stays);
             let mut first = Replica::default();
@@ -323,7 +331,7 @@ mod tests {
                 if place == at {
                     mixed.remove(&removal(&out, 50), &[]);
                 }
-                // Gaps are closed by the redelivery below, which stands in for repair.
+                // A batch that arrives too early is refused. It is delivered again below, as a later sync would do.
                 let _gap = mixed.merge(&batches[*batch]);
             }
             mixed.remove(&removal(&out, 50), &[]);

@@ -1,19 +1,20 @@
-//! Digests that show whether and where two replicas differ.
+//! Checksums that show whether and where two nodes' replicas differ.
 //!
-//! A scope's objects are assigned to 256 buckets by key hash. Each bucket has the digest sum of its objects, and the
-//! root hash covers all objects and heads.
+//! The objects of a domain (or of the cluster-wide data) are divided into 256 buckets by the hash of their key. A
+//! bucket's checksum is the sum of its objects' hashes. The *root hash* covers all buckets and all nodes' facts.
 
 use super::siblings::Siblings;
 use crate::record::Digest;
 
-/// One bucket per value of the first byte of the key hash.
+/// Objects are divided into buckets by the first byte of their key's hash.
 const BUCKETS: usize = 256;
 
-/// The digest sums of one scope, updated incrementally.
+/// Checksums of the facts and objects of one domain, or of the cluster-wide data. Each is a sum of hashes, so it can be
+/// updated incrementally.
 #[derive(Debug, Clone)]
 pub(crate) struct Sums {
     heads: Digest,
-    /// The sum of all buckets.
+    /// The checksum of all objects: the sum of the checksums in `buckets`.
     objects: Digest,
     buckets: Vec<Digest>,
 }
@@ -29,12 +30,13 @@ impl Default for Sums {
 }
 
 impl Sums {
-    /// Updates the sum when an origin's head is replaced.
+    /// Updates the checksum of all facts when a node's signed summary of its facts changes from hash `before` to
+    /// `after`.
     pub(crate) fn replace_head(&mut self, before: Option<Digest>, after: Digest) {
         self.heads = self.heads.minus(before.unwrap_or_default()).plus(after);
     }
 
-    /// Updates the sums when an object's versions change. `None` means that the object is not stored.
+    /// Updates the checksums when an object's versions change. `None` means that the object is not stored.
     pub(crate) fn replace_object(&mut self, before: Option<&Siblings>, after: Option<&Siblings>) {
         let Some(bucket) = before.or(after).map(Siblings::bucket) else {
             return;
@@ -45,7 +47,7 @@ impl Sums {
         self.buckets.get_mut(usize::from(bucket)).map(replace);
     }
 
-    /// The root hash. An empty scope has the same root hash as an unknown one.
+    /// One hash over all facts and objects. It is zero if there are none, so an empty domain equals an unknown one.
     pub(crate) fn root(&self) -> Digest {
         if self.heads == Digest::default() && self.objects == Digest::default() {
             return Digest::default();
@@ -53,7 +55,7 @@ impl Sums {
         Digest::of(&[&self.heads.0, &self.objects.0])
     }
 
-    /// The sums of the buckets, in order.
+    /// The checksum of the objects in each of the 256 hash buckets, in bucket order.
     pub(crate) fn buckets(&self) -> &[Digest] {
         &self.buckets
     }

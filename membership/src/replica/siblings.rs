@@ -1,8 +1,8 @@
-//! The concurrent versions of one object.
+//! The concurrent versions of one object, called *siblings*.
 //!
-//! Exactly the undominated versions are kept. Domination is a strict order, so joining two such sets is commutative,
-//! associative and idempotent. At most [`SIBLINGS_MAX`] are kept per writer, regardless of arrival order;
-//! `ALGORITHM.md` explains how this limit affects the join.
+//! A version is kept exactly if no other version supersedes it. Superseding is a strict order, so merging two sets of
+//! versions is commutative, associative and idempotent. At most [`SIBLINGS_MAX`] versions are kept per writing node,
+//! regardless of arrival order; `ALGORITHM.md` explains how this limit affects merging.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,58 +10,61 @@ use crate::id::NodeId;
 use crate::record::signed::Signed;
 use crate::record::{Digest, Intent, Key};
 
-/// Maximum siblings per object and writer. An honest writer creates a second one only after a disk restore.
+/// Maximum concurrent versions of one object from one node. An honest node creates a second one only after its disk was
+/// restored.
 pub const SIBLINGS_MAX: usize = 8;
 
-/// Maximum rounds of recomputing the siblings after evictions. One is enough, unless several writers exceed the sibling
-/// limit and forge cyclic contexts.
+/// How often a merge may recompute an object's current versions after evicting those over [`SIBLINGS_MAX`]. Once is
+/// enough, unless several nodes exceed that limit with forged versions that supersede each other in a cycle.
 const ROUNDS: usize = 8;
 
-/// Counter and digest of a version.
+/// The write counter and hash of an object version, which order the versions of one node from oldest to newest.
 type Place = (u64, Digest);
 
-/// The undominated versions of one object; never empty. To save memory per object, the only derived value cached is the
-/// bucket, which is read for all objects at once.
+/// The current versions of one object: normally one, several after concurrent writes, and never none.
+///
+/// To save memory, the only derived value cached is the key's hash bucket, which is read for all objects at once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Siblings {
     shown: Signed<Intent>,
-    /// The other siblings, in descending order of rank.
+    /// The versions that are concurrent with the visible one (`shown`), newest first by timestamp.
     others: Box<[Signed<Intent>]>,
     bucket: u8,
 }
 
-/// The versions that a join adds and removes.
+/// The versions of one object that a merge adds and removes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SiblingsChange {
     pub(crate) add: Vec<Signed<Intent>>,
     pub(crate) remove: Vec<Digest>,
-    /// Writers that exceeded the sibling limit.
+    /// The nodes that wrote more than [`SIBLINGS_MAX`] concurrent versions of the object.
     pub(crate) crowded: BTreeSet<NodeId>,
 }
 
 impl Siblings {
-    /// The visible version: the one with the highest (stamp, writer).
+    /// The version of the object that readers see: the one with the latest timestamp, or on a tie the highest writer
+    /// ID.
     #[must_use]
     pub fn shown(&self) -> &Intent {
         self.shown.value()
     }
 
-    /// All siblings, the visible one first.
+    /// All concurrent versions of the object, the visible one first.
     pub fn all(&self) -> impl Iterator<Item = &Intent> {
         self.versions().map(Signed::value)
     }
 
-    /// All siblings in signed form, the visible one first.
+    /// All concurrent versions of the object with their signatures, the visible one first.
     pub fn versions(&self) -> impl Iterator<Item = &Signed<Intent>> {
         std::iter::once(&self.shown).chain(&self.others)
     }
 
-    /// The number of siblings that are tombstones.
+    /// How many of the object's concurrent versions are deletions.
     pub(crate) fn tombstones(&self) -> usize {
         self.all().filter(|version| version.body.is_none()).count()
     }
 
-    /// A digest of the key and its versions.
+    /// A hash of the object's key and all its current versions.
     #[must_use]
     pub fn digest(&self) -> Digest {
         let key = self.key_digest();
@@ -74,17 +77,18 @@ impl Siblings {
         Digest::of(&parts)
     }
 
-    /// The digest of the key.
+    /// The hash of the object's key.
     pub(crate) fn key_digest(&self) -> Digest {
         key_digest(&self.shown().key)
     }
 
-    /// The bucket of the key.
+    /// The first byte of the key's hash. It assigns the object to one of the 256 buckets in which replicas are
+    /// compared.
     pub(crate) fn bucket(&self) -> u8 {
         self.bucket
     }
 
-    /// Builds the siblings from undominated versions of one key. `None` if there are no versions.
+    /// Builds the set from versions of one object, none of which may supersede another. `None` if `versions` is empty.
     pub(crate) fn of(mut versions: Vec<Signed<Intent>>) -> Option<Self> {
         versions.sort_unstable_by(|a, b| rank(b).cmp(&rank(a)));
         let mut versions = versions.into_iter();
@@ -97,8 +101,9 @@ impl Siblings {
     }
 }
 
-/// Computes how `held` changes when `incoming` versions of the same key are merged. The undominated versions are kept,
-/// up to the newest [`SIBLINGS_MAX`] per writer. An evicted version dominates nothing.
+/// Computes how an object's stored versions, `held`, change when `incoming` versions are merged. Versions that nothing
+/// supersedes are kept, up to the newest [`SIBLINGS_MAX`] per writing node. A version evicted by that limit supersedes
+/// nothing.
 pub(crate) fn join<'a>(held: Option<&Siblings>, incoming: impl Iterator<Item = &'a Signed<Intent>>) -> SiblingsChange {
     let held: Vec<_> = held.into_iter().flat_map(Siblings::versions).collect();
     let mut known: BTreeSet<Digest> = held.iter().map(|version| version.digest()).collect();
@@ -111,7 +116,7 @@ pub(crate) fn join<'a>(held: Option<&Siblings>, incoming: impl Iterator<Item = &
         if last.is_empty() {
             break;
         }
-        // This also drops the writer's versions that the evicted ones dominated, since those rank even lower.
+        // Evict the versions over the limit. The same node's versions that they superseded are older, so they go too.
         counting.retain(|version| stays(&last, version));
         crowded.extend(last.into_keys());
         kept = maximal(&counting);
@@ -131,7 +136,7 @@ pub(crate) fn join<'a>(held: Option<&Siblings>, incoming: impl Iterator<Item = &
     }
 }
 
-/// The versions that no other one dominates.
+/// The versions that no other one in `versions` supersedes.
 fn maximal<'a>(versions: &[&'a Signed<Intent>]) -> Vec<&'a Signed<Intent>> {
     let dominated = |version: &Signed<Intent>| {
         let dominates = |other: &&Signed<Intent>| other.value().dominates(version.value());
@@ -141,7 +146,7 @@ fn maximal<'a>(versions: &[&'a Signed<Intent>]) -> Vec<&'a Signed<Intent>> {
     maximal.copied().collect()
 }
 
-/// For each writer above the sibling limit, the position of its oldest version that is kept.
+/// For each node that wrote more than [`SIBLINGS_MAX`] of `versions`, the counter and hash of the oldest one to keep.
 fn last_kept(versions: &[&Signed<Intent>]) -> BTreeMap<NodeId, Place> {
     let mut by_writer: BTreeMap<NodeId, Vec<Place>> = BTreeMap::new();
     for version in versions {
@@ -161,17 +166,17 @@ fn stays(last: &BTreeMap<NodeId, Place>, version: &Signed<Intent>) -> bool {
         .is_none_or(|last| place(version) >= *last)
 }
 
-/// Orders the versions of one writer, oldest first.
+/// The sort key that orders the object versions written by one node, oldest first.
 fn place(version: &Signed<Intent>) -> Place {
     (version.value().dot.counter, version.digest())
 }
 
-/// The order that decides which sibling is visible.
+/// The sort key of an object's concurrent versions. Readers see the highest.
 fn rank(version: &Signed<Intent>) -> impl Ord {
     (version.value().stamp, version.value().dot.writer, version.digest())
 }
 
-/// The digest of a key, which places it in one of the buckets of its scope.
+/// The hash of an object's key. Its first byte selects the bucket in which replicas compare the object.
 pub(crate) fn key_digest(key: &Key) -> Digest {
     Digest::of(&[key.kind.as_bytes(), &[0], key.name.as_bytes()])
 }

@@ -1,4 +1,4 @@
-//! Tests that merging is independent of order, grouping and repetition.
+//! Tests that merging records into a replica gives the same result in any order, grouping and repetition.
 
 pub(crate) mod sibling_limit;
 
@@ -12,20 +12,20 @@ use crate::record::batch::IntentBatch;
 use crate::record::signed::Signer;
 use crate::sim::fixture::{Host, domain, stamp, write};
 
-/// The number of replicas in a generated history.
+/// The number of hosts in a randomly generated test run.
 const HOSTS: std::ops::RangeInclusive<u8> = 3..=7;
 const CASES: u32 = 256;
 
-/// One action of a host in a generated history.
+/// One action of a host in a randomly generated test run. The first field selects the host.
 #[derive(Debug, Clone)]
 enum Step {
-    /// Publishes or withdraws facts.
+    /// The host publishes or withdraws facts.
     Say(u8, Vec<(u8, bool)>),
-    /// Writes or deletes objects.
+    /// The host writes or deletes objects.
     Want(u8, Vec<(u8, bool)>),
-    /// Merges another host's whole state.
+    /// The first host merges the second host's whole replica.
     Take(u8, u8),
-    /// Rolls back to before its last fact batch, like a restored disk.
+    /// The host rolls back to before it last published facts, as if its disk were restored.
     Forget(u8),
 }
 
@@ -66,7 +66,7 @@ fn everything(replica: &Replica) -> Vec<Batch> {
     batches
 }
 
-/// Runs a history on `count` hosts. Returns all written batches and all intermediate states.
+/// Runs `steps` on `count` hosts. Returns all batches that they wrote, and each host's whole state after each step.
 fn play(count: u8, steps: &[Step]) -> (Vec<Batch>, Vec<Vec<Batch>>) {
     let scope = domain("red");
     let hosts: Vec<Host> = (1..=count).map(Host::new).collect();
@@ -128,7 +128,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: CASES, ..ProptestConfig::default() })]
 
     #[test]
-    fn merging_states_is_commutative_associative_and_idempotent(
+    fn merging_replicas_is_commutative_associative_and_idempotent(
         hosts in HOSTS,
         steps in proptest::collection::vec(step(), 1..16),
         [a, b, c] in [any::<prop::sample::Index>(), any::<prop::sample::Index>(), any::<prop::sample::Index>()],
@@ -145,19 +145,21 @@ proptest! {
     }
 
     #[test]
-    fn batches_converge_in_any_delivery_order(
+    fn replicas_converge_for_any_delivery_order_of_batches(
         hosts in HOSTS,
         steps in proptest::collection::vec(step(), 1..16),
         order in any::<[u64; 2]>(),
     ) {
-        // Exclude restored disks: forks converge only through full sets, which the test above covers.
+        // Skip disk restores. After one, replicas converge only by exchanging whole states, which the previous test
+        // covers.
         let steps: Vec<_> = steps.into_iter().filter(|step| !matches!(step, Step::Forget(_))).collect();
         let (written, _) = play(hosts, &steps);
         let roots = order.map(|seed| {
             let mut shuffled: Vec<_> = written.iter().enumerate().collect();
             shuffled.sort_by_key(|(index, _)| Digest::of(&[&seed.to_le_bytes(), &index.to_le_bytes()]));
             let mut replica = Replica::default();
-            // Each round advances each origin by at least one batch.
+            // Batches that arrive too early are refused, so repeat. Each round merges at least one more of each host's
+            // batches.
             let round = |replica: &mut Replica| {
                 let changes = |(_, batch): &&(usize, &Batch)| replica.merge(batch).is_ok_and(|merged| merged.change.is_some());
                 shuffled.iter().filter(changes).count()
@@ -173,7 +175,7 @@ proptest! {
 }
 
 #[test]
-fn gap_changes_nothing_and_superseded_facts_may_be_skipped() {
+fn fact_batch_is_merged_only_if_no_current_fact_is_missing() {
     let (host, scope) = (Host::new(1), domain("red"));
     let mut origin = Replica::default();
     let first = host.says(
@@ -211,7 +213,7 @@ fn gap_changes_nothing_and_superseded_facts_may_be_skipped() {
 }
 
 #[test]
-fn withdrawal_markers_are_eventually_dropped() {
+fn markers_of_withdrawn_facts_are_eventually_dropped() {
     let (host, scope) = (Host::new(1), domain("red"));
     let mut origin = Replica::default();
     let mut follower = Replica::default();
@@ -246,7 +248,7 @@ fn withdrawal_markers_are_eventually_dropped() {
 }
 
 #[test]
-fn fork_is_reported_and_higher_head_wins() {
+fn replicas_with_contradicting_facts_of_one_node_converge_on_one_copy() {
     let (host, scope) = (Host::new(1), domain("red"));
     let mut one = Replica::default();
     host.says(&mut one, &scope, 1, vec![write("a", Some("1"))]);
@@ -262,7 +264,7 @@ fn fork_is_reported_and_higher_head_wins() {
     }
     assert_eq!(forked, [host.id(); 2]);
     assert_eq!(one.root(&scope), two.root(&scope));
-    // A continuation of the losing branch is refused and reported as a fork.
+    // Facts that follow on from the copy that lost are refused, and reported as a contradiction (`forked`).
     let lost = if everything(&one) == states[0] {
         &states[1]
     } else {
@@ -280,7 +282,7 @@ fn fork_is_reported_and_higher_head_wins() {
 }
 
 #[test]
-fn reclaim_does_not_revive_facts_whose_withdrawal_was_garbage_collected() {
+fn recovery_after_disk_restore_does_not_revive_facts_whose_withdrawal_was_garbage_collected() {
     let (host, scope) = (Host::new(1), domain("red"));
     let mut before = Replica::default();
     host.says(
@@ -309,9 +311,9 @@ fn reclaim_does_not_revive_facts_whose_withdrawal_was_garbage_collected() {
     assert_eq!(names, ["beside", "kept"]);
 }
 
-/// A disk is restored, and later an even older one.
+/// A node recovers its facts from peers after a disk restore, and is then restored from an old disk again.
 #[test]
-fn second_reclaim_does_not_revive_withdrawn_facts() {
+fn withdrawn_fact_stays_withdrawn_after_two_disk_restores() {
     let (host, scope) = (Host::new(1), domain("red"));
     let mut first = Replica::default();
     host.says(
@@ -337,7 +339,7 @@ fn second_reclaim_does_not_revive_withdrawn_facts() {
 }
 
 #[test]
-fn reclaim_merges_both_histories_in_higher_epoch() {
+fn recovery_after_disk_restore_keeps_the_newest_fact_per_key_from_disk_and_peers() {
     let (host, scope) = (Host::new(1), domain("red"));
     let mut before = Replica::default();
     host.says(
@@ -380,7 +382,7 @@ fn reclaim_merges_both_histories_in_higher_epoch() {
 }
 
 #[test]
-fn write_that_saw_all_siblings_resolves_them() {
+fn write_that_saw_all_concurrent_versions_replaces_them() {
     let (a, b, scope) = (Host::new(1), Host::new(2), domain("red"));
     let (mut left, mut right) = (Replica::default(), Replica::default());
     let one = a.wants(&mut left, &scope, 10, vec![write("x", Some("a"))]);
@@ -403,7 +405,7 @@ fn write_that_saw_all_siblings_resolves_them() {
 }
 
 #[test]
-fn replicas_converge_despite_forged_contexts() {
+fn replicas_converge_despite_forged_versions_that_supersede_each_other() {
     let (host, scope) = (Host::new(1), domain("red"));
     let version = |counter, saw: Option<u64>| {
         let mut context = VersionVector::default();
@@ -430,7 +432,7 @@ fn replicas_converge_despite_forged_contexts() {
         let signed = Signed::sign(intent, &host).unwrap();
         IntentBatch::new(scope.clone(), vec![signed]).map(Batch::Intents)
     };
-    // The contexts form a cycle.
+    // Each of the three versions claims to supersede another of them, in a cycle.
     let batches = [version(1, Some(3)), version(2, Some(1)), version(3, Some(2))].map(|batch| batch.ok());
     let roots: BTreeSet<_> = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]]
         .map(|order| merge_all(order.iter().filter_map(|&index| batches[index].as_ref())).root(&scope))

@@ -1,4 +1,5 @@
-//! Finds a scope's tombstones, computes which can be collected, and refuses obsolete versions below the floor.
+//! Finds the tombstones (versions that delete an object) that can be garbage-collected because all members have
+//! confirmed them. Also recognises obsolete versions that arrive after that, so that deleted objects do not return.
 
 use std::collections::BTreeMap;
 
@@ -7,27 +8,30 @@ use crate::id::{NodeId, Scope};
 use crate::record::signed::Signed;
 use crate::record::{Digest, Dot, Intent, VersionVector};
 
-/// A summary of a scope's tombstones.
+/// A summary of the stored tombstones (object deletions) of one domain, or of the cluster-wide data.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Survey {
-    /// The dots and contexts that must be confirmed to collect the tombstones without live siblings.
+    /// For each node, the write counter up to which all members must confirm its writes before the tombstones can be
+    /// garbage-collected. Ignores deletions that conflict with a concurrent update.
     pub wanted: VersionVector,
-    /// Per writer, the lowest counter of a tombstone with a live sibling: an open conflict.
+    /// For each node, the write counter of its first deletion that conflicts with a concurrent update of the same
+    /// object.
     pub open: BTreeMap<NodeId, u64>,
     /// The number of tombstones.
     pub count: usize,
-    /// Their total signed size.
+    /// The total size of the tombstones, including signatures.
     pub bytes: usize,
 }
 
 impl Survey {
-    /// Whether one of the writer's tombstones at or below `upto` is in an open conflict.
+    /// Whether a deletion by `writer`, with a write counter up to `upto`, still conflicts with a concurrent update.
     #[must_use]
     pub fn is_open(&self, writer: NodeId, upto: u64) -> bool {
         self.open.get(&writer).is_some_and(|first| *first <= upto)
     }
 
-    /// Caps `upto` to just below the writer's first open conflict.
+    /// Lowers the write counter `upto` to just before the first deletion by `writer` that still conflicts with a
+    /// concurrent update.
     #[must_use]
     pub fn settled(&self, writer: NodeId, upto: u64) -> u64 {
         let first = self.open.get(&writer).copied().unwrap_or(u64::MAX);
@@ -35,19 +39,21 @@ impl Survey {
     }
 }
 
-/// Whether `version` is a tombstone whose dot and context all members have confirmed.
+/// Whether `version` is a deletion that can be garbage-collected: all members have confirmed it and every write that it
+/// supersedes. `floor` holds the confirmed write counter of each node.
 fn is_covered(version: &Intent, floor: &VersionVector) -> bool {
     version.body.is_none() && floor.contains(version.dot) && floor.covers(&version.context)
 }
 
 impl Replica {
-    /// The number of tombstones in a scope.
+    /// The number of stored tombstones (versions that delete an object) in `scope`.
     #[must_use]
     pub fn tombstones(&self, scope: &Scope) -> usize {
         self.scopes.get(scope).map_or(0, |state| state.tombstones)
     }
 
-    /// Summarises a scope's tombstones and the confirmations needed to collect them.
+    /// Counts the tombstones (object deletions), and finds the writes that all members must confirm before the
+    /// tombstones can be garbage-collected.
     #[must_use]
     pub fn survey(&self, scope: &Scope) -> Survey {
         let mut survey = Survey::default();
@@ -72,8 +78,9 @@ impl Replica {
         survey
     }
 
-    /// For each (writer, counter), the digest sum of the writer's versions up to that counter, excluding tombstones
-    /// covered by the given floor.
+    /// For each (node, write counter) in `asked`, a checksum of the stored object versions that the node wrote up to
+    /// that counter. Each request comes with the counters that all members have confirmed; deletions that these allow
+    /// to be garbage-collected are left out.
     pub(crate) fn sums_of<'a>(
         &self,
         scope: &Scope,
@@ -96,13 +103,15 @@ impl Replica {
         sums
     }
 
-    /// The garbage collection floor of a scope: the counters that all members have confirmed.
+    /// For each node, the write counter up to which all members have confirmed its writes. Deletions up to there can be
+    /// garbage-collected.
     #[must_use]
     pub fn floor(&self, scope: &Scope) -> Option<&VersionVector> {
         self.scopes.get(scope).map(|state| &state.floor)
     }
 
-    /// Sets the garbage collection floor. Versions below it that are not already stored are refused.
+    /// Records, for each node, the write counter up to which all members have confirmed its writes. From now on, a
+    /// write up to that counter is refused unless it is already stored.
     pub(crate) fn set_floor(&mut self, scope: &Scope, floor: VersionVector) {
         if let Some(state) = self.scopes.get_mut(scope) {
             state.seen.join(&floor);
@@ -110,19 +119,20 @@ impl Replica {
         }
     }
 
-    /// Records that no write covered by `seen` is missing.
+    /// Records that this replica lacks none of each node's object writes up to that node's counter in `seen`.
     pub(crate) fn note_seen(&mut self, scope: &Scope, seen: &VersionVector) {
         if let Some(state) = self.scopes.get_mut(scope) {
             state.seen.join(seen);
         }
     }
 
-    /// Whether a version that is not stored is below the garbage collection floor, and so was superseded or collected.
+    /// Whether an object version that is not stored here is obsolete. It is if all members have confirmed its writer's
+    /// writes up to it, because it must then have been superseded or garbage-collected.
     pub(crate) fn is_dead(&self, scope: &Scope, version: &Intent) -> bool {
         self.floor(scope).is_some_and(|floor| floor.contains(version.dot))
     }
 
-    /// The change that removes the tombstones that all members have confirmed, if there are any.
+    /// The change that garbage-collects the object deletions that all members have confirmed. `None` if there are none.
     pub(crate) fn collectable(&self, scope: &Scope) -> Option<IntentChange> {
         if self.tombstones(scope) == 0 {
             return None;
@@ -131,7 +141,7 @@ impl Replica {
         self.without(scope, |version| is_covered(version.value(), floor))
     }
 
-    /// The change that removes the versions matching `goes`, if there are any.
+    /// The change that removes every object version for which `goes` returns true. `None` if there are none.
     pub(crate) fn without(&self, scope: &Scope, goes: impl Fn(&Signed<Intent>) -> bool) -> Option<IntentChange> {
         let versions = self
             .intents(scope)

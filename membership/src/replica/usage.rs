@@ -1,4 +1,4 @@
-//! Per-node storage accounting.
+//! Counts how much of the replica each node's facts and object versions occupy, to enforce storage quotas.
 
 use std::collections::BTreeMap;
 
@@ -9,28 +9,28 @@ use crate::id::{NodeId, Scope};
 use crate::record::signed::Signed;
 use crate::record::{Digest, Intent, Key};
 
-/// The stored records of one node, in all scopes.
+/// The number and size of all stored records that one node has written.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// The number of facts, including withdrawal markers.
+    /// The number of facts, including the markers left by withdrawn facts.
     pub facts: usize,
-    /// The total signed size of the facts.
+    /// The total size of the facts, including signatures.
     pub fact_bytes: usize,
     /// The number of object versions.
     pub versions: usize,
-    /// The total signed size of the versions.
+    /// The total size of the object versions, including signatures.
     pub version_bytes: usize,
 }
 
-/// The usage of every node that has written a record.
+/// The storage usage of every node that has written a record.
 #[derive(Debug, Default)]
 pub(super) struct Usages {
     of: BTreeMap<NodeId, Usage>,
-    /// Eviction queues, kept only for writers that have reached their quota.
+    /// For each node that has reached its storage quota, its object versions in the order in which they are evicted.
     queues: BTreeMap<NodeId, Queue>,
 }
 
-/// A version's entry in its writer's eviction queue.
+/// The sort key and value under which an object version is listed in its writer's eviction queue.
 pub(super) fn queued(version: &Signed<Intent>) -> ((u64, Digest), (Scope, Key, usize)) {
     let Intent { dot, scope, key, .. } = version.value();
     let what = (scope.clone(), key.clone(), version.raw().len());
@@ -92,13 +92,13 @@ impl Usages {
 }
 
 impl Replica {
-    /// The total signed size of all stored records.
+    /// The total size of all stored records, including signatures.
     pub(crate) fn bytes(&self) -> usize {
         let usages = self.usages.of.values();
         usages.map(|usage| usage.fact_bytes + usage.version_bytes).sum()
     }
 
-    /// A node's storage usage.
+    /// The number and size of the stored records that `node` has written.
     #[must_use]
     pub fn usage(&self, node: NodeId) -> Usage {
         self.usages.of(node)

@@ -1,7 +1,9 @@
-//! Returns to a node the facts that it lost when its disk was restored.
+//! Returns to a node the facts that it lost when its disk was restored from an older copy.
 //!
-//! When a fork makes this node discard another node's facts, it keeps them and sends them to their origin, which
-//! republishes them. They are kept only in memory, so they are lost if every peer that has them stops first.
+//! Such a node may publish new facts before it learns of the lost ones. Its new set of facts then replaces the old set
+//! in this node's replica. This module sets aside the facts that only the old set had, and sends them to the restored
+//! node, which republishes them. They are set aside only in memory, so they are lost for good if every peer that has
+//! them stops first.
 
 use std::collections::BTreeMap;
 

@@ -1,29 +1,30 @@
-//! Decides when a tombstone can be garbage-collected.
+//! Decides when a tombstone, the version that deletes an object, can be garbage-collected. That is safe once no member
+//! could bring the object back.
 //!
-//! This module is pure; `sync/gc.rs` drives the protocol.
+//! This module does no I/O; `sync/gc.rs` drives the protocol. It runs separately for each domain and for the
+//! cluster-wide data.
 //!
-//! **Published state.** Each member may publish one [`Seen`] fact per scope. It holds the digest of the *member list*
-//! that it refers to, and a [`Column`] per writer: the counter that the member's tombstones need confirmed (`want`),
-//! the member's own *confirmation* (`seen`), and the counter that all members have confirmed (`floor`). It also holds a
-//! checksum, the *digest sum*, of the member's own unsuperseded versions up to a counter c. A node that computes the
-//! same sum from its stored versions has them all, and may confirm that writer up to c. This trusts neither relays nor
-//! causal contexts, and a false sum harms only its writer's versions.
+//! **Published state.** Each node numbers its object writes with a counter. Each member may publish a [`Seen`] fact,
+//! with a checksum of its own current versions up to some counter. A node that computes the same checksum from its
+//! stored versions has them all, and *confirms* that writer up to that counter in its own [`Seen`]. This trusts neither
+//! relaying nodes nor what versions claim to supersede, and a false checksum harms only its writer's versions.
 //!
-//! **Collection.** A writer's floor is the lowest `seen` of all members, provided that all refer to the same list. A
-//! tombstone is collected when the floors cover its dot and its whole context. By then every member has stored it or a
-//! successor, so none still has the deleted version. If a deleted version arrives later, from a delayed push or an old
-//! disk, it is below the floor and not stored, so it is refused. Every member has the live versions below the floor,
-//! since each matched the writer's sum. Floors only rise, and are persisted in the node's own fact before use.
+//! **Collection.** A writer's *floor* is the lowest counter that any member has confirmed for it, provided that all
+//! members refer to the same member list. A tombstone is collected when it and every write that it supersedes are at or
+//! below their writers' floors. By then every member has stored the tombstone or a successor, so none still has the
+//! deleted version. If that version arrives later, from a delayed message or an old disk, it is refused, because it is
+//! below the floor and not stored. This loses nothing: every member matched the writer's checksum, and so has the live
+//! versions below the floor. Floors only rise, and are persisted in the node's own fact before use.
 //!
-//! **Root hashes converge.** Collecting a tombstone depends only on the floor, not on its siblings, and the floor is
-//! computed from replicated facts. A tombstone with a live sibling is an open conflict: it is not confirmed, and so not
-//! collected, until the conflict is resolved. A node that missed a confirmation before a membership change adopts the
-//! floor that most other members signed, up to its own confirmation.
+//! **Replicas converge.** Collecting a tombstone depends only on the floors, not on the object's other versions, and
+//! the floors are computed from replicated facts. A tombstone that conflicts with a concurrent update is not confirmed,
+//! and so not collected, until the conflict is resolved. A node that missed a confirmation before a membership change
+//! adopts the floor that most other members signed, up to its own confirmation.
 //!
-//! **Restored disks.** A node detects an old disk by a fork of its facts, and republishes them in a higher epoch. That
-//! invalidates its [`Seen`], which records the epoch that it was published in. The node then stops serving objects,
-//! pulls everything from one peer, and drops the versions that this peer confirms but does not store. Finally it
-//! publishes a new [`Seen`] with no confirmations.
+//! **Restored disks.** A node detects that its disk is old when peers' copies of its facts contradict its own. It
+//! republishes its facts in a higher epoch (generation), which invalidates its [`Seen`] from the earlier epoch. The
+//! node then stops serving objects, fetches everything from one peer, and drops the versions that this peer confirms
+//! but does not store. Finally it publishes a new [`Seen`] with no confirmations.
 //!
 //! Tombstones never expire by age: an offline member blocks collection until it returns or is removed.
 
@@ -37,58 +38,63 @@ use crate::record::keyring::NODE_NAME;
 use crate::record::node::NODE_KIND;
 use crate::record::{Body, Digest, Key, VersionVector};
 
-/// Key kind of [`Seen`].
+/// The kind in the key of the fact in which a node publishes its garbage collection state ([`Seen`]).
 pub const SEEN_KIND: &str = "Seen";
-/// Its only key name per origin and scope.
+/// The name in the key of the garbage collection fact ([`Seen`]). It is fixed, because a node needs only one per
+/// domain.
 pub const SEEN_NAME: &str = "seen";
-/// Maximum writers in one [`Seen`], at about 40 bytes each. Tombstones that involve further writers are kept.
+/// Maximum number of writing nodes that the garbage collection state ([`Seen`]) tracks, at about 40 bytes each.
+/// Deletions that involve further nodes are never garbage-collected.
 pub const WRITERS_MAX: usize = 256;
-/// Maximum number of digest sums ([`Stated`]) for removed writers in one [`Seen`].
+/// Maximum number of removed nodes on whose behalf a member publishes a checksum of their writes ([`Stated`]).
 const ORPHANS_MAX: usize = 64;
-/// Maximum number of digest sums in one [`Seen`]: those for removed writers, plus two for the publisher.
+/// Maximum number of checksums in one [`Seen`] fact: those for removed nodes, plus two for the publisher's own writes.
 const STATED_MAX: usize = ORPHANS_MAX + 2;
-/// Format version of the body.
+/// The version of the format in which [`Seen`] is encoded in a fact.
 const BODY_VERSION: u16 = 1;
 
-/// A node's published garbage collection state for one scope.
+/// The fact in which a node tells the others which object writes it has received, so that deletions can be
+/// garbage-collected. A node publishes up to one per domain, and one for the cluster-wide data.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Seen {
-    /// The epoch that it was published in. It is invalid in a fact of any other epoch.
+    /// The generation of the node's facts when it published this state. A disk restore starts a new generation, which
+    /// invalidates the state.
     pub epoch: u64,
-    /// Digest of the member list that it refers to.
+    /// A hash of the list of cluster members that the publisher knew.
     pub list: Digest,
-    /// Checksums with which peers verify that they store all of a writer's versions. The first covers everything that
-    /// the publisher wrote. If one of its deletions is in a conflict, a second covers only its earlier versions. The
-    /// member with the lowest ID also publishes checksums on behalf of removed nodes.
+    /// Checksums with which peers verify that they store all object versions that a node wrote. The first covers all
+    /// the publisher's writes. If one of its deletions conflicts with a concurrent update, a second covers only the
+    /// writes before that deletion. The member with the lowest ID also publishes checksums on behalf of removed nodes.
     pub stated: Vec<Stated>,
-    /// The publisher's counters for each writer.
+    /// For each node that writes objects, how far its writes are confirmed and how far they need to be.
     pub columns: BTreeMap<NodeId, Column>,
 }
 
-/// A node's garbage collection counters for one writer. Zero means none.
+/// How far one node's object writes are confirmed as received, in terms of that node's write counter. Zero means none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Column {
-    /// The counter that must be confirmed before the node's tombstones can be collected.
+    /// The write counter that all members must confirm before the publisher can garbage-collect its stored deletions.
     pub want: u64,
-    /// The node's confirmation: its stored versions have matched the writer's digest sum up to this counter.
+    /// The write counter up to which the publisher confirms having the writer's versions, as verified by checksum.
     pub seen: u64,
-    /// The counter that all members have confirmed.
+    /// The write counter up to which all members have confirmed having the writer's versions.
     pub floor: u64,
 }
 
-/// A checksum of one writer's current object versions: the sum of their digests, excluding collected tombstones.
+/// A checksum of the current object versions that one node wrote, with which peers verify that they have them all. It
+/// excludes garbage-collected deletions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stated {
-    /// The writer of the versions.
+    /// The node that wrote the object versions that the checksum covers.
     pub writer: NodeId,
-    /// The highest counter included.
+    /// The highest write counter that the checksum covers.
     pub upto: u64,
-    /// Sum of their digests.
+    /// The checksum: the sum of the hashes of the object versions.
     pub sum: Digest,
 }
 
 impl Seen {
-    /// Encodes it as the body of a fact.
+    /// Encodes this garbage collection state as the body of a fact.
     #[must_use]
     pub fn body(&self) -> Option<Body> {
         let bytes = postcard::to_stdvec(self).ok()?.into();
@@ -98,13 +104,14 @@ impl Seen {
         })
     }
 
-    /// The counters that all members have confirmed, as known to the publisher.
+    /// For each node, the write counter up to which all members have confirmed its writes, as far as the publisher of
+    /// this fact knows.
     #[must_use]
     pub fn floor(&self) -> VersionVector {
         self.vector(|column| column.floor)
     }
 
-    /// The counters that the publisher has confirmed.
+    /// For each node, the write counter up to which the publisher of this fact has confirmed receiving its writes.
     #[must_use]
     pub fn seen(&self) -> VersionVector {
         self.vector(|column| column.seen)
@@ -124,13 +131,13 @@ impl Seen {
     }
 }
 
-/// The key of the [`Seen`] fact.
+/// The key of the fact in which a node publishes its garbage collection state ([`Seen`]).
 #[must_use]
 pub fn key() -> Key {
     Key::new(SEEN_KIND, SEEN_NAME)
 }
 
-/// The members whose confirmations are required: all nodes with a node record.
+/// The nodes that must confirm a deletion before it is garbage-collected: all that have published a node record.
 #[must_use]
 pub fn members(replica: &Replica) -> BTreeSet<NodeId> {
     let key = Key::new(NODE_KIND, NODE_NAME);
@@ -138,34 +145,36 @@ pub fn members(replica: &Replica) -> BTreeSet<NodeId> {
     records.map(|fact| fact.origin).collect()
 }
 
-/// The digest that identifies a member list.
+/// A hash of the member IDs, with which nodes check that they agree on who the members are.
 #[must_use]
 pub fn list_digest(members: &BTreeSet<NodeId>) -> Digest {
     let parts: Vec<&[u8]> = members.iter().map(|member| member.as_str().as_bytes()).collect();
     Digest::of(&parts)
 }
 
-/// A node's latest [`Seen`] in a scope, even if invalidated, with the epoch of its fact.
+/// The garbage collection state that `node` last published, even if a disk restore has invalidated it. Also returns the
+/// epoch (generation) of the fact that carries it.
 fn said(replica: &Replica, scope: &Scope, node: NodeId) -> Option<(u64, Seen)> {
     let fact = replica.fact(scope, node, &key())?;
     let body = fact.body.as_ref().filter(|body| body.version == BODY_VERSION)?;
     Some((fact.epoch, postcard::from_bytes(&body.bytes).ok()?))
 }
 
-/// A node's [`Seen`] in a scope, if it is valid.
+/// The garbage collection state that `node` has published, unless a disk restore has invalidated it.
 #[must_use]
 pub fn seen(replica: &Replica, scope: &Scope, node: NodeId) -> Option<Seen> {
     said(replica, scope, node).and_then(|(epoch, seen)| (seen.epoch == epoch).then_some(seen))
 }
 
-/// Whether a node's [`Seen`] was invalidated by an epoch change, as after a disk restore.
+/// Whether the garbage collection state of `node` is invalid, because the node has since republished its facts in a new
+/// epoch (generation), as after a disk restore.
 #[must_use]
 pub fn is_void(replica: &Replica, scope: &Scope, node: NodeId) -> bool {
     said(replica, scope, node).is_some_and(|(epoch, seen)| seen.epoch != epoch)
 }
 
-/// The peers from which a node with an invalidated [`Seen`] can resynchronise. Their confirmations cover every member's
-/// floor, and so everything that may have been collected.
+/// The peers from which a node can safely fetch all objects again after its disk was restored. Such a peer has
+/// confirmed every write that any member may have garbage-collected.
 #[must_use]
 pub fn authorities(replica: &Replica, scope: &Scope, me: NodeId, members: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let mut floor = VersionVector::default();
@@ -177,40 +186,42 @@ pub fn authorities(replica: &Replica, scope: &Scope, me: NodeId, members: &BTree
     others.filter(knows).copied().collect()
 }
 
-/// The latest digest sum that a node published for its own versions, even if invalidated. The node must not reuse the
-/// counters that the sum covers.
+/// The latest checksum that the node `writer` published of its own object writes, even if a disk restore has
+/// invalidated it. The node must not reuse the write counters that the checksum covers.
 #[must_use]
 pub fn stated(replica: &Replica, scope: &Scope, writer: NodeId) -> Option<Stated> {
     let (_, seen) = said(replica, scope, writer)?;
     seen.stated.into_iter().find(|stated| stated.writer == writer)
 }
 
-/// The result of one garbage collection round for a scope.
+/// The result of one round of garbage-collecting deleted objects in a domain, or in the cluster-wide data.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Next {
-    /// The [`Seen`] to publish, if it differs from the published one.
+    /// The garbage collection state that this node should publish. `None` if the published one is up to date.
     pub say: Option<Seen>,
-    /// Some member still has tombstones, so another round is needed.
+    /// Whether another round is needed, because some member still stores deletions to garbage-collect.
     pub open: bool,
 }
 
-/// The inputs from which a node computes its [`Seen`] for one scope.
+/// The inputs from which this node computes the garbage collection state ([`Seen`]) that it publishes.
 #[derive(Debug)]
 pub struct Observer<'a> {
-    /// The node's replica.
+    /// This node's copy of the replicated objects and facts.
     pub replica: &'a Replica,
-    /// The scope.
+    /// The domain whose deleted objects are to be garbage-collected, or `System` for cluster-wide objects.
     pub scope: &'a Scope,
-    /// This node.
+    /// This node's ID.
     pub me: NodeId,
-    /// All members, this one included.
+    /// All members of the cluster, including this node.
     pub members: &'a BTreeSet<NodeId>,
-    /// All members are connected, and no other node is known. Otherwise it is pointless to request confirmations.
+    /// Whether all members are connected, and no node outside `members` is known. Garbage collection needs a
+    /// confirmation from every member, so it is pointless to request any otherwise.
     pub gathered: bool,
 }
 
 impl Observer<'_> {
-    /// Computes the [`Seen`] that this node should publish.
+    /// Runs one garbage collection round: computes the state that this node should publish, and whether more rounds are
+    /// needed.
     #[must_use]
     pub fn next(&self) -> Next {
         if is_void(self.replica, self.scope, self.me) {
@@ -247,7 +258,8 @@ impl Observer<'_> {
         }
     }
 
-    /// The members whose missing confirmations block collection of this node's tombstones.
+    /// The members that block garbage collection, because they have not yet confirmed the deletions that this node
+    /// stores.
     #[must_use]
     pub fn missing(&self) -> BTreeSet<NodeId> {
         let survey = self.replica.survey(self.scope);
@@ -270,7 +282,8 @@ impl Observer<'_> {
             .collect()
     }
 
-    /// Sets the `want` counters, and adds a column for each writer that any member needs confirmed.
+    /// Records in `draft` how far each node's writes must be confirmed before this node can garbage-collect its
+    /// deletions. Also adds an entry for each node whose writes another member needs confirmed.
     fn want(&self, draft: &mut Seen, others: &BTreeMap<NodeId, Seen>, survey: &Survey) {
         for column in draft.columns.values_mut() {
             column.want = 0;
@@ -292,7 +305,7 @@ impl Observer<'_> {
         }
     }
 
-    /// Raises this node's confirmed counter for each writer whose published checksum matches the versions stored here.
+    /// Confirms, in `draft`, the writes of each node whose published checksum matches the object versions stored here.
     fn vouch(&self, draft: &mut Seen, others: &BTreeMap<NodeId, Seen>, survey: &Survey) {
         let speaker = self.members.first().copied();
         let mut stated: BTreeMap<(NodeId, u64), (Stated, VersionVector)> = BTreeMap::new();
@@ -306,7 +319,7 @@ impl Observer<'_> {
         let held = self
             .replica
             .sums_of(self.scope, stated.iter().map(|(&at, (_, floor))| (at, floor)));
-        // In ascending order, so that the highest counter with a matching digest sum wins.
+        // A node may publish several checksums. They are visited by ascending write counter, so the highest match wins.
         for (&(writer, upto), (entry, _)) in &stated {
             let same = held.get(&(writer, upto)).copied().unwrap_or_default() == entry.sum;
             if same && !survey.is_open(writer, upto) {
@@ -321,8 +334,9 @@ impl Observer<'_> {
         }
     }
 
-    /// Raises each floor to the lowest confirmation of all members, or to the floor published by a majority of the
-    /// others, capped at this node's own confirmation.
+    /// Updates, for each writing node, the counter up to which all members have confirmed its writes (`floor`). It
+    /// rises to the lowest confirmation of any member. It also rises to the value that most other members publish, but
+    /// not above this node's own confirmation.
     fn raise(&self, draft: &mut Seen, others: &BTreeMap<NodeId, Seen>) {
         let alone = self.members.len() == 1 && !self.gathered;
         let all = !alone && others.len() + 1 == self.members.len();
@@ -335,7 +349,7 @@ impl Observer<'_> {
             }
             let mut claims: Vec<u64> = said().map(|column| column.floor).collect();
             claims.sort_unstable_by(|a, b| b.cmp(a));
-            // The highest floor that more than half of the other members have reached.
+            // The highest `floor` counter that more than half of the other members have published or exceeded.
             let most = claims
                 .get(self.members.len().saturating_sub(1) / 2)
                 .copied()
@@ -344,7 +358,8 @@ impl Observer<'_> {
         }
     }
 
-    /// Whether another member is waiting for this node to publish a digest sum ([`Stated`]).
+    /// Whether another member needs a checksum from this node to confirm writes: this node's own, or those of a removed
+    /// node for which it publishes checksums.
     fn is_asked(&self, draft: &Seen, others: &BTreeMap<NodeId, Seen>) -> bool {
         let waits = |(writer, column): (&NodeId, &Column)| self.speaks_for(*writer) && column.want > column.seen;
         let theirs = others.values().filter(|seen| seen.list == draft.list);
@@ -360,9 +375,9 @@ impl Observer<'_> {
             .collect();
         let orphans = writers.into_iter().filter(|writer| *writer != self.me);
         let own = (self.me, self.last_of(self.me));
-        // Peers never confirm a tombstone that is in an unresolved conflict. So for each writer, publish a checksum of
-        // only the versions before its first such tombstone. The checksum of all this node's versions (`own`) is always
-        // published too, because it records the highest counter that this node has used.
+        // Peers never confirm a deletion that conflicts with a concurrent update. So for each writer, publish a
+        // checksum of only the writes before its first such deletion. The checksum of all this node's writes (`own`) is
+        // always published too, because it records the highest write counter that this node has used.
         let settled = std::iter::once(self.me)
             .chain(orphans.take(ORPHANS_MAX))
             .map(|writer| (writer, survey.settled(writer, self.last_of(writer))));

@@ -1,4 +1,4 @@
-//! Tests when confirmations allow tombstones to be collected.
+//! Tests when the tombstones of deleted objects are garbage-collected, and when they must be kept.
 
 use super::*;
 use crate::record::Dot;
@@ -7,7 +7,7 @@ use crate::record::signed::Signer;
 use crate::replica::{Change, writer};
 use crate::sim::fixture::{Host, domain, write};
 
-/// Members that exchange records only when the test asks them to.
+/// A simulated cluster whose members exchange records only when the test tells them to.
 struct Cluster {
     hosts: Vec<Host>,
     replicas: Vec<Replica>,
@@ -71,7 +71,7 @@ impl Cluster {
         }
     }
 
-    /// Runs one garbage collection round on a node, publishing its `Seen` if that changed.
+    /// Runs one garbage collection round on a node, which publishes its confirmations if they changed.
     fn confirm(&mut self, node: usize) {
         let members = members(&self.replicas[node]);
         let observer = Observer {
@@ -149,11 +149,11 @@ fn tombstone_is_collected_once_all_members_confirm() {
 }
 
 #[test]
-fn node_missing_a_version_does_not_confirm_its_writer() {
+fn node_does_not_confirm_a_peers_writes_while_it_lacks_one() {
     let mut cluster = Cluster::new(2);
     cluster.want(0, "a", Some("1"));
     cluster.all_hear();
-    // The second node receives the tombstone, but not the write before it.
+    // The second node receives the deletion of `a`, but not the write of `b` that came before it.
     cluster.want(0, "b", Some("1"));
     let hidden = cluster.want(0, "a", None);
     let red = domain("red");
@@ -180,7 +180,7 @@ fn node_missing_a_version_does_not_confirm_its_writer() {
 }
 
 #[test]
-fn tombstone_in_conflict_is_kept_until_resolved() {
+fn tombstone_is_kept_while_it_conflicts_with_a_concurrent_update() {
     let mut cluster = Cluster::new(2);
     cluster.want(0, "a", Some("1"));
     cluster.all_hear();
@@ -200,7 +200,7 @@ fn tombstone_in_conflict_is_kept_until_resolved() {
 }
 
 #[test]
-fn false_confirmation_does_not_trigger_collection() {
+fn one_member_lying_about_confirmations_does_not_get_a_tombstone_collected() {
     let mut cluster = Cluster::new(4);
     cluster.want(0, "a", Some("1"));
     cluster.all_hear();
@@ -233,7 +233,7 @@ fn false_confirmation_does_not_trigger_collection() {
 }
 
 #[test]
-fn conflict_does_not_block_collection_below_it() {
+fn conflict_on_one_object_does_not_block_collecting_earlier_tombstones() {
     let mut cluster = Cluster::new(3);
     let first = cluster.want(0, "a", Some("1"));
     cluster.want(0, "b", Some("1"));
@@ -255,7 +255,7 @@ fn conflict_does_not_block_collection_below_it() {
 }
 
 #[test]
-fn gc_state_from_earlier_epoch_is_invalid() {
+fn gc_state_is_ignored_if_its_epoch_differs_from_that_of_its_fact() {
     let mut cluster = Cluster::new(1);
     let red = domain("red");
     let old = Seen {
@@ -268,7 +268,7 @@ fn gc_state_from_earlier_epoch_is_invalid() {
 }
 
 #[test]
-fn tombstone_is_small() {
+fn tombstone_of_a_large_object_takes_at_most_184_bytes() {
     let mut cluster = Cluster::new(1);
     cluster.want(0, "an-endpoint-of-usual-length", Some(&"x".repeat(2_000)));
     cluster.at = 1_800_000_000_000;
@@ -278,7 +278,7 @@ fn tombstone_is_small() {
 }
 
 #[test]
-fn largest_gc_state_fits_in_one_record() {
+fn largest_garbage_collection_state_fits_in_one_record() {
     let writer = |n: u64| NodeId::of_key(&[u8::try_from(n % 256).unwrap(); 32]);
     let column = Column {
         want: u64::MAX,

@@ -1,4 +1,4 @@
-//! Tests that merging stays deterministic above the sibling limit.
+//! Tests that replicas still agree when a node writes more concurrent versions of an object than [`SIBLINGS_MAX`].
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::record::signed::Signer as _;
 use crate::replica::*;
 use crate::sim::fixture::{Host, domain, stamp};
 
-/// A signed version with an arbitrary context.
+/// A batch with one signed version of the test object, which claims to supersede the writes in `saw` (node, counter).
 fn version(writer: &Host, counter: u64, saw: &[(&Host, u64)]) -> Batch {
     let context = VersionVector(saw.iter().map(|(host, counter)| (host.id(), *counter)).collect());
     let intent = Intent {
@@ -41,7 +41,7 @@ fn held(replica: &Replica) -> Vec<Signed<Intent>> {
     held.into_iter().flat_map(Siblings::versions).cloned().collect()
 }
 
-/// A replica's versions as one batch.
+/// All versions of the test object in `replica`, as one batch.
 fn all_of(replica: &Replica) -> Batch {
     Batch::Intents(IntentBatch::new(domain("red"), held(replica)).unwrap())
 }
@@ -53,10 +53,11 @@ fn counters(replica: &Replica, writer: &Host) -> BTreeSet<u64> {
         .collect()
 }
 
-/// A version's context: a counter for each of the three writers, including its own.
+/// The writes that a version claims to supersede: the highest write counter for each of the three test nodes.
 type Saw = [u64; 3];
 
-/// Signs versions for three writers. For writers with `rising` set, each context includes the previous one.
+/// Signs one object version per entry of `saw`, for each of three nodes. If a node's `rising` is set, each of its
+/// versions has seen all that its previous one had, as with an honest node.
 fn signed(saw: &[Vec<Saw>; 3], rising: [bool; 3]) -> Vec<Batch> {
     let hosts = [1, 2, 3].map(Host::new);
     let mut made = Vec::new();
@@ -81,7 +82,7 @@ fn signed(saw: &[Vec<Saw>; 3], rising: [bool; 3]) -> Vec<Batch> {
     made
 }
 
-/// Generates mostly empty contexts, so that most versions are concurrent.
+/// Generates the writes that a version supersedes: mostly none, so that most versions are concurrent.
 fn saw() -> impl Strategy<Value = Saw> {
     let upto = || prop_oneof![6 => Just(0u64), 1 => 0u64..24];
     [upto(), upto(), upto()]
@@ -95,7 +96,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn merge_is_a_join_above_sibling_limit(
+    fn merge_order_does_not_matter_when_concurrent_versions_exceed_the_limit(
         saw in written([24, 24, 6]),
         masks in [any::<u64>(), any::<u64>(), any::<u64>()],
         order in any::<u64>(),
@@ -111,7 +112,7 @@ proptest! {
         prop_assert_eq!(held(&left), held(&right));
         prop_assert_eq!(held(&merge_all([&a, &b])), held(&merge_all([&b, &a])));
         prop_assert_eq!(held(&merge_all([&a, &a])), held(&merge_all([&a])));
-        // The delivery order of single versions does not matter either.
+        // Delivering the versions one by one, in any order, also gives the same result.
         let mut shuffled = made.clone();
         shuffled.sort_by_key(|batch| Digest::of(&[&order.to_le_bytes(), format!("{batch:?}").as_bytes()]));
         let one_by_one = merge_all(&shuffled);
@@ -121,9 +122,10 @@ proptest! {
         }
     }
 
-    /// With forged contexts, the surviving versions may depend on merge order, but connected nodes still agree.
+    /// If a node lies about which writes its versions supersede, merge order may decide which versions survive. Nodes
+    /// that keep exchanging their state still end up with the same ones.
     #[test]
-    fn connected_nodes_converge_despite_forged_contexts(
+    fn connected_nodes_converge_despite_forged_causal_contexts(
         saw in written([32, 4, 4]),
         heard in proptest::collection::vec(any::<[u64; 2]>(), 2..6),
         talks in proptest::collection::vec(any::<[prop::sample::Index; 2]>(), 0..12),
@@ -154,7 +156,7 @@ proptest! {
             prop_assert_eq!(held(node), held(&nodes[0]));
             prop_assert!(counters(node, &Host::new(1)).len() <= SIBLINGS_MAX);
         }
-        // No writer can evict another's versions: each honest version is stored or dominated.
+        // The forging node cannot evict other nodes' versions: each honest version is either stored or superseded.
         let all: Vec<Signed<Intent>> = made.iter().flat_map(|batch| held(&merge_all([batch]))).collect();
         let heard_of = heard.iter().fold(0, |all, [mask, _]| all | mask);
         for (at, version) in all.iter().enumerate().filter(|(at, _)| heard_of >> at & 1 == 1) {
@@ -165,7 +167,7 @@ proptest! {
     }
 
     #[test]
-    fn newest_concurrent_versions_are_kept(heard in subsequence((1..=40u64).collect::<Vec<_>>(), 9..40).prop_shuffle()) {
+    fn only_newest_concurrent_versions_are_kept_over_the_limit(heard in subsequence((1..=40u64).collect::<Vec<_>>(), 9..40).prop_shuffle()) {
         let host = Host::new(1);
         let batches: Vec<Batch> = heard.iter().map(|counter| version(&host, *counter, &[])).collect();
         let mut wanted = heard.clone();
@@ -176,7 +178,7 @@ proptest! {
 }
 
 #[test]
-fn evicted_version_dominates_nothing_and_writer_is_reported() {
+fn version_evicted_by_the_concurrent_version_limit_supersedes_nothing() {
     let (enemy, honest) = (Host::new(1), Host::new(2));
     let mine = version(&honest, 5, &[]);
     let over_it = version(&enemy, 1, &[(&honest, 5)]);
@@ -186,7 +188,7 @@ fn evicted_version_dominates_nothing_and_writer_is_reported() {
     assert_eq!(merged.change, None, "an evicted version replaces nothing");
     assert_eq!(merged.crowded, [enemy.id()].into());
     assert_eq!(counters(&replica, &honest), [5].into());
-    // Merging everything in one batch gives the same result.
+    // Merging the same versions in one batch gives the same result as merging them one by one.
     let all: Vec<_> = crowd
         .iter()
         .chain([&over_it, &mine])
@@ -194,7 +196,7 @@ fn evicted_version_dominates_nothing_and_writer_is_reported() {
         .collect();
     let at_once = Batch::Intents(IntentBatch::new(domain("red"), all).unwrap());
     assert_eq!(held(&merge_all([&at_once])), held(&replica));
-    // The writer's next version dominates them all, so it is within the limit.
+    // The next version from `enemy` supersedes all the others, so that node is within the limit again.
     let after = version(&enemy, 10, &[(&enemy, 9), (&honest, 5)]);
     assert!(replica.merge(&after).unwrap().crowded.is_empty());
     assert_eq!(

@@ -1,7 +1,7 @@
-//! Group commit: builds several local batches for one transaction.
+//! Group commit: builds several batches of this node's writes, to be written to disk in one transaction.
 //!
-//! The batches are not merged until they are committed, so this module tracks the state that each needs from its
-//! predecessors: fact chains, used counters and quota usage.
+//! The replica does not include the batches until they are committed. This module therefore tracks what each batch
+//! needs to know about the earlier ones: the resulting facts, the write counters used and the quota used.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,35 +14,35 @@ use crate::record::{Dot, Intent, Key};
 use crate::replica::facts::{Judgement, OriginFacts, judge};
 use crate::replica::{Change, Replica};
 
-/// One group commit of this node. Its batches must be merged in creation order. If the commit fails, the group is
-/// discarded and the next one starts from the same state.
+/// A group of this node's write batches that go to disk in one transaction. They must be merged into the replica in the
+/// order of their creation. If the transaction fails, the group is discarded and the next starts from the same state.
 #[derive(Debug, Default)]
 pub struct Turn {
     said: BTreeMap<Scope, OriginFacts>,
     wrote: BTreeSet<(Scope, Key)>,
-    /// The last counter used in any scope.
+    /// The highest write counter that the group's object writes have used.
     counter: u64,
     versions: usize,
     version_bytes: usize,
 }
 
 impl Turn {
-    /// Whether the group has no batches. In a non-empty group, a quota may refuse a write that would fit later, because
-    /// replaced records still count until the group is merged.
+    /// Whether the group has no batches yet. If it has some, a write that is refused for lack of quota may fit in the
+    /// next group, because the records that this group replaces count until it is merged.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.said.is_empty() && self.wrote.is_empty()
     }
 
-    /// Whether this group writes the object. A second write must see the first, so it has to wait for a later group.
+    /// Whether this group already writes the object. A second write must supersede the first, so it has to wait for a
+    /// later group.
     #[must_use]
     pub fn has_written(&self, scope: &Scope, key: &Key) -> bool {
         !self.wrote.is_empty() && self.wrote.contains(&(scope.clone(), key.clone()))
     }
 
-    /// Like [`writer::facts`], continuing after this group's earlier batches.
-    ///
-    /// [`writer::facts`]: super::facts
+    /// Adds to the group a signed batch that publishes or withdraws facts of this node. The facts are numbered after
+    /// those of the group's earlier batches.
     pub fn facts(
         &mut self,
         replica: &Replica,
@@ -79,7 +79,7 @@ impl Turn {
         })
     }
 
-    /// The number and size of the facts that this group adds in other scopes.
+    /// The number and size of the facts that this group adds outside `scope`, which count towards the same quota.
     fn grown(&self, replica: &Replica, node: NodeId, scope: &Scope) -> (usize, usize) {
         let others = self.said.iter().filter(|(of, _)| *of != scope);
         others.fold((0, 0), |(facts, bytes), (of, said)| {
@@ -92,9 +92,8 @@ impl Turn {
         })
     }
 
-    /// Like [`writer::intents`], continuing after this group's earlier batches, which must not write the same objects.
-    ///
-    /// [`writer::intents`]: super::intents
+    /// Adds to the group a signed batch that writes or deletes objects. Fails if an earlier batch of the group writes
+    /// one of the same objects.
     pub fn intents(
         &mut self,
         replica: &Replica,
@@ -146,7 +145,7 @@ impl Turn {
     }
 }
 
-/// The change that `batch` makes to `held`, the state after the group's earlier batches.
+/// The change that `batch` makes to `held`, which is this node's facts after the earlier batches of the same commit.
 fn follow(held: Option<&OriginFacts>, batch: &FactBatch) -> Result<Change, AuthorError> {
     match judge(held, batch) {
         Judgement::Applies(change) => Ok(Change::Facts(change)),
@@ -160,7 +159,7 @@ mod tests {
     use crate::sim::fixture::{Host, domain, stamp, write};
     use crate::store::{Durable, Store};
 
-    /// Builds several fact and object batches in each of two scopes.
+    /// Adds several batches of facts and of objects to the group `turn`, in each of two domains.
     fn make(turn: &mut Turn, replica: &Replica, host: &Host, text: &str) -> Vec<Authored> {
         let mut made = Vec::new();
         for name in ["a", "b", "c"] {
@@ -199,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn object_is_written_at_most_once_per_group() {
+    fn second_write_to_an_object_in_one_group_commit_is_refused() {
         let (host, red, replica) = (Host::new(1), domain("red"), Replica::default());
         let mut turn = Turn::default();
         let mut wants = |scope: &Scope| turn.intents(&replica, &host, scope, "x", vec![write("a", None)], stamp(1));
@@ -209,9 +208,10 @@ mod tests {
         assert!(turn.has_written(&red, &Key::new("K", "a")) && !turn.has_written(&red, &Key::new("K", "b")));
     }
 
-    /// Otherwise peers would treat a withdrawn fact as lost, and ask the node to republish it.
+    /// If a withdrawal had an older timestamp than the fact that it withdraws, peers would consider the fact lost and
+    /// ask the node to republish it.
     #[test]
-    fn timestamps_increase_when_clock_goes_back() {
+    fn fact_timestamps_increase_even_when_the_clock_goes_back() {
         let (host, scope, mut replica) = (Host::new(1), domain("red"), Replica::default());
         host.says(&mut replica, &scope, 9_000, vec![write("a", Some("1"))]);
         host.says(

@@ -1,7 +1,7 @@
-//! Numbers, chains and signs this node's writes.
+//! Turns this node's writes of facts and objects into numbered and signed batches.
 //!
-//! This module does no I/O. The caller must persist a batch before merging or sending it. Batches that are committed
-//! together are built in one [`Turn`].
+//! This module does no I/O. The caller must write a batch to disk before merging or sending it. Batches that go to disk
+//! in one transaction are built with one [`Turn`].
 
 mod group_commit;
 
@@ -17,30 +17,31 @@ use crate::record::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Body, Digest, Dot, Fact,
 
 pub use self::group_commit::Turn;
 
-/// The new value of one key.
+/// A request to set or remove one fact or object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
-    /// The fact or object to write.
+    /// The key of the fact or object to write.
     pub key: Key,
-    /// `None` withdraws the fact, or deletes the object.
+    /// The new content. `None` withdraws the fact, or deletes the object.
     pub body: Option<Body>,
 }
 
-/// A local batch. Commit `change` durably, then pass `batch` to [`Sync`] as [`Event::LocalBatch`].
+/// A signed batch of this node's own writes. First sync `change` to disk, then pass `batch` to [`Sync`] as
+/// [`Event::LocalBatch`].
 ///
 /// [`Sync`]: crate::sync::Sync
 /// [`Event::LocalBatch`]: crate::sync::Event::LocalBatch
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Authored {
-    /// The batch to merge and push.
+    /// The batch to merge into the replica and send to peers.
     pub batch: Batch,
-    /// The change to persist first.
+    /// The batch's effect on the replica, which must be on disk before the batch is merged or sent.
     pub change: Change,
-    /// The dot of each written object, in the order of the writes. Empty for facts.
+    /// The key of each written object with the ID of its write (writer and counter), in order. Empty for facts.
     pub dots: Vec<(Key, Dot)>,
 }
 
-/// Why a local batch could not be built.
+/// Why a batch of this node's writes could not be built.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AuthorError {
     /// Too many records for one batch.
@@ -55,43 +56,46 @@ pub enum AuthorError {
     /// A record is too large to sign.
     #[error("{0}: {1}")]
     Record(Key, SignedError),
-    /// The head cannot be signed, or the batch is inconsistent.
+    /// The summary of this node's facts cannot be signed, or the batch is inconsistent.
     #[error(transparent)]
     Batch(#[from] BatchError),
     /// The replica lacks this node's latest writes.
     #[error("this node's earlier writes are missing")]
     Behind,
-    /// This host has too many facts in the scope.
+    /// This node's facts in one domain, or its cluster-wide facts, would exceed [`SET_BYTES_MAX`].
     #[error("{0} bytes of facts are more than the {SET_BYTES_MAX} that a host may have in one scope")]
     Full(usize),
-    /// This host has too many facts in all scopes.
+    /// This node's facts would exceed its total storage quota.
     #[error(
         "this node has reached its quota of facts, {FACTS_MAX} or {FACT_BYTES_MAX} bytes in all domains; detach \
          endpoints or move them to another host"
     )]
     FullOfFacts,
-    /// This node has written too many objects.
+    /// The objects that this node has written nearly fill its storage quota.
     #[error(
         "this node has nearly reached its quota of written objects, {VERSIONS_MAX} or {VERSION_BYTES_MAX} bytes in \
          all domains; peers would drop its oldest writes: delete some, or write through another node"
     )]
     FullOfObjects,
-    /// Nothing to write.
+    /// The batch has no writes.
     #[error("a batch without records")]
     Empty,
 }
 
-/// Maximum signed size of a node's facts in one scope, so that a peer can receive the full set at once.
+/// Maximum size of a node's facts in one domain (or cluster-wide), so that a peer can receive them all at once.
 pub const SET_BYTES_MAX: usize = 3 * 1024 * 1024;
 
-/// Write counters follow the clock, in milliseconds. If a causal context lists a counter of this node that is further
-/// ahead of the clock than this, it is ignored as forged. One day allows for a clock that was set back.
+/// How far this node's write counter may plausibly be ahead of the clock, which it follows in milliseconds. If an
+/// object version claims to have seen a write of this node with a higher counter, the claim is ignored as forged. One
+/// day allows for a clock that was set back.
 pub(crate) const BELIEVED_AHEAD: u64 = 24 * 60 * 60 * 1_000;
 
-/// Withdrawal markers are kept until they exceed both this number and half of the set.
+/// A withdrawn fact leaves a marker. The markers are dropped once there are more than this many, and they make up more
+/// than half of the node's facts in the domain.
 const WITHDRAWN_KEPT: usize = 64;
 
-/// Builds a batch of this node's facts. `replica` must contain all earlier local batches.
+/// Builds a signed batch that publishes or withdraws facts of this node. `replica` must contain all the node's earlier
+/// batches.
 pub fn facts(
     replica: &Replica,
     signer: &dyn Signer,
@@ -102,9 +106,11 @@ pub fn facts(
     Turn::default().facts(replica, signer, scope, writes, stamp)
 }
 
-/// Recovers this node's own facts from a peer's copy, as after a disk restore ([`Effect::Reclaim`]). Merges that copy
-/// with the local one, and republishes the result in an epoch above both. The later timestamp wins per key. Facts
-/// whose withdrawal marker the peer's copy has already garbage-collected are omitted.
+/// Recovers this node's own facts from a peer's copy, `theirs`, as after a disk restore ([`Effect::Reclaim`]).
+///
+/// Merges the peer's copy with the local one; for each key, the later timestamp wins. A fact is omitted if the peer's
+/// copy may have withdrawn it and garbage-collected the withdrawal. The result is republished in an epoch (generation)
+/// above that of both copies.
 ///
 /// If the local copy is at least as new, only the facts that it lacks are republished; returns `None` if it lacks none.
 ///
@@ -132,13 +138,14 @@ pub fn reclaim(replica: &Replica, signer: &dyn Signer, theirs: &FactBatch) -> Re
             *known = fact;
         }
     }
-    // Drop all withdrawal markers if the merged set would be too large with them.
+    // Drop the markers of withdrawn facts if the merged facts would exceed the size limit with them.
     let bytes: usize = latest.values().map(|fact| fact.raw().len()).sum();
     if bytes > SET_BYTES_MAX {
         latest.retain(|_, fact| fact.value().body.is_some());
     }
     let mut chain = Chain::empty(signer, scope.clone(), epoch);
-    // Keep `floor` non-zero if withdrawal markers were dropped, so that facts of older epochs are not revived later.
+    // A non-zero `floor` says that markers of withdrawn facts were garbage-collected. Carry that over, so that a later
+    // recovery from an older disk does not bring those facts back.
     let has_forgotten = theirs.head().value().floor > 0 || held.is_some_and(|held| held.head.value().floor > 0);
     chain.head.floor = u64::from(has_forgotten);
     for fact in latest.into_values().map(Signed::value) {
@@ -157,8 +164,8 @@ fn said(replica: &Replica, mut chain: Chain<'_>) -> Result<Authored, AuthorError
     })
 }
 
-/// Appends the facts of `theirs` that are missing locally. This happens if the node published from a restored disk
-/// before it learned of its earlier facts.
+/// Republishes this node's facts that a peer's copy, `theirs`, has and the local copy lacks. That is needed if the node
+/// published from a restored disk before it learned of its earlier facts.
 fn say_missing(
     replica: &Replica,
     signer: &dyn Signer,
@@ -176,12 +183,12 @@ fn say_missing(
     said(replica, chain).map(Some)
 }
 
-/// Orders two facts for the same key from forked histories.
+/// The sort key that decides which of two facts with the same key wins after a disk restore: by timestamp first.
 fn age(fact: &Signed<Fact>) -> impl Ord {
     (fact.value().stamp, fact.value().epoch, fact.value().seq, fact.digest())
 }
 
-/// Builds a batch by appending to this node's fact chain.
+/// Builds a batch of this node's facts. Each fact gets the next sequence number and the hash of the fact before it.
 struct Chain<'a> {
     signer: &'a dyn Signer,
     head: Head,
@@ -210,7 +217,7 @@ impl<'a> Chain<'a> {
         }
     }
 
-    /// Continues from the stored facts.
+    /// Starts a batch that follows this node's stored facts, `held`, or its first batch if there are none.
     fn after(signer: &'a dyn Signer, scope: &Scope, held: Option<&OriginFacts>) -> Self {
         match held {
             Some(held) => Self {
@@ -250,8 +257,8 @@ impl<'a> Chain<'a> {
         Ok(())
     }
 
-    /// Once enough withdrawal markers have accumulated, drops those below the sequence number `first`, and records that
-    /// number as the head's `floor`.
+    /// Garbage-collects the markers of withdrawn facts once enough have accumulated. Drops those with a sequence number
+    /// below `first`, and publishes that number as `floor` so that peers drop them too.
     fn forget_withdrawn(&mut self, first: u64) {
         let withdrawn = self.current.values().filter(|fact| fact.value().body.is_none()).count();
         if withdrawn > WITHDRAWN_KEPT && withdrawn > self.current.len() / 2 {
@@ -273,8 +280,8 @@ impl<'a> Chain<'a> {
     }
 }
 
-/// Builds a batch of object versions, each replacing all stored versions of its key. `author` is the API user who
-/// requested the write.
+/// Builds a signed batch that writes or deletes objects. Each write supersedes all stored versions of its object.
+/// `author` is the API user who requested the writes.
 pub fn intents(
     replica: &Replica,
     signer: &dyn Signer,
@@ -286,8 +293,8 @@ pub fn intents(
     Turn::default().intents(replica, signer, scope, author, writes, stamp)
 }
 
-/// The highest counter that this node has used in a scope. A value from other versions' contexts is ignored if it is
-/// far ahead of the clock, since a forged one could exhaust the counter.
+/// The highest write counter that this node has used in `scope`. A counter that other versions merely claim to have
+/// seen is ignored if it is far ahead of the clock, since a forged one could exhaust the counter's range.
 pub(crate) fn last_counter(replica: &Replica, scope: &Scope, writer: NodeId, stamp: Stamp) -> u64 {
     let promised = gc::stated(replica, scope, writer).map_or(0, |stated| stated.upto);
     let seen = replica.last_counter(scope, writer);
@@ -299,8 +306,9 @@ pub(crate) fn last_counter(replica: &Replica, scope: &Scope, writer: NodeId, sta
     own.map(|dot| dot.counter).max().unwrap_or_default().max(promised)
 }
 
-/// The context for a new version of `key`: the stored versions' dots and contexts. For an absent or deleted object it
-/// includes the garbage collection floor, because peers may still have tombstones that were collected here.
+/// The causal context for a new version of an object: the writes that the version supersedes. These are the object's
+/// stored versions and all that they superseded. For an absent or deleted object, they also include every write that
+/// all members have confirmed, because peers may still store a deletion that was garbage-collected here.
 fn context(replica: &Replica, scope: &Scope, key: &Key, dot: Dot) -> VersionVector {
     let mut context = VersionVector::default();
     let held = replica.intent(scope, key);
@@ -311,7 +319,7 @@ fn context(replica: &Replica, scope: &Scope, key: &Key, dot: Dot) -> VersionVect
         context.join(&version.context);
         context.insert(version.dot);
     }
-    // A forged context may include this new dot, but no context may contain its own dot.
+    // A forged version may claim to have seen this new write already, but no write may supersede itself.
     if context.contains(dot) {
         context.0.insert(dot.writer, dot.counter.saturating_sub(1));
     }
@@ -371,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_are_not_reused_after_disk_restore() {
+    fn write_counters_are_not_reused_after_disk_restore() {
         let (host, scope) = (Host::new(1), domain("red"));
         let mut replica = Replica::default();
         let first = host
