@@ -42,8 +42,9 @@ pub(crate) struct Lacking {
 #[derive(Debug, Default)]
 struct Had {
     /// The endpoints that were on this host when `addresses` was last updated. An update reads the whole domain, so it
-    /// happens only when this list changes. An outdated address costs only one failed attempt to claim it.
+    /// happens only when this list changes.
     here: Vec<EndpointName>,
+    /// The addresses to request first if an endpoint needs one. If one is taken by now, the anchors just refuse it.
     addresses: BTreeMap<EndpointName, Vec<IpAddr>>,
 }
 

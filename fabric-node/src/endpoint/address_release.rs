@@ -34,7 +34,7 @@ const REST: Duration = Duration::from_secs(10);
 const PORT_BLOCK_REST: Duration = Duration::from_millis(datapath::TIME_WAIT_LENGTH as u64);
 /// Timeout for all members to confirm that they have applied the withdrawal of an address claim.
 const CONFIRM_MAX: Duration = Duration::from_secs(10);
-/// Maximum number of address claims that one periodic scan withdraws, and that it frees per domain.
+/// Maximum number of unused addresses to release in one batch.
 const AT_ONCE: usize = 128;
 /// Maximum number of address claims for which one scan asks the anchors for more signatures. Each updated claim must be
 /// republished to all hosts.
@@ -115,8 +115,7 @@ impl Looks {
     /// Withdraws the address claims that have been unused for long enough. Returns the claims that are in use but need
     /// signatures from more anchors.
     async fn give_up(&mut self, local: &LocalEndpoints) -> Result<Weak, WriteError> {
-        // Hold the write lock, so that an address that an attach has claimed but not yet published is not taken for
-        // unused.
+        // The lock waits for running attaches, whose newly claimed addresses would otherwise look unused.
         let _turn = local.writes.lock().await;
         let (mut unused, mut weak, mut spare) = (BTreeMap::new(), Weak::new(), BTreeSet::new());
         let members = local.membership.members();

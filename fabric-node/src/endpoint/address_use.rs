@@ -99,8 +99,8 @@ impl Ground {
     /// Whether the claimed address that `key` names must be kept. That is so in three cases:
     ///
     /// * The endpoint that it was claimed for has the address.
-    /// * That endpoint has no address in the subnet. The claim's signatures may have become invalid, and the endpoint
-    ///   could get this address back.
+    /// * That endpoint has lost its address, as when an anchor that signed the claim is removed. It may get this one
+    ///   back.
     /// * The claim, or its Domain, Network or Endpoint, cannot be decoded.
     fn uses(&self, key: &str) -> bool {
         let Some(said) = self.said.claims.get(key) else {

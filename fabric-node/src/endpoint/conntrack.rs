@@ -19,7 +19,7 @@ const CALL_MAX: Duration = Duration::from_secs(1);
 /// Timeout for further requests once the endpoint's previous host has answered. It is longer than [`CALL_MAX`] because
 /// no other host has the endpoint's NAT and chain state.
 const ANSWERED_CALL_MAX: Duration = Duration::from_secs(5);
-/// Maximum number of pages of entries to fetch from a host. Even full conntrack tables need fewer.
+/// Maximum number of pages of entries to fetch from a host. It bounds how long a migrating VM has no network.
 const PAGES_MAX: usize = 32;
 
 /// Imports an endpoint's conntrack, NAT and chain state from its previous host. If that host does not answer, fetches

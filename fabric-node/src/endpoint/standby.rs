@@ -79,7 +79,7 @@ pub(crate) async fn activate(local: Arc<LocalEndpoints>, workload: Arc<Workload>
         Ok(_) => tracing::info!(%domain, endpoint = %name, "migrated here"),
         Err(error) => {
             tracing::warn!(%domain, endpoint = %name, error = error.message, "cannot complete the migration");
-            // Pause, so that the migration is retried only on the first frame that the VM sends after a second.
+            // Wait a second, so that the VM's next frames do not retry the failed move at once.
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }

@@ -62,9 +62,10 @@ pub struct Seen {
     pub epoch: u64,
     /// A hash of the list of cluster members that the publisher knew.
     pub list: Digest,
-    /// Checksums with which peers verify that they store all object versions that a node wrote. The first covers all
-    /// the publisher's writes. If one of its deletions conflicts with a concurrent update, a second covers only the
-    /// writes before that deletion. The member with the lowest ID also publishes checksums on behalf of removed nodes.
+    /// Checksums of this node's object writes, with which peers verify that they have them all.
+    ///
+    /// The first covers all writes. A deletion that conflicts with an update cannot be garbage-collected, so a second
+    /// checksum then covers only the writes before it. The member with the lowest ID adds those of removed nodes.
     pub stated: Vec<Stated>,
     /// For each node that writes objects, how far its writes are confirmed and how far they need to be.
     pub columns: BTreeMap<NodeId, Column>,
