@@ -10,8 +10,8 @@ use membership::id::Scope;
 use membership::identity::NodeKey;
 use membership::record::{Body, Key};
 use membership::replica::Replica;
-use overlay::fact::FactKind;
 use overlay::catalogue::Catalogue;
+use overlay::fact::FactKind;
 use overlay::manifest;
 use proptest::prelude::*;
 
@@ -91,7 +91,11 @@ fn write(replica: &mut Replica, key: &NodeKey, step: &Step, millis: u64) {
             author::intents(replica, key, &scope, "test", vec![write], stamp)
         }
         Step::Fact(domain, claim) => {
-            let kind = if *claim { FactKind::AddressClaim.name() } else { FactKind::Attachment.name() };
+            let kind = if *claim {
+                FactKind::AddressClaim.name()
+            } else {
+                FactKind::Attachment.name()
+            };
             let write = Write {
                 key: Key::new(kind, "n1"),
                 body: Some(unreadable()),

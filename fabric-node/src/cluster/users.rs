@@ -15,13 +15,13 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::time::Instant;
 
-use crate::rpc;
 use crate::api::backend::Author;
 use crate::api::types::error::ApiError;
 use crate::api::types::{UserCertificate, UserInfo, UserRequest, UserRevoked, UserRole};
-use crate::display::called;
 use crate::context::Context;
+use crate::display::called;
 use crate::reconcile::views::Sight;
+use crate::rpc;
 use crate::status::unknown::{REVOKED, USER};
 use crate::wallclock;
 
@@ -145,12 +145,13 @@ pub(crate) async fn revoke(context: &Context, author: &Author, name: &Label) -> 
                 .await?,
         );
     }
-    let spread = rpc::confirm(context, 
-            &marks,
-            &sight.names().into_keys().collect(),
-            Instant::now() + SPREAD_MAX,
-        )
-        .await;
+    let spread = rpc::confirm(
+        context,
+        &marks,
+        &sight.names().into_keys().collect(),
+        Instant::now() + SPREAD_MAX,
+    )
+    .await;
     let late = spread
         .pending
         .iter()

@@ -18,7 +18,6 @@ use tokio_util::task::TaskTracker;
 
 use super::node::Node;
 use super::{Failure, credentials, host, notify, renumber, setup};
-use crate::rpc;
 use crate::api::routes::router;
 use crate::api::server::https::{self, Credentials};
 use crate::api::server::refusals::Refusals;
@@ -26,6 +25,7 @@ use crate::api::server::unix::{self, ServeError};
 use crate::api::types::Alarm;
 use crate::config::resolve::{Addresses, ResolveError};
 use crate::config::{Config, Etcd};
+use crate::context::Context;
 use crate::discovery;
 use crate::endpoint::address_release;
 use crate::endpoint::local::LocalEndpoints;
@@ -39,10 +39,10 @@ use crate::observe::Agent;
 use crate::observe::flow_log::{self, FlowLog};
 use crate::packages::Packages;
 use crate::reconcile::announce::Announcer;
-use crate::context::Context;
 use crate::reconcile::quarantine::Quarantine;
 use crate::reconcile::views::Sight;
 use crate::reconcile::{Handle, Reconciler, paths};
+use crate::rpc;
 use crate::services;
 use crate::status::sources::StatusSources;
 use crate::write_lock::Turns;
@@ -427,7 +427,10 @@ fn handler(context: Arc<OnceLock<Context>>, agent: Arc<OnceLock<Arc<Agent>>>) ->
         let (context, agent) = (context.get().cloned(), agent.get().cloned());
         Box::pin(async move {
             let context = context.ok_or(STARTING)?;
-            rpc::serve(&context, &request, |call| async move { agent.ok_or(STARTING)?.answer(&call).await }).await
+            rpc::serve(&context, &request, |call| async move {
+                agent.ok_or(STARTING)?.answer(&call).await
+            })
+            .await
         })
     })
 }

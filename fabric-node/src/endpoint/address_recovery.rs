@@ -9,8 +9,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use overlay::forwarding::ConditionReason;
 use overlay::condition::Conditions;
+use overlay::forwarding::ConditionReason;
 use overlay::name::{DomainName, EndpointName};
 use overlay::object::Kind;
 use overlay::view::View;
@@ -130,7 +130,11 @@ impl Had {
 fn lacking(force: &Force) -> Vec<Name> {
     let lacks = |conditions: &Conditions, name: &EndpointName| {
         let found = conditions.get(&(Kind::Endpoint, name.to_string()));
-        found.is_some_and(|found| found.iter().any(|condition| condition.is(ConditionReason::AddressPending)))
+        found.is_some_and(|found| {
+            found
+                .iter()
+                .any(|condition| condition.is(ConditionReason::AddressPending))
+        })
     };
     let domains = force.domains.iter();
     domains

@@ -20,11 +20,11 @@ use overlay::name::DomainName;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use crate::rpc;
 use super::address_recovery::Lacking;
 use super::address_use::{Ground, Said};
 use super::local::LocalEndpoints;
 use super::tunnel_claims;
+use crate::rpc;
 
 const LOOK: Duration = Duration::from_secs(5);
 /// How long an address must be unused before it is released. An endpoint that is recreated meanwhile gets it back.
@@ -280,8 +280,7 @@ pub(crate) async fn is_obeyed(local: &LocalEndpoints, scope: &Scope) -> bool {
         return true;
     };
     let members: BTreeSet<_> = local.membership.members().iter().map(|member| member.id).collect();
-    let asked = rpc::confirm(&local.context, &[mark], &members, Instant::now() + CONFIRM_MAX)
-        .await;
+    let asked = rpc::confirm(&local.context, &[mark], &members, Instant::now() + CONFIRM_MAX).await;
     asked.pending.is_empty() && asked.unreachable.is_empty()
 }
 

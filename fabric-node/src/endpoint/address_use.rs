@@ -40,8 +40,7 @@ impl Said {
         all
     }
 
-    /// Whether this host may still publish a claim on the address that `key` names. An undecodable claim counts as a
-    /// match.
+    /// Whether the claims include one on the address that `key` names. Also true if any claim cannot be decoded.
     pub(super) fn may_name(&self, key: &str) -> bool {
         self.is_partly_unreadable || self.claims.contains_key(key)
     }

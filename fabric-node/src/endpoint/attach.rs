@@ -16,12 +16,12 @@ use super::address_claim::{Before, claims, witnesses};
 use super::local::LocalEndpoints;
 use super::moves::{self, Next};
 use super::{binding, conntrack, placement, standby};
-use crate::rpc;
 use crate::api::types::error::{ApiError, Code};
 use crate::api::types::{Attach, Attached};
 use crate::display::{missing, no_domain};
 use crate::reconcile::applied::{Force, Target};
 use crate::reconcile::withdraw::Own;
+use crate::rpc;
 
 /// Timeout for the local datapath to apply an attachment.
 pub(super) const HERE_MAX: Duration = Duration::from_secs(10);

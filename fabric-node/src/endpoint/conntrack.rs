@@ -86,7 +86,9 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
         tracing::warn!(%domain, endpoint = %name, error, "cannot import translations");
     }
     if let Some((host, (_, blocks))) = translator.zip(view.edge.blocks.get(name))
-        && let Ok(closed) = Client::new(&local.context, host, ANSWERED_CALL_MAX).closed_connections(blocks.0.clone()).await
+        && let Ok(closed) = Client::new(&local.context, host, ANSWERED_CALL_MAX)
+            .closed_connections(blocks.0.clone())
+            .await
         && let Err(error) = local
             .context
             .reconcile
@@ -124,8 +126,12 @@ async fn fetch(
     for _ in 0..PAGES_MAX {
         let timeout = if all.is_empty() { CALL_MAX } else { ANSWERED_CALL_MAX };
         let client = Client::new(&local.context, host, timeout);
-        let page = client.connections(domain.clone(), prefixes.to_vec(), all.last().copied()).await;
-        let page = page.inspect_err(|error| tracing::warn!(%domain, %host, %error, "cannot fetch connections")).ok()?;
+        let page = client
+            .connections(domain.clone(), prefixes.to_vec(), all.last().copied())
+            .await;
+        let page = page
+            .inspect_err(|error| tracing::warn!(%domain, %host, %error, "cannot fetch connections"))
+            .ok()?;
         all.extend_from_slice(&page);
         if page.len() < CONNECTIONS_PAGE {
             break;

@@ -43,8 +43,8 @@ pub(crate) async fn detach(local: &LocalEndpoints, domain: &Label, name: &Label)
     }
 }
 
-/// Detaches an endpoint from this host and removes its standby port for live migration, if it has either here. If
-/// `only` names an interface, anything bound to a different one is left alone.
+/// Removes an endpoint's attachment and its standby port for live migration from this host, where they exist. If `only`
+/// names an interface, only what is bound to that interface is removed.
 pub(crate) async fn release(
     local: &LocalEndpoints,
     domain: &Label,

@@ -10,7 +10,7 @@ use membership::claim::ClaimError;
 use membership::id::Scope;
 use membership::service::{FactWrite, Membership, WriteError};
 use overlay::address::tunnel_key;
-use overlay::fact::{Content as _, TunnelClaim, Vtep, FactKind};
+use overlay::fact::{Content as _, FactKind, TunnelClaim, Vtep};
 
 use super::address_release::is_obeyed;
 use super::local::LocalEndpoints;

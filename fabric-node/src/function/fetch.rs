@@ -8,8 +8,8 @@ use overlay::object::Kind;
 use rand::seq::SliceRandom as _;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::packages;
 use crate::context::Context;
+use crate::packages;
 use crate::rpc::Client;
 
 const CALL_MAX: Duration = Duration::from_secs(3);

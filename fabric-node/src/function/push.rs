@@ -54,7 +54,13 @@ pub(crate) async fn push(store: &ObjectStore, author: &Author, push: Push) -> Re
         .map_err(refused)?;
     store.context.store_package(bytes.clone()).await?;
     // The package precedes the object, so that hosts switch without a gap. A node that misses it fetches it later.
-    let send = async |node| drop(Client::new(&store.context, node, SEND_MAX).store_package(bytes.clone()).await);
+    let send = async |node| {
+        drop(
+            Client::new(&store.context, node, SEND_MAX)
+                .store_package(bytes.clone())
+                .await,
+        )
+    };
     stream::iter(store.context.live_peers())
         .for_each_concurrent(PARALLEL, &send)
         .await;

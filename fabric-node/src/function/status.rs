@@ -12,9 +12,9 @@ use serde::Deserialize as _;
 use crate::api::types::chain::StepStatus;
 use crate::api::types::error::ApiError;
 use crate::api::types::{Condition, Object};
+use crate::context::Context;
 use crate::display::called;
 use crate::reconcile::Handle;
-use crate::context::Context;
 use crate::rpc::Client;
 
 const ASK_MAX: Duration = Duration::from_secs(1);
@@ -47,9 +47,9 @@ async fn domain(context: &Context, chains: &mut [Object]) -> Option<()> {
     });
     for chain in chains {
         for (index, step) in ChainSpec::deserialize(&chain.spec).ok()?.steps.iter().enumerate() {
-            let own = reports
-                .clone()
-                .filter(|(_, it)| it.chain().as_str() == chain.name && it.position() == index && it.name == step.name());
+            let own = reports.clone().filter(|(_, it)| {
+                it.chain().as_str() == chain.name && it.position() == index && it.name == step.name()
+            });
             chain.status.steps.push(sum(step.name(), own.clone().map(|(_, it)| it)));
             chain
                 .status
@@ -117,6 +117,9 @@ fn conditions(host: &str, report: &StepReport) -> impl Iterator<Item = Condition
             )
         });
     problem.chain(unhealthy).map(move |(reason, text)| {
-        Condition::new(reason, format!("step {} ({}) on {host}: {text}", report.position(), report.name))
+        Condition::new(
+            reason,
+            format!("step {} ({}) on {host}: {text}", report.position(), report.name),
+        )
     })
 }

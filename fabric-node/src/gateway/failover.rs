@@ -6,8 +6,8 @@ use std::time::Duration;
 use datapath::{GATEWAY_INTERVAL, GatewayMonitor, WantedUplink};
 use membership::id::NodeId;
 use membership::service::Liveness;
-use overlay::forwarding::edge::NodeState;
 use overlay::forwarding::Place;
+use overlay::forwarding::edge::NodeState;
 use overlay::view::edge::SINCE;
 use tokio::time::sleep;
 
@@ -118,7 +118,9 @@ pub(crate) async fn drain(local: &LocalEndpoints, node: &str, drained: bool) -> 
     let reports = Client::new(&local.context, id, DRAIN_MAX).drain(drained).await;
     let reports = reports.map_err(|error| ApiError::try_again(format!("cannot reach node {name}: {error}")))?;
     let kept = reports.iter().filter(|it| {
-        drained && it.nodes.iter().any(|it| it.name == name.as_str()) && it.nodes.iter().all(|it| it.state() != Some(NodeState::Ready))
+        drained
+            && it.nodes.iter().any(|it| it.name == name.as_str())
+            && it.nodes.iter().all(|it| it.state() != Some(NodeState::Ready))
     });
     let warnings = kept
         .map(|it| {

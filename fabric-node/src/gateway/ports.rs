@@ -19,9 +19,9 @@ use tokio::time::{Instant, sleep};
 use super::blocks::Demand;
 use super::held::Held;
 use super::user::{Claims, User, place};
-use crate::rpc;
 use crate::api::types::error::ApiError;
 use crate::endpoint::local::LocalEndpoints;
+use crate::rpc;
 
 /// Minimum interval between periodic allocation passes, and between failed attempts to get more blocks.
 const REST: Duration = Duration::from_secs(2);
@@ -264,9 +264,7 @@ impl<'a> Allocator<'a> {
             return Ok(true);
         }
         let marks = self.publish(domain, staged).await?;
-        let confirmed = self
-            .rpc::confirm(&local.context, &marks, &nodes, Instant::now() + REST)
-            .await;
+        let confirmed = rpc::confirm(&self.local.context, &marks, &nodes, Instant::now() + REST).await;
         Ok(confirmed.hosts.len() == nodes.len())
     }
 

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use membership::id::Label;
-use overlay::forwarding::edge::NodeState;
 use overlay::forwarding::ConditionReason;
 use overlay::forwarding::backends::{Backend, BackendState, Health};
+use overlay::forwarding::edge::NodeState;
 use overlay::object::Kind;
 
 use crate::api::types::edge::{BackendStatus, Report};
 use crate::api::types::{Condition, Object, ObjectStatus};
-use crate::display::called;
 use crate::context::Context;
+use crate::display::called;
 use crate::rpc::Client;
 
 const ASK_MAX: Duration = Duration::from_secs(1);
@@ -64,7 +64,11 @@ fn gateway(status: &mut ObjectStatus, reports: &[(String, Report)]) {
         (status.active, status.nodes) = (best.active.clone(), best.nodes.clone());
     }
     if status.active.is_none() && !status.nodes.is_empty() {
-        add(status, ConditionReason::NoActiveNode, "no gateway node reaches a next hop");
+        add(
+            status,
+            ConditionReason::NoActiveNode,
+            "no gateway node reaches a next hop",
+        );
     }
     for node in status.nodes.clone() {
         let name = &node.name;
@@ -171,7 +175,11 @@ fn balancer(status: &mut ObjectStatus, backends: &[Backend<'_>]) {
             ConditionReason::NoBackend,
             "no attached endpoint within reach matches spec.backends, or all are draining",
         ),
-        Some(_) => add(status, ConditionReason::NoHealthyBackend, "no backend is healthy, so all are used"),
+        Some(_) => add(
+            status,
+            ConditionReason::NoHealthyBackend,
+            "no backend is healthy, so all are used",
+        ),
     }
 }
 

@@ -7,8 +7,8 @@ use membership::id::{Label, NodeId, Scope};
 use membership::record::{Fact, Key};
 use membership::replica::Siblings;
 use membership::service::{Mark, Member};
-use overlay::forwarding::ConditionReason;
 use overlay::compile::networks;
+use overlay::forwarding::ConditionReason;
 use overlay::forwarding::Segment;
 use overlay::object::{Kind, Spec};
 use overlay::view::View;
@@ -16,12 +16,12 @@ use tokio::time::Instant;
 
 use super::store::ObjectStore;
 use super::version;
-use crate::rpc;
 use crate::api::types::error::ApiError;
 use crate::api::types::{Attachment, Condition, Object, ObjectStatus, PeerState};
 use crate::display::{missing, no_domain, rfc3339, state};
 use crate::endpoint::binding;
 use crate::reconcile::applied::Force;
+use crate::rpc;
 
 /// How long `describe` waits for the hosts.
 const ASK_MAX: Duration = Duration::from_secs(1);

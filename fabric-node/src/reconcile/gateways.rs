@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use membership::id::Scope;
 use membership::service::{FactWrite, Membership};
-use overlay::forwarding::edge::NodeState;
 use overlay::fact::Content as _;
+use overlay::forwarding::edge::NodeState;
 use overlay::view::edge::Drained;
 
 use super::directory::Directory;

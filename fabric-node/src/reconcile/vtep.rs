@@ -6,7 +6,7 @@ use datapath::{Datapath, UnderlayMtu};
 use membership::hlc::Stamp;
 use membership::id::Scope;
 use membership::service::{FactWrite, Membership, WriteError};
-use overlay::fact::{Content, FactError, Vtep, FactKind};
+use overlay::fact::{Content, FactError, FactKind, Vtep};
 
 use super::views::Sight;
 use crate::config::resolve::Addresses;

@@ -64,7 +64,12 @@ impl Own<'_> {
     /// yet. If the view is partial, `names` lists the endpoints that it covers.
     pub(crate) fn outdated(&self, view: Option<&View>, names: Option<&BTreeSet<EndpointName>>) -> Vec<Outdated> {
         let facts = self.replica.facts_from(self.scope, self.here);
-        let mine = facts.filter(|fact| matches!(FactKind::of(&fact.key), Some(FactKind::Attachment | FactKind::Standby | FactKind::Learned)));
+        let mine = facts.filter(|fact| {
+            matches!(
+                FactKind::of(&fact.key),
+                Some(FactKind::Attachment | FactKind::Standby | FactKind::Learned)
+            )
+        });
         let outdated = mine.filter_map(|fact| {
             let body = match fact.key.name.parse::<Label>() {
                 Ok(endpoint) if names.is_some_and(|names| !names.contains(&endpoint)) => return None,

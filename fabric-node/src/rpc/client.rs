@@ -130,7 +130,9 @@ impl<'a> Client<'a> {
             let response = server::handle(self.context, request).await;
             return response.map_err(|error| RpcError::Local(error.message));
         }
-        let response = membership.call(self.host, wire::encode(&request)?, self.timeout).await?;
+        let response = membership
+            .call(self.host, wire::encode(&request)?, self.timeout)
+            .await?;
         Ok(wire::decode(&response)?)
     }
 }

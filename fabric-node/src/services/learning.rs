@@ -16,11 +16,11 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::ra::{SOURCE_LINK_ADDRESS, option};
-use crate::rpc;
 use crate::api::types::error::ApiError;
 use crate::endpoint::local::LocalEndpoints;
 use crate::reconcile::announce::{arp_request, nd};
 use crate::reconcile::directory::{Learnable, Workload};
+use crate::rpc;
 
 /// The shortest time between two facts of one endpoint.
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);
@@ -177,12 +177,13 @@ async fn publish(local: &LocalEndpoints, workload: &Workload, addresses: &[Learn
         )
         .await?];
     local.context.await_applied(&marks, Instant::now() + HOLD_DOWN).await;
-    rpc::confirm(&local.context, 
-            &marks,
-            &local.context.hosts(&workload.domain),
-            Instant::now() + CONFIRM_MAX,
-        )
-        .await;
+    rpc::confirm(
+        &local.context,
+        &marks,
+        &local.context.hosts(&workload.domain),
+        Instant::now() + CONFIRM_MAX,
+    )
+    .await;
     Ok(())
 }
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use datapath::{AuditCount, Counts, PathState, PathVerdict, QuotaUse};
 use membership::id::{NodeId, Scope};
 use membership::service::Member;
-use overlay::forwarding::ConditionReason;
 use overlay::cluster::Cluster;
 use overlay::forwarding;
+use overlay::forwarding::ConditionReason;
 
 use super::path_ranking::worst;
 use super::quarantined;
@@ -199,13 +199,17 @@ fn domain(sight: &Sight, force: &Force, name: &overlay::name::DomainName) -> Opt
 /// `NotAttached` is shown only on the endpoint itself, because it is normal before the workload starts.
 fn conditions(in_force: &InForce) -> Vec<Condition> {
     let objects = in_force.conditions.iter().flat_map(|((kind, name), conditions)| {
-        let notable = conditions.iter().filter(|condition| !condition.is(ConditionReason::NotAttached));
+        let notable = conditions
+            .iter()
+            .filter(|condition| !condition.is(ConditionReason::NotAttached));
         notable.map(move |condition| Condition {
             reason: condition.reason.to_owned(),
             message: format!("{kind} {name}: {}", condition.message),
         })
     });
-    let ports = waiting(in_force).into_iter().map(|(endpoint, why)| Condition::new(ConditionReason::PortWaiting, format!("Endpoint {endpoint}: {why}")));
+    let ports = waiting(in_force)
+        .into_iter()
+        .map(|(endpoint, why)| Condition::new(ConditionReason::PortWaiting, format!("Endpoint {endpoint}: {why}")));
     objects.chain(ports).collect()
 }
 

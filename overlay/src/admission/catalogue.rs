@@ -11,12 +11,12 @@ use membership::record::{Fact, Intent, Key};
 use membership::replica::Replica;
 
 pub use crate::admission::contents::Contents;
-use crate::view::fact::FactKind;
 use crate::object::GatewaySpec;
 use crate::object::age::since;
 use crate::object::{Kind, Object, Spec};
 use crate::types::name::{DomainName, EndpointName, NetworkName};
 use crate::view::claims;
+use crate::view::fact::FactKind;
 use crate::view::vni::{Owner, Owners};
 
 /// The objects of all domains.

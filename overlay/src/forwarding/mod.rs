@@ -19,8 +19,8 @@ use membership::id::NodeId;
 use serde::{Deserialize, Serialize};
 
 use self::condition::Conditions;
-use self::edge::Edge;
 pub use self::condition_reason::ConditionReason;
+use self::edge::Edge;
 pub use self::workload::{PortOptions, SERVICE_LINK_LOCAL, Services, Sharing, TrackedConnection, Zone, host_bits};
 use crate::object::Kind;
 use crate::object::kinds::domain::{DefaultPolicy, Encapsulation};

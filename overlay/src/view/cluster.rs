@@ -13,7 +13,7 @@ use membership::record::{Fact, Intent};
 use membership::replica::Replica;
 
 use super::edge::{self, ExternalOwner};
-use super::fact::{Content, TunnelClaim, Vtep, FactKind};
+use super::fact::{Content, FactKind, TunnelClaim, Vtep};
 use super::vni::{Owner, Owners};
 use crate::object::age::since;
 use crate::object::{Kind, Spec};

@@ -77,7 +77,8 @@ pub struct Drained(pub bool);
 impl SeenEdge {
     /// Reads a fact if it lists port blocks.
     pub fn read_fact(&mut self, fact: &Fact) -> Option<()> {
-        let blocks = PortBlocks::decode(fact.body.as_ref().filter(|_| FactKind::PortBlocks.matches(&fact.key))?).ok()?;
+        let blocks =
+            PortBlocks::decode(fact.body.as_ref().filter(|_| FactKind::PortBlocks.matches(&fact.key))?).ok()?;
         let (endpoint, rank) = (fact.key.name.parse().ok()?, (fact.stamp, fact.origin));
         if self.blocks.get(&endpoint).is_none_or(|(other, _)| *other < rank) {
             self.blocks.insert(endpoint, (rank, blocks));

@@ -25,7 +25,7 @@ use membership::replica::Replica;
 
 use self::cluster::Cluster;
 use self::edge::{SeenEdge, SeenGateway};
-use self::fact::{Attachment, Binding, Content, Detachment, Vtep, FactKind};
+use self::fact::{Attachment, Binding, Content, Detachment, FactKind, Vtep};
 use self::workload::Learned;
 use crate::object::age::since;
 use crate::object::kinds::domain::DefaultPolicy;

@@ -89,7 +89,9 @@ impl View {
             .is_some_and(|(host, _)| *host == fact.origin);
         if kind == FactKind::Learned && is_host {
             endpoint.learned = Learned::decode(fact.body.as_ref()?).ok()?;
-        } else if kind == FactKind::Standby && !is_host && endpoint.spec.allowed_hosts.allow(cluster.names.get(&fact.origin))
+        } else if kind == FactKind::Standby
+            && !is_host
+            && endpoint.spec.allowed_hosts.allow(cluster.names.get(&fact.origin))
         {
             endpoint
                 .standby

@@ -114,7 +114,13 @@ impl Input {
         let claims = self.claims.iter().map(|said| claim(&self.domain, said));
         let blocks = self.port_blocks.iter().map(|input| {
             let (scope, key) = (Scope::Domain(self.domain.clone()), PortBlocks::key(&input.endpoint));
-            fact(node(&input.host), scope, key, input.stamp, &PortBlocks(input.blocks.clone()))
+            fact(
+                node(&input.host),
+                scope,
+                key,
+                input.stamp,
+                &PortBlocks(input.blocks.clone()),
+            )
         });
         vteps.chain(attachments).chain(claims).chain(blocks).collect()
     }

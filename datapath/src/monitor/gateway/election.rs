@@ -164,7 +164,10 @@ mod tests {
             election.nodes[0].update(Some(Readiness::new(1, false, 1500).without_daemon()));
             election.nodes[1].update(Some(Readiness::new(families, false, 1500)));
             election.choose();
-            assert_eq!((election.active, election.nodes[0].last.state()), (active, NodeState::Stopped));
+            assert_eq!(
+                (election.active, election.nodes[0].last.state()),
+                (active, NodeState::Stopped)
+            );
         }
     }
 

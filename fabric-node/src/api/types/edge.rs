@@ -1,8 +1,8 @@
 //! The status of gateways and load balancers.
 
 use membership::id::Label;
-use overlay::forwarding::edge::NodeState;
 use overlay::forwarding::backends::BackendState;
+use overlay::forwarding::edge::NodeState;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

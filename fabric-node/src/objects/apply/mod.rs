@@ -21,12 +21,12 @@ use tokio::time::Instant;
 use self::plan::{Plan, Pruned};
 use super::store::ObjectStore;
 use super::{privilege, replicas, version};
-use crate::rpc;
 use crate::api::backend::Author;
 use crate::api::types::error::ApiError;
 use crate::api::types::version::{Precondition, Version};
 use crate::api::types::{Action, Applied, AppliedObject, Apply, Programmed};
 use crate::display::title;
+use crate::rpc;
 
 /// Timeout for all nodes to apply the change, if the request sets `wait`.
 const WAIT_MAX: Duration = Duration::from_secs(30);

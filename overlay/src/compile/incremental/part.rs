@@ -61,7 +61,10 @@ impl Followed {
             records,
             holds: BTreeMap::new(),
             waiting: Vec::new(),
-            claims: touched.iter().filter(|key| FactKind::AddressClaim.matches(key)).collect(),
+            claims: touched
+                .iter()
+                .filter(|key| FactKind::AddressClaim.matches(key))
+                .collect(),
         };
         // Each endpoint is compared with each changed claim, so fall back to a full compile if that is too costly.
         if reach.claims.len() * touched.len() > 1 << 22 {
