@@ -21,7 +21,7 @@ use fabric_node::ctl::{self, args::Cli};
 use fleet::{Fleet, now};
 use membership::id::ClusterId;
 use membership::identity::NodeKey;
-use membership::pki::{Authority, LEAF_LIFE, Roots, tls, to_pem};
+use membership::pki::{Authority, LEAF_LIFETIME, Roots, tls, to_pem};
 use rustls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -61,7 +61,7 @@ impl Cluster {
         let key = NodeKey::generate();
         let certificate = self
             .authority
-            .issue(None, &key.public(), LEAF_LIFE, now())
+            .issue(None, &key.public(), LEAF_LIFETIME, now())
             .expect("issued");
         Person { key, certificate }
     }

@@ -314,9 +314,9 @@ async fn purge_is_refused_while_daemon_runs() {
         data: dir.path().join("data"),
         listen: "127.0.0.1:0".parse().expect("an address"),
         advertise: Vec::new(),
-        certificate_life: membership::pki::LEAF_LIFE,
+        certificate_life: membership::pki::LEAF_LIFETIME,
         intent: true,
-        wire: membership::wire::Versions::OWN,
+        wire: membership::wire::Versions::SUPPORTED,
     };
     let label = |text: &str| text.parse().expect("a name");
     let made = membership::service::init(&config, label("h1"), label("lab")).await;
@@ -363,9 +363,9 @@ async fn reset_needs_confirmation_and_stopped_daemon() {
         data: dir.path().join("data"),
         listen: "127.0.0.1:0".parse().expect("an address"),
         advertise: Vec::new(),
-        certificate_life: membership::pki::LEAF_LIFE,
+        certificate_life: membership::pki::LEAF_LIFETIME,
         intent: true,
-        wire: membership::wire::Versions::OWN,
+        wire: membership::wire::Versions::SUPPORTED,
     };
     let label = |text: &str| text.parse().expect("a name");
     let made = membership::service::init(&config, label("h1"), label("lab")).await;

@@ -68,7 +68,7 @@ counters! {
     /// Gossip messages from non-members or muted peers.
     GossipRefused => "gossip_refused",
     /// Gossip entries dropped because they describe a non-member or contradict the node's own heartbeats.
-    GossipUnbelieved => "gossip_unbelieved",
+    GossipEntriesDropped => "gossip_unbelieved",
     /// Restarts of the gossip task.
     GossipRestarts => "gossip_restarts",
     /// Incoming RPCs that were answered.

@@ -5,6 +5,7 @@
 //!
 //! `deploy/guide/architecture.md` has the folder map.
 
+mod compat;
 mod consensus;
 mod counter;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -25,8 +26,9 @@ mod wallclock;
 pub mod wire;
 
 // Re-exports that keep the module paths of earlier releases.
+pub use self::compat::root::*;
 pub use self::consensus::claim;
-pub use self::consensus::decree;
+pub use self::consensus::config_change;
 pub use self::join::renewal_schedule as renewal;
 pub use self::join::token;
 pub use self::pki::identity;

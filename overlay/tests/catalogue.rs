@@ -113,18 +113,18 @@ proptest! {
     fn incremental_catalogue_equals_full_read(steps in prop::collection::vec(step(), 1..40)) {
         let key = NodeKey::from_seed(&[7; 32]);
         let mut replica = Replica::default();
-        replica.learn(&key.public());
+        replica.add_key(&key.public());
         let (mut catalogue, mut moments) = (Catalogue::default(), BTreeMap::new());
         let mut followed = 0;
         for (millis, step) in (1..).zip(&steps) {
             write(&mut replica, &key, step, millis);
             for (domain, name) in DOMAINS.iter().enumerate() {
                 let (scope, name) = (scope(domain), name.parse().unwrap());
-                if replica.moment(&scope) == 0 {
+                if replica.changelog_position(&scope) == 0 {
                     continue;
                 }
-                let since = moments.insert(domain, replica.moment(&scope)).unwrap_or_default();
-                let touched = replica.touched(&scope, since).unwrap();
+                let since = moments.insert(domain, replica.changelog_position(&scope)).unwrap_or_default();
+                let touched = replica.changed_since(&scope, since).unwrap();
                 if catalogue.follow(&replica, &name, &touched) {
                     followed += 1;
                 } else {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use membership::id::NodeId;
-use membership::service::DecreeError;
+use membership::service::ConfigChangeError;
 
 use crate::api::types::RemoveQuery;
 use crate::api::types::anchors::{Anchor, Anchors};
@@ -137,24 +137,26 @@ pub(crate) async fn leave(sight: &Sight) -> Result<NodeRemoved, ApiError> {
 }
 
 /// Converts a failed configuration change to an API error.
-pub(crate) fn refusal(sight: &Sight, error: &DecreeError) -> ApiError {
+pub(crate) fn refusal(sight: &Sight, error: &ConfigChangeError) -> ApiError {
     let message = error.to_string();
     match error {
-        DecreeError::NotAnchor(anchors) => {
+        ConfigChangeError::NotAnchor(anchors) => {
             let anchors = called(anchors, &sight.names()).join(", ");
             ApiError::refused(format!("{message}: run it on the host of {anchors}"))
         }
-        DecreeError::Stranded(lost) => {
+        ConfigChangeError::Stranded(lost) => {
             let lost = called(lost, &sight.names()).join(", ");
             ApiError::refused(format!("{message}: {lost}"))
         }
-        DecreeError::Illegal(_)
-        | DecreeError::Ambiguous(_)
-        | DecreeError::Refused(_)
-        | DecreeError::Unspoken { .. }
-        | DecreeError::Newest(_) => ApiError::refused(message),
-        DecreeError::Unknown(_) | DecreeError::Gone(_) => ApiError::not_found(message),
-        DecreeError::NotReady(_) | DecreeError::NoMajority { .. } | DecreeError::Busy => ApiError::try_again(message),
-        DecreeError::Store(_) => ApiError::internal(message),
+        ConfigChangeError::Illegal(_)
+        | ConfigChangeError::Ambiguous(_)
+        | ConfigChangeError::Refused(_)
+        | ConfigChangeError::Unspoken { .. }
+        | ConfigChangeError::Newest(_) => ApiError::refused(message),
+        ConfigChangeError::Unknown(_) | ConfigChangeError::Gone(_) => ApiError::not_found(message),
+        ConfigChangeError::NotReady(_) | ConfigChangeError::NoMajority { .. } | ConfigChangeError::Busy => {
+            ApiError::try_again(message)
+        }
+        ConfigChangeError::Store(_) => ApiError::internal(message),
     }
 }

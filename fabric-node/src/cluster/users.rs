@@ -170,7 +170,7 @@ pub(crate) fn is_revoked(sight: &Sight, name: &Label, certificate: &[u8]) -> boo
         let exists = |key| {
             replica
                 .intent(&Scope::System, &key)
-                .is_some_and(|it| it.shown().body.is_some())
+                .is_some_and(|it| it.visible().body.is_some())
         };
         exists(Key::new(REVOKED, name.as_str())) && !exists(key(certificate))
     })
@@ -186,7 +186,7 @@ fn key(certificate: &[u8]) -> Key {
 fn records(sight: &Sight) -> Vec<(Key, User)> {
     sight.membership.read(|replica| {
         let all = replica.intents_of(&Scope::System, USER);
-        all.filter_map(|(key, it)| Some((key.clone(), User::parse(&it.shown().body.as_ref()?.bytes).ok()?)))
+        all.filter_map(|(key, it)| Some((key.clone(), User::parse(&it.visible().body.as_ref()?.bytes).ok()?)))
             .collect()
     })
 }

@@ -208,7 +208,7 @@ impl Default for Mesh {
 
 impl Default for Wire {
     fn default() -> Self {
-        let spoken = Versions::OWN;
+        let spoken = Versions::SUPPORTED;
         Self { spoken }
     }
 }

@@ -5,7 +5,7 @@ use std::io::{self, BufReader, Write};
 use std::path::Path;
 
 use membership::id::{IdError, Label, NodeId, Scope};
-use membership::service::{self, Hold, Outcome, Restored, SetupError, StartError};
+use membership::service::{self, DataDirLock, Outcome, Restored, SetupError, StartError};
 use membership::token::{Token, TokenTextError};
 use overlay::object::{Kind, Spec};
 
@@ -227,7 +227,7 @@ pub(super) async fn reset(config: &Config, yes: bool, out: &mut impl Write) -> R
         return Err(Failure::new(Exit::Refused, message));
     }
     purge_kernel(config, node, out).await?;
-    service::forget(data, alone)?;
+    service::delete_node(data, alone)?;
     quarantine::forget(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
     Kept::forget(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
     writeln!(out, "node {node} was reset; next: fabric-node join TOKEN")?;
@@ -235,8 +235,8 @@ pub(super) async fn reset(config: &Config, yes: bool, out: &mut impl Write) -> R
 }
 
 /// Locks the store. A daemon opens it before touching the kernel, so none runs or can start while the lock is held.
-fn hold(data: &Path) -> Result<Hold, Failure> {
-    service::hold(data).map_err(|error| match error {
+fn hold(data: &Path) -> Result<DataDirLock, Failure> {
+    service::lock_data_dir(data).map_err(|error| match error {
         StartError::InUse(data) => {
             let message = format!("the daemon of {} runs: stop it first", data.display());
             Failure::new(Exit::Refused, message)
@@ -282,7 +282,7 @@ pub(super) fn membership_config(
         data: config.node.data.clone(),
         listen: config.mesh.listen.0,
         advertise: addresses.advertise,
-        certificate_life: membership::pki::LEAF_LIFE,
+        certificate_life: membership::pki::LEAF_LIFETIME,
         wire: config.wire.spoken,
         intent: config.node.intent,
     })

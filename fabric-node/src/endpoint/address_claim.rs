@@ -33,7 +33,7 @@ pub(super) async fn witnesses(local: &LocalEndpoints, view: &View, name: &Label)
             .iter()
             .any(|address| IpNet::V4(*subnet).contains(address))
     };
-    while !local.membership.is_majority_there() && view.unaddressed(name).iter().any(needs_anchors) {
+    while !local.membership.is_quorum_reachable() && view.unaddressed(name).iter().any(needs_anchors) {
         if Instant::now() >= given_up {
             let message = format!(
                 "{}/{name} needs an address allocated by a majority of the anchors, but too few can be reached \

@@ -69,7 +69,7 @@ impl Lacking {
         }
         lacking.retain(|(domain, _)| !quarantined.contains(domain));
         for ((domain, endpoint), again) in self.due(lacking, Instant::now()) {
-            if !local.membership.is_majority_there() {
+            if !local.membership.is_quorum_reachable() {
                 return;
             }
             let had = self.had.get(&domain).and_then(|had| had.addresses.get(&endpoint));

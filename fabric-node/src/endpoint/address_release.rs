@@ -151,7 +151,7 @@ impl Looks {
                 let write = FactWrite { key: fact, body: None };
                 local.membership.write_facts(scope.clone(), vec![write]).await?;
             }
-            local.membership.give_up(&scope, &key).await?;
+            local.membership.begin_release(&scope, &key).await?;
             tracing::info!(?scope, key, "released: no endpoint has this address");
         }
         Ok(weak)
@@ -208,7 +208,7 @@ impl Looks {
     /// withdrawal. An address whose claim is still published is never freed, even if the local store marks it as given
     /// up.
     async fn free(&mut self, local: &LocalEndpoints) -> Result<(), WriteError> {
-        for (domain, mut keys) in by_domain(local, local.membership.keys_given_up().await?) {
+        for (domain, mut keys) in by_domain(local, local.membership.keys_being_released().await?) {
             let look = || Said::read(local, &domain);
             let Some(said) = self.crashed.look(&domain, root(local, &domain), look) else {
                 continue;

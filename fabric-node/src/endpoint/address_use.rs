@@ -61,7 +61,7 @@ impl Ground {
         let (view, key) = (local.sight.read(domain).view, Kind::Domain.key(domain));
         let is_there = local.membership.read(|replica| {
             let object = replica.intent(&Scope::Domain(domain.clone()), &key);
-            object.is_some_and(|versions| versions.shown().body.is_some())
+            object.is_some_and(|versions| versions.visible().body.is_some())
         });
         Self {
             said: Said::read(local, domain),

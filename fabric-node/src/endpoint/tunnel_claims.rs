@@ -69,7 +69,7 @@ impl Own {
                 };
                 membership.write_facts(Scope::System, vec![write]).await?;
             }
-            membership.give_up(&Scope::System, key).await?;
+            membership.begin_release(&Scope::System, key).await?;
             tracing::info!(key, "released: this host does not have this tunnel address");
         }
         Ok(())
@@ -80,7 +80,7 @@ impl Own {
     /// take that address over.
     async fn claim(&self, membership: &Membership, sight: &Sight) -> Result<(), WriteError> {
         let has_tunnel_end = sight.tunnel_ends().hosts.contains_key(&membership.id());
-        if !has_tunnel_end || !membership.is_majority_there() {
+        if !has_tunnel_end || !membership.is_quorum_reachable() {
             return Ok(());
         }
         for &address in &self.has {
@@ -121,7 +121,7 @@ fn tunnel((scope, key): (Scope, String)) -> Option<String> {
 /// Asks the anchors to free the tunnel addresses whose claims this host withdrew, once every member has received the
 /// withdrawal.
 async fn free(local: &LocalEndpoints) -> Result<(), WriteError> {
-    let given_up = local.membership.keys_given_up().await?.into_iter();
+    let given_up = local.membership.keys_being_released().await?.into_iter();
     let keys: Vec<String> = given_up.filter_map(tunnel).collect();
     if keys.is_empty() || !is_obeyed(local, &Scope::System).await {
         return Ok(());
@@ -148,8 +148,8 @@ mod tests {
             data: dir.path().join("data"),
             listen: "127.0.0.1:0".parse().expect("an address"),
             advertise: Vec::new(),
-            certificate_life: membership::pki::LEAF_LIFE,
-            wire: membership::wire::Versions::OWN,
+            certificate_life: membership::pki::LEAF_LIFETIME,
+            wire: membership::wire::Versions::SUPPORTED,
             intent: true,
         };
         let label = |text: &str| text.parse().expect("a name");
@@ -206,7 +206,7 @@ mod tests {
             assert_eq!(proven(&membership), [address]);
             assert!(sight.tunnel_ends().hosts.contains_key(&membership.id()));
         }
-        let given_up = membership.keys_given_up().await.expect("read");
+        let given_up = membership.keys_being_released().await.expect("read");
         assert_eq!(given_up, [(Scope::System, "tunnel/192.0.2.1".to_owned())]);
         membership.shutdown().await;
     }

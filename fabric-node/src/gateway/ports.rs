@@ -313,7 +313,7 @@ impl<'a> Allocator<'a> {
             let exists = |key: &Key| {
                 replica
                     .intent(&scope, &Key::new(Kind::Endpoint.as_str(), &key.name))
-                    .is_some_and(|it| it.shown().body.is_some())
+                    .is_some_and(|it| it.visible().body.is_some())
             };
             let own = replica
                 .facts_from(&scope, here)

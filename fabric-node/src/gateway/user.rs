@@ -149,7 +149,7 @@ impl Claims<'_> {
         );
         loop {
             let batch: Vec<_> = free.by_ref().take(count - taken.len()).collect();
-            if batch.is_empty() || !self.local.membership.is_majority_there() {
+            if batch.is_empty() || !self.local.membership.is_quorum_reachable() {
                 break;
             }
             taken.extend(self.claim(&batch).await);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use membership::id::{Label, NodeId, Scope};
 use membership::record::{Intent, Key};
 use membership::replica::Siblings;
-use membership::service::{IntentWrite, Void};
+use membership::service::{IntentWrite, InvalidatedWrite};
 use membership::signed::Signed;
 use overlay::admission::{self, DeleteError, admit};
 use overlay::object::{Kind, Object, Spec};
@@ -26,7 +26,7 @@ const DIFFERS_MAX: usize = 32;
 
 /// Lists the conflicts and the invalidated writes of removed nodes, in one domain or in all.
 pub(crate) async fn list(store: &ObjectStore, domain: Option<&Label>) -> Result<Conflicts, ApiError> {
-    let void = store.membership.void_records().await;
+    let void = store.membership.invalidated_writes().await;
     let void = void.map_err(|error| ApiError::internal(format!("the store could not be read: {error}")))?;
     Ok(Conflicts {
         conflicts: conflicts(store, domain),
@@ -35,7 +35,7 @@ pub(crate) async fn list(store: &ObjectStore, domain: Option<&Label>) -> Result<
 }
 
 /// Converts an invalidated write for the API, if it matches the domain filter.
-fn void(void: &Void, domain: Option<&Label>) -> Option<VoidVersion> {
+fn void(void: &InvalidatedWrite, domain: Option<&Label>) -> Option<VoidVersion> {
     let intent = void.record.value();
     let Scope::Domain(of) = &intent.scope else { return None };
     if domain.is_some_and(|domain| domain != of) {
@@ -75,7 +75,7 @@ fn conflicts(store: &ObjectStore, domain: Option<&Label>) -> Vec<Conflict> {
 
 fn conflict(domain: &Label, key: &Key, held: &Siblings, names: &BTreeMap<NodeId, Label>) -> Option<Conflict> {
     let (kind, name) = Kind::of_key(key)?;
-    let shown = spec(held.shown());
+    let shown = spec(held.visible());
     Some(Conflict {
         domain: domain.to_string(),
         kind: kind.to_string(),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use membership::history::{Act, Entry, Then, Timeline};
+use membership::history::{ChangeKind, Entry, ObjectState, Timeline};
 use membership::hlc::Stamp;
 use membership::id::{Label, NodeId, Scope};
 use membership::record::{Body, Digest, Intent, Key};
@@ -28,7 +28,7 @@ pub(crate) async fn timeline(sight: &Sight, domain: &Label) -> Result<Timeline, 
     if !sight.domains().contains(domain) {
         return Err(no_domain(domain));
     }
-    Ok(Timeline::of(sight.membership.history(&scope(domain)).await?))
+    Ok(Timeline::new(sight.membership.history(&scope(domain)).await?))
 }
 
 /// Versions of a domain's objects, newest first.
@@ -94,12 +94,12 @@ fn shown(entry: &Entry<'_>, current: &BTreeMap<Digest, VersionState>, names: &BT
     }
 }
 
-impl From<Act> for Written {
-    fn from(act: Act) -> Self {
+impl From<ChangeKind> for Written {
+    fn from(act: ChangeKind) -> Self {
         match act {
-            Act::Created => Self::Created,
-            Act::Changed => Self::Configured,
-            Act::Deleted => Self::Deleted,
+            ChangeKind::Created => Self::Created,
+            ChangeKind::Changed => Self::Configured,
+            ChangeKind::Deleted => Self::Deleted,
         }
     }
 }
@@ -153,18 +153,18 @@ fn compare(timeline: &Timeline, held: &BTreeMap<Key, Siblings>, at: Stamp) -> Ch
     let keys: BTreeSet<&Key> = timeline.keys().chain(held.keys()).collect();
     for key in keys {
         let then = match timeline.at(key, at) {
-            Then::Unknown => {
+            ObjectState::Unknown => {
                 all.unknown.insert(key.clone());
                 continue;
             }
-            Then::Absent => None,
-            Then::Shown(version) => Some(version.clone()),
+            ObjectState::Absent => None,
+            ObjectState::Shown(version) => Some(version.clone()),
         };
         let now = held.get(key);
         if differ(
             key,
             body(then.as_ref().map(Signed::value)),
-            body(now.map(Siblings::shown)),
+            body(now.map(Siblings::visible)),
         ) {
             let (key, now) = (key.clone(), now.cloned());
             all.changes.push(Change { key, then, now });
@@ -288,7 +288,7 @@ mod tests {
         let mut writer = Writer::new();
         let texts = [Some("10.0.0.0/24"), Some("10.0.1.0/24"), None, Some("10.0.0.0/24")];
         let versions: Vec<_> = (1..).zip(texts).map(|(at, text)| writer.writes(at, text)).collect();
-        let (timeline, held) = (Timeline::of(versions.clone()), held(&writer));
+        let (timeline, held) = (Timeline::new(versions.clone()), held(&writer));
         let compared = |millis| {
             compare(
                 &timeline,
@@ -316,7 +316,7 @@ mod tests {
         assert!(same.changes.is_empty(), "the same spec is not a change: {same:?}");
         assert_eq!(same.same, [versions[0].clone()]);
         let forgotten = compare(
-            &Timeline::of(versions[1..].to_vec()),
+            &Timeline::new(versions[1..].to_vec()),
             &held,
             Stamp { millis: 1, logical: 0 },
         );
@@ -327,7 +327,7 @@ mod tests {
     fn moment_resolves_from_a_time_or_a_version() {
         let mut writer = Writer::new();
         let version = writer.writes(7, Some("10.0.0.0/24"));
-        let timeline = Timeline::of([version.clone()]);
+        let timeline = Timeline::new([version.clone()]);
         let at = |text: &str| stamp(&timeline, &red(), &text.parse().expect("a moment"));
         assert_eq!(at(&version::of_record(&version).to_string()), Ok(version.value().stamp));
         assert_eq!(at("1970-01-01T00:00:09Z").map(|stamp| stamp.millis), Ok(9_000));

@@ -160,7 +160,7 @@ impl<'a> Reader<'a> {
         versions: &Siblings,
         segment: Option<&Segment>,
     ) -> Option<Object> {
-        let shown = versions.shown();
+        let shown = versions.visible();
         let body = shown.body.as_ref()?;
         let spec = match Spec::decode(kind, body) {
             Ok(spec) => serde_json::to_value(&spec).unwrap_or_default(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use membership::id::{Label, NodeId};
-use membership::service::{Keepers, Mark};
+use membership::service::{Mark, ReplicaPeers};
 
 use crate::api::types::Replicated;
 use crate::api::types::error::ApiError;
@@ -19,11 +19,11 @@ pub(crate) fn check(sight: &Sight, wanted: usize) -> Result<(), ApiError> {
     if wanted == 0 {
         return Ok(());
     }
-    possible(&sight.membership.keepers(), &sight.names(), wanted)
+    possible(&sight.membership.replica_peers(), &sight.names(), wanted)
 }
 
-fn possible(keepers: &Keepers, names: &BTreeMap<NodeId, Label>, wanted: usize) -> Result<(), ApiError> {
-    let Keepers { able, too_old } = keepers;
+fn possible(keepers: &ReplicaPeers, names: &BTreeMap<NodeId, Label>, wanted: usize) -> Result<(), ApiError> {
+    let ReplicaPeers { able, too_old } = keepers;
     if wanted <= able.len() {
         return Ok(());
     }
@@ -60,7 +60,7 @@ mod tests {
         let names = [(old, "h2".parse().expect("a label"))].into();
         let said = |too_old: Vec<NodeId>, wanted| {
             let able = vec![new];
-            possible(&Keepers { able, too_old }, &names, wanted).map_err(|error| error.message)
+            possible(&ReplicaPeers { able, too_old }, &names, wanted).map_err(|error| error.message)
         };
         assert_eq!(said(vec![old], 1), Ok(()));
         let few = said(vec![], 2).expect_err("one other node");

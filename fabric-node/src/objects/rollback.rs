@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use membership::id::{Label, NodeId};
 use membership::record::{BATCH_RECORDS_MAX, Intent, Key};
 use membership::replica::Siblings;
-use membership::service::{IntentWrite, Saw, WriteError};
+use membership::service::{ExpectedVersions, IntentWrite, WriteError};
 use overlay::admission::admit;
 use overlay::catalogue::Catalogue;
 use overlay::object::{Kind, Object, Spec};
@@ -75,7 +75,7 @@ fn skip_containers(changes: &mut Vec<Change>) {
         _ => None,
     };
     changes.retain(
-        |change| match change.now.as_ref().and_then(|now| network(now.shown())) {
+        |change| match change.now.as_ref().and_then(|now| network(now.visible())) {
             Some(network) => deleted.contains(&network),
             None => change.then.as_ref().and_then(|then| network(then.value())).is_none(),
         },
@@ -85,7 +85,7 @@ fn skip_containers(changes: &mut Vec<Change>) {
 async fn write(store: &ObjectStore, author: &str, domain: &Label, changes: Vec<Change>) -> Result<(), ApiError> {
     let (mut writes, mut saw) = (Vec::new(), Vec::new());
     for Change { key, then, now } in changes {
-        saw.push(Saw {
+        saw.push(ExpectedVersions {
             key: key.clone(),
             versions: now.as_ref().map(Siblings::digest),
         });
@@ -198,7 +198,7 @@ fn inadmissible(mut catalogue: Catalogue, domain: &Label, changes: &Changes) -> 
 }
 
 fn told(change: &Change) -> RolledBackObject {
-    let is_there = change.now.as_ref().is_some_and(|now| now.shown().body.is_some());
+    let is_there = change.now.as_ref().is_some_and(|now| now.visible().body.is_some());
     RolledBackObject {
         kind: change.key.kind.to_string(),
         name: change.key.name.to_string(),

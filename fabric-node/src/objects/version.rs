@@ -3,7 +3,7 @@
 use membership::id::Scope;
 use membership::record::{Body, Digest, Intent, Key};
 use membership::replica::{Replica, Siblings};
-use membership::service::{Saw, WriteError};
+use membership::service::{ExpectedVersions, WriteError};
 use membership::signed::Signed;
 use overlay::object::{Kind, age};
 
@@ -51,7 +51,7 @@ pub(crate) struct Guarded {
 }
 
 /// Checks the preconditions. Returns the versions that were seen, so that the write can be made conditional on them.
-pub(crate) fn check(store: &ObjectStore, guarded: &[Guarded]) -> Result<Vec<Saw>, ApiError> {
+pub(crate) fn check(store: &ObjectStore, guarded: &[Guarded]) -> Result<Vec<ExpectedVersions>, ApiError> {
     let (saw, wrong) = store.membership.read(|replica| {
         let held: Vec<_> = guarded
             .iter()
@@ -62,7 +62,7 @@ pub(crate) fn check(store: &ObjectStore, guarded: &[Guarded]) -> Result<Vec<Saw>
             .filter(|(it, held)| !holds(&it.asked, *held))
             .map(|(it, _)| (*it).clone())
             .collect();
-        let saw = |(it, held): (&Guarded, Option<&Siblings>)| Saw {
+        let saw = |(it, held): (&Guarded, Option<&Siblings>)| ExpectedVersions {
             key: it.key.clone(),
             versions: held.map(Siblings::digest),
         };
@@ -82,7 +82,7 @@ fn holds(asked: &Precondition, held: Option<&Siblings>) -> bool {
     let lives = |siblings: &Siblings| siblings.all().any(|version| version.body.is_some());
     match asked {
         Precondition::Version(versions) => held.is_some_and(|held| versions.contains(&of(held))),
-        Precondition::Present => held.is_some_and(|held| held.shown().body.is_some()),
+        Precondition::Present => held.is_some_and(|held| held.visible().body.is_some()),
         Precondition::Absent => !held.is_some_and(lives),
     }
 }
@@ -128,7 +128,7 @@ fn told(asked: &Precondition, held: Option<&Siblings>) -> String {
     let Some(held) = held else {
         return format!("it does not exist; expected {asked}");
     };
-    let shown = held.shown();
+    let shown = held.visible();
     let what = if shown.body.is_some() { "written" } else { "deleted" };
     let others = match held.all().count() {
         1 => String::new(),

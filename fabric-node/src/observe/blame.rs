@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use membership::history::{Entry, Then, Timeline};
+use membership::history::{Entry, ObjectState, Timeline};
 use membership::hlc::Stamp;
 use membership::id::Label;
 use membership::record::{Intent, Key};
@@ -38,7 +38,7 @@ impl Blame {
         versions.retain(|it| &*it.value().key.kind != Kind::Endpoint.as_str() || ends.contains(&*it.value().key.name));
         Self {
             domain,
-            timeline: Timeline::of(versions),
+            timeline: Timeline::new(versions),
         }
     }
 
@@ -118,9 +118,9 @@ impl Blame {
                         logical: u32::MAX,
                     },
                 ) {
-                    Then::Shown(earlier) => state.insert(key, earlier.value()),
-                    Then::Absent => state.remove(key),
-                    Then::Unknown => return None,
+                    ObjectState::Shown(earlier) => state.insert(key, earlier.value()),
+                    ObjectState::Absent => state.remove(key),
+                    ObjectState::Unknown => return None,
                 };
                 culprit = if passes(&state)? == verdict {
                     None

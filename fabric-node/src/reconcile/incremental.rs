@@ -165,9 +165,9 @@ impl Following {
             Scope::Domain(domain.clone()),
         );
         replica
-            .touched(&scope, entry.moment)
+            .changed_since(&scope, entry.moment)
             .filter(|keys| !keys.is_empty() && keys.iter().all(|key| FactKind::HealthChecks.matches(key)))?;
-        entry.moment = replica.moment(&scope);
+        entry.moment = replica.changelog_position(&scope);
         Some(replica.root(&scope))
     }
 }

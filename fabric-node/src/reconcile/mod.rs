@@ -444,7 +444,7 @@ impl Reconciler {
         for (write, _) in &writes {
             tracing::info!(%domain, endpoint = %write.key.name, "attached elsewhere, deleted or detached: withdrawing the local attachment");
         }
-        let written = self.membership.write_facts_instead(scope, writes).await;
+        let written = self.membership.replace_facts(scope, writes).await;
         written.map(drop).map_err(|error| error.to_string())
     }
 

@@ -107,8 +107,8 @@ async fn reconciler() -> Reconciler {
         data: "/run/data".into(),
         listen,
         advertise: Vec::new(),
-        certificate_life: membership::pki::LEAF_LIFE,
-        wire: membership::wire::Versions::OWN,
+        certificate_life: membership::pki::LEAF_LIFETIME,
+        wire: membership::wire::Versions::SUPPORTED,
         intent: true,
     };
     service::init(&config, "one".parse().unwrap(), "lab".parse().unwrap())

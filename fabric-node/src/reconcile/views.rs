@@ -74,7 +74,7 @@ impl Book {
             .scopes()
             .filter_map(|scope| match scope {
                 Scope::System => None,
-                Scope::Domain(domain) => Some((domain.clone(), replica.moment(scope))),
+                Scope::Domain(domain) => Some((domain.clone(), replica.changelog_position(scope))),
             })
             .collect();
         if self.anchors != anchors || self.moments.keys().any(|known| !there.contains_key(known)) {
@@ -88,7 +88,7 @@ impl Book {
             if known == Some(moment) {
                 continue;
             }
-            let touched = known.and_then(|known| replica.touched(&Scope::Domain(domain.clone()), *known));
+            let touched = known.and_then(|known| replica.changed_since(&Scope::Domain(domain.clone()), *known));
             if !touched.is_some_and(|touched| self.catalogue.follow(replica, domain, &touched)) {
                 self.catalogue.read(replica, domain, verify);
             }
@@ -113,13 +113,13 @@ struct Shared {
 impl Shared {
     /// Advances the counters past changes that do not affect the cache. Returns false if it must be rebuilt.
     fn follow(&mut self, replica: &Replica) -> bool {
-        if self.moment == replica.moment_of_all() {
+        if self.moment == replica.change_count() {
             return true;
         }
         let mut newer = Vec::new();
         for scope in replica.scopes() {
             let (moment, known) = (
-                replica.moment(scope),
+                replica.changelog_position(scope),
                 self.moments.get(scope).copied().unwrap_or_default(),
             );
             if moment == known {
@@ -127,7 +127,7 @@ impl Shared {
             }
             let shared = [Kind::Network, Kind::Gateway].map(Kind::as_str);
             let same = replica
-                .touched(scope, known)
+                .changed_since(scope, known)
                 .is_some_and(|keys| *scope != Scope::System && keys.iter().all(|key| !shared.contains(&&*key.kind)));
             if !same {
                 return false;
@@ -135,7 +135,7 @@ impl Shared {
             newer.push((scope.clone(), moment));
         }
         self.moments.extend(newer);
-        self.moment = replica.moment_of_all();
+        self.moment = replica.change_count();
         true
     }
 }
@@ -194,7 +194,7 @@ impl Sight {
             };
             let records = (replica, &scope);
             let followed = followed.filter(|entry| entry.ground == ground);
-            let touched = followed.and_then(|entry| replica.touched(&scope, entry.moment));
+            let touched = followed.and_then(|entry| replica.changed_since(&scope, entry.moment));
             let part = followed
                 .zip(touched.as_ref())
                 .and_then(|(entry, touched)| entry.followed.gather(touched, &records, &ground.cluster, &verify));
@@ -213,7 +213,7 @@ impl Sight {
             };
             Look {
                 root: replica.root(&scope),
-                moment: replica.moment(&scope),
+                moment: replica.changelog_position(&scope),
                 outdated: self.outdated(replica, &scope, &what),
                 undecodable: undecodable(replica, domain, &what),
                 ground,
@@ -258,9 +258,11 @@ impl Sight {
             return known.cluster.clone();
         }
         let cluster = Arc::new(Cluster::from_replica(replica, names.clone(), verify));
-        let moments = replica.scopes().map(|scope| (scope.clone(), replica.moment(scope)));
+        let moments = replica
+            .scopes()
+            .map(|scope| (scope.clone(), replica.changelog_position(scope)));
         *shared = Some(Shared {
-            moment: replica.moment_of_all(),
+            moment: replica.change_count(),
             moments: moments.collect(),
             names,
             anchors,
@@ -386,7 +388,7 @@ fn undecodable(replica: &Replica, domain: &DomainName, what: &What) -> Option<St
         // An undecodable Domain has no view, like a deleted one.
         What::Nothing => {
             let record = replica.intent(&Scope::Domain(domain.clone()), &Kind::Domain.key(domain))?;
-            let error = Spec::decode(Kind::Domain, record.shown().body.as_ref()?).err()?;
+            let error = Spec::decode(Kind::Domain, record.visible().body.as_ref()?).err()?;
             return Some(format!("Domain {domain} ({error})"));
         }
     };

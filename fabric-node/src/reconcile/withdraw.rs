@@ -36,7 +36,7 @@ impl Own<'_> {
     /// The replacement for an attachment with this counter: a detachment if an older attachment would otherwise win,
     /// else nothing.
     pub(crate) fn left(&self, key: &Key, counter: u64) -> Option<Body> {
-        let mut others = self.replica.facts_about(self.scope, key);
+        let mut others = self.replica.facts_with_key(self.scope, key);
         let would_count = others.any(|fact| {
             let said = fact.body.as_ref().map(Attachment::decode);
             let is_lower = |said: Attachment| precedence(said.counter, fact.origin) < precedence(counter, self.here);
@@ -98,7 +98,7 @@ impl Own<'_> {
             return false;
         };
         let object = self.replica.intent(self.scope, &Kind::Endpoint.key(&endpoint));
-        object.is_some_and(|versions| versions.shown().body.is_none())
+        object.is_some_and(|versions| versions.visible().body.is_none())
     }
 
     /// The new body for a fact: `None` keeps the fact, and `Some(None)` deletes it.
@@ -283,7 +283,7 @@ mod tests {
             .replica
             .intent(&red(), &web())
             .expect("the endpoint exists")
-            .shown()
+            .visible()
             .body
             .clone();
         here.attach();

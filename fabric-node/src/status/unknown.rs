@@ -144,7 +144,7 @@ mod tests {
             write("LoadBalancer", "lb", 1),
             write("LoadBalancer", "lb2", 1),
         ];
-        replica.learn(&key.public());
+        replica.add_key(&key.public());
         for made in [
             author::facts(&replica, &key, &red, facts, stamp).expect("made").batch,
             author::intents(&replica, &key, &red, "test", objects, stamp)

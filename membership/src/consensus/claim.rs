@@ -39,7 +39,7 @@ pub struct Claim {
 
 /// An anchor's decision on a claim request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Granted {
+pub enum GrantOutcome {
     /// The key was free and is granted to the requester.
     First,
     /// The requester already holds the key.
@@ -53,11 +53,11 @@ pub enum Granted {
 /// Decides a claim request: the first requester gets the key. If `held` lists several possible holders, none of them
 /// gets it until the others have released it.
 #[must_use]
-pub fn grant(held: &BTreeSet<NodeId>, asks: NodeId) -> Granted {
+pub fn grant(held: &BTreeSet<NodeId>, asks: NodeId) -> GrantOutcome {
     match held.iter().find(|holder| **holder != asks) {
-        Some(other) => Granted::Held(*other),
-        None if held.is_empty() => Granted::First,
-        None => Granted::Again,
+        Some(other) => GrantOutcome::Held(*other),
+        None if held.is_empty() => GrantOutcome::First,
+        None => GrantOutcome::Again,
     }
 }
 
@@ -67,7 +67,7 @@ pub const HELD_MAX: usize = 50_000;
 /// Maximum acknowledgements in a claim. It exceeds the number of anchors in any two lists.
 const WITNESSES_MAX: usize = 16;
 /// How many of the newest anchor lists [`Claim::is_firm`] considers: half of those retained.
-const RECENT: usize = 32;
+const FIRM_LISTS_MAX: usize = 32;
 /// Longest key that can be claimed, in bytes.
 pub const KEY_MAX: usize = 200;
 
@@ -122,14 +122,14 @@ impl Claim {
             return None;
         }
         let words: Vec<&Acknowledgement> = self.witnesses.iter().collect();
-        let proves = |list: &List<'_>| {
+        let proves = |list: &AnchorListRef<'_>| {
             // Signature checks are slow, so run them only if this list could reach a quorum.
             let of_list = |word: &&Acknowledgement| word.list == list.version && list.nodes.contains(&word.anchor);
             let is_signed =
                 |word: &&Acknowledgement| word.verify(keyring, cluster, &self.scope, &self.key, self.holder);
-            list.given(&words).len() >= list.majority && {
+            list.signers(&words).len() >= list.majority && {
                 let signed: Vec<_> = words.iter().copied().filter(of_list).filter(is_signed).collect();
-                list.given(&signed).len() >= list.majority
+                list.signers(&signed).len() >= list.majority
             }
         };
         lists(anchors).find(proves).map(|list| list.version)
@@ -141,16 +141,16 @@ impl Claim {
     #[must_use]
     pub fn is_firm(&self, anchors: &Anchors) -> bool {
         let words: Vec<&Acknowledgement> = self.witnesses.iter().take(WITNESSES_MAX).collect();
-        let all = given(&words, anchors.version, &anchors.nodes).len() == anchors.nodes.len();
+        let all = signers(&words, anchors.version, &anchors.nodes).len() == anchors.nodes.len();
         all || lists(anchors)
-            .take(RECENT)
-            .any(|list| list.given(&words).len() > list.majority)
+            .take(FIRM_LISTS_MAX)
+            .any(|list| list.signers(&words).len() > list.majority)
     }
 
     /// Returns this claim with `further` acknowledgements from the current anchors. Older acknowledgements are kept
     /// until the new ones satisfy [`Self::is_firm`], since they may be needed after an anchor is removed.
     #[must_use]
-    pub fn with(&self, anchors: &Anchors, further: Vec<Acknowledgement>) -> Self {
+    pub fn with_acknowledgements(&self, anchors: &Anchors, further: Vec<Acknowledgement>) -> Self {
         let (mut witnesses, before): (Vec<_>, Vec<_>) = {
             let words = self.witnesses.iter().cloned();
             words.partition(|word| word.list == anchors.version)
@@ -164,7 +164,7 @@ impl Claim {
             // Keep one earlier list: the one that proves the claim with the most acknowledgements.
             let words: Vec<&Acknowledgement> = before.iter().collect();
             let best = lists(anchors).skip(1).max_by_key(|list| {
-                let given = list.given(&words).len();
+                let given = list.signers(&words).len();
                 (given >= list.majority, given)
             });
             let version = best.map(|list| list.version);
@@ -177,26 +177,26 @@ impl Claim {
 }
 
 /// A current or earlier anchor list, with its quorum size.
-struct List<'a> {
+struct AnchorListRef<'a> {
     version: u64,
     nodes: &'a [NodeId],
     majority: usize,
 }
 
-impl List<'_> {
-    fn given(&self, words: &[&Acknowledgement]) -> BTreeSet<NodeId> {
-        given(words, self.version, self.nodes)
+impl AnchorListRef<'_> {
+    fn signers(&self, words: &[&Acknowledgement]) -> BTreeSet<NodeId> {
+        signers(words, self.version, self.nodes)
     }
 }
 
 /// The current and earlier anchor lists, newest first.
-fn lists(anchors: &Anchors) -> impl Iterator<Item = List<'_>> {
-    let current = List {
+fn lists(anchors: &Anchors) -> impl Iterator<Item = AnchorListRef<'_>> {
+    let current = AnchorListRef {
         version: anchors.version,
         nodes: &anchors.nodes,
         majority: anchors.majority(),
     };
-    let earlier = anchors.earlier.iter().map(|list| List {
+    let earlier = anchors.earlier.iter().map(|list| AnchorListRef {
         version: list.version,
         nodes: &list.nodes,
         majority: list.majority,
@@ -205,7 +205,7 @@ fn lists(anchors: &Anchors) -> impl Iterator<Item = List<'_>> {
 }
 
 /// The `nodes` that have an acknowledgement for list `version`.
-fn given(words: &[&Acknowledgement], version: u64, nodes: &[NodeId]) -> BTreeSet<NodeId> {
+fn signers(words: &[&Acknowledgement], version: u64, nodes: &[NodeId]) -> BTreeSet<NodeId> {
     let words = words.iter().filter(|word| word.list == version);
     let anchors = words.map(|word| word.anchor);
     anchors.filter(|anchor| nodes.contains(anchor)).collect()
@@ -226,7 +226,7 @@ pub enum ClaimError {
     #[error("a key that is claimed has 1 to {KEY_MAX} bytes, not {0}")]
     Key(usize),
     /// Too few anchors answered in time.
-    #[error("{answered} of {} anchors answered, {} are needed: {}; check that they run and can be reached", anchors.nodes.len(), anchors.majority(), list(anchors))]
+    #[error("{answered} of {} anchors answered, {} are needed: {}; check that they run and can be reached", anchors.nodes.len(), anchors.majority(), format_anchors(anchors))]
     NoMajority {
         /// The number of anchors that answered.
         answered: usize,
@@ -235,7 +235,7 @@ pub enum ClaimError {
     },
 }
 
-fn list(anchors: &Anchors) -> String {
+fn format_anchors(anchors: &Anchors) -> String {
     anchors
         .nodes
         .iter()
@@ -247,7 +247,7 @@ fn list(anchors: &Anchors) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::node::Earlier;
+    use crate::record::node::PreviousAnchors;
     use crate::sim::fixture::{Host, domain};
 
     fn cluster(number: u8) -> ClusterId {
@@ -262,7 +262,7 @@ mod tests {
             assert_eq!(keyring.insert(&host.public()), Some(host.id()));
         }
         let holder = hosts[3].id();
-        let mut anchors = Anchors::of(2, hosts[..3].iter().map(Signer::id).collect());
+        let mut anchors = Anchors::new(2, hosts[..3].iter().map(Signer::id).collect());
         let scope = domain("red");
         let ack = |host: &Host, list| Acknowledgement::sign(host, cluster(1), &scope, "10.0.0.1", holder, list);
         let claim = |witnesses: Vec<Acknowledgement>| Claim {
@@ -319,12 +319,12 @@ mod tests {
         }
         // After a list change, earlier acknowledgements stay valid unless their signers were removed.
         let nodes = anchors.nodes.clone();
-        anchors = Anchors::of(5, vec![hosts[2].id(), hosts[3].id()]);
+        anchors = Anchors::new(5, vec![hosts[2].id(), hosts[3].id()]);
         assert!(
             good.verify(&anchors, &keyring, cluster(1)).is_none(),
             "the earlier list is unknown"
         );
-        let earlier = |nodes: Vec<NodeId>| Earlier {
+        let earlier = |nodes: Vec<NodeId>| PreviousAnchors {
             version: 2,
             nodes,
             majority: 2,
@@ -357,8 +357,8 @@ mod tests {
             holder: ids[3],
             witnesses,
         };
-        let of = |version, nodes: &[usize]| Anchors::of(version, nodes.iter().map(|at| ids[*at]).collect());
-        let earlier = |version, nodes: &[usize], majority| Earlier {
+        let of = |version, nodes: &[usize]| Anchors::new(version, nodes.iter().map(|at| ids[*at]).collect());
+        let earlier = |version, nodes: &[usize], majority| PreviousAnchors {
             version,
             nodes: nodes.iter().map(|at| ids[*at]).collect(),
             majority,
@@ -369,7 +369,7 @@ mod tests {
             claim((0..3).map(|at| word(at, 5)).collect()),
         );
         assert!(!two_words.is_firm(&three) && all.is_firm(&three));
-        assert_eq!(two_words.with(&three, vec![word(2, 5)]), all);
+        assert_eq!(two_words.with_acknowledgements(&three, vec![word(2, 5)]), all);
         // One of the three stops being an anchor but stays a member. The old proof still survives any one removal.
         let mut two = of(6, &[0, 1]);
         two.earlier = vec![earlier(5, &[0, 1, 2], 2)];
@@ -378,17 +378,17 @@ mod tests {
         // acknowledgements from the earlier list of three anchors.
         let mut four = of(7, &[0, 1, 2, 3]);
         four.earlier = vec![earlier(5, &[0, 1, 2], 2), earlier(1, &[0], 1)];
-        let both = two_words.with(&four, vec![word(0, 7), word(2, 7), word(3, 7)]);
+        let both = two_words.with_acknowledgements(&four, vec![word(0, 7), word(2, 7), word(3, 7)]);
         assert_eq!(both.witnesses.len(), 5);
         assert!(!both.is_firm(&four));
         let mut later = of(9, &[2, 3]);
         later.earlier = vec![earlier(7, &[0, 1, 2, 3], 5), earlier(5, &[0, 1, 2], 2)];
-        let proof = both.with(&later, Vec::new());
+        let proof = both.with_acknowledgements(&later, Vec::new());
         assert_eq!(proof, two_words, "three of nine are no quorum");
         // In a single-anchor cluster, one acknowledgement satisfies `is_firm`, but only until more anchors are added.
         let first = claim(vec![word(0, 1)]);
         assert!(first.is_firm(&of(1, &[0])) && !first.is_firm(&four));
-        let firm = first.with(&four, (0..4).map(|at| word(at, 7)).collect());
+        let firm = first.with_acknowledgements(&four, (0..4).map(|at| word(at, 7)).collect());
         assert_eq!(firm.witnesses.len(), 4, "a firm claim drops older acknowledgements");
         // Acknowledgements for an old anchor list do not satisfy `is_firm`, because that list will be discarded.
         let mut late = of(99, &[3]);
@@ -400,13 +400,13 @@ mod tests {
     #[test]
     fn first_requester_gets_key() {
         let [a, b] = [Host::new(1).id(), Host::new(2).id()];
-        assert_eq!(grant(&BTreeSet::new(), a), Granted::First);
-        assert_eq!(grant(&BTreeSet::from([a]), a), Granted::Again);
-        assert_eq!(grant(&BTreeSet::from([a]), b), Granted::Held(a));
+        assert_eq!(grant(&BTreeSet::new(), a), GrantOutcome::First);
+        assert_eq!(grant(&BTreeSet::from([a]), a), GrantOutcome::Again);
+        assert_eq!(grant(&BTreeSet::from([a]), b), GrantOutcome::Held(a));
         let either = BTreeSet::from([a, b]);
         assert_eq!(
             (grant(&either, a), grant(&either, b)),
-            (Granted::Held(b), Granted::Held(a))
+            (GrantOutcome::Held(b), GrantOutcome::Held(a))
         );
     }
 }

@@ -1,4 +1,4 @@
 //! Decisions that need a quorum of anchors.
 
 pub mod claim;
-pub mod decree;
+pub mod config_change;

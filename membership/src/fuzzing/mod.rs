@@ -10,10 +10,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::consensus::claim::Claim;
-use crate::consensus::decree;
+use crate::consensus::config_change;
 use crate::id::{NodeId, Scope};
 use crate::join::token::{Token, Tokens};
-use crate::join::{self, Denied, Renewed};
+use crate::join::{self, Denied, RenewalResponse};
 use crate::liveness::gossip;
 use crate::mesh;
 use crate::pki::identity::NodeKey;
@@ -24,15 +24,15 @@ use crate::record::keyring::{Certify, Keyring};
 use crate::record::node::{Cluster, NodeRecord};
 use crate::record::signed::{Content, Raw, Signed};
 use crate::record::{Body, Digest, Fact, Head, Intent, Key};
-use crate::replica::facts::{Judgement, judge};
+use crate::replica::facts::{BatchVerdict, judge};
 use crate::replica::gc::Seen;
 use crate::replica::{Replica, writer};
 use crate::service::ca::authority;
 use crate::service::cluster::handover;
 use crate::service::rpc;
 use crate::store::Store;
-use crate::store::data_dir::{Bootstrap, Manifest, Unchained};
-use crate::sync::{Event, Sync};
+use crate::store::data_dir::{Bootstrap, LegacyBootstrap, Manifest};
+use crate::sync::{Event, Replicator};
 use crate::wire::versions::Hello;
 use crate::wire::{self, Message, RawBatch, Versions};
 
@@ -56,9 +56,9 @@ pub const TARGETS: &[(&str, Target)] = &[
 ];
 
 /// A certifier that treats the certificate's bytes as the public key.
-struct Trusting;
+struct StubCertifier;
 
-impl Certify for Trusting {
+impl Certify for StubCertifier {
     fn public_key(&self, record: &NodeRecord) -> Option<[u8; 32]> {
         record.certificate.as_ref().try_into().ok()
     }
@@ -72,7 +72,7 @@ pub fn frame(bytes: &[u8]) {
     }
     if let Message::Push(RawBatch::Facts(facts)) = message {
         // Verification may fail, but must not panic.
-        let _checked = facts.verify(&Keyring::default(), &Trusting);
+        let _checked = facts.verify(&Keyring::default(), &StubCertifier);
     }
 }
 
@@ -80,7 +80,7 @@ pub fn frame(bytes: &[u8]) {
 pub fn sync(bytes: &[u8]) {
     let (own, peer) = ([1; 32], NodeId::of_key(&[2; 32]));
     let (mut sync, mut rng) = (
-        Sync::new(&own, Replica::default(), Box::new(Trusting)),
+        Replicator::new(&own, Replica::default(), Box::new(StubCertifier)),
         StdRng::seed_from_u64(1),
     );
     drop(sync.handle(Event::PeerUp(peer), Duration::ZERO, &mut rng));
@@ -94,34 +94,37 @@ pub fn sync(bytes: &[u8]) {
 /// Fuzzes validly signed fact batches from a malicious member. Each pair of input bytes selects an honest batch and how
 /// to corrupt it. Any set that the replica accepts must also be acceptable to the next node.
 pub fn member(bytes: &[u8]) {
-    let (enemy, own) = (NodeKey::from_seed(&[2; 32]), [1; 32]);
+    let (attacker, own) = (NodeKey::from_seed(&[2; 32]), [1; 32]);
     let mut known = Replica::default();
-    known.learn(&enemy.public());
-    let (mut sync, mut rng) = (Sync::new(&own, known, Box::new(Trusting)), StdRng::seed_from_u64(1));
-    drop(sync.handle(Event::PeerUp(enemy.id()), Duration::ZERO, &mut rng));
-    let mut book = Replica::default();
+    known.add_key(&attacker.public());
+    let (mut sync, mut rng) = (
+        Replicator::new(&own, known, Box::new(StubCertifier)),
+        StdRng::seed_from_u64(1),
+    );
+    drop(sync.handle(Event::PeerUp(attacker.id()), Duration::ZERO, &mut rng));
+    let mut replica = Replica::default();
     for (n, [what, wrong]) in (1..).zip(bytes.as_chunks().0.iter().take(16)) {
-        let Some(facts) = says(&enemy, &mut book, n, *what, *wrong) else {
+        let Some(facts) = corrupted_batch(&attacker, &mut replica, n, *what, *wrong) else {
             continue;
         };
         let Ok(frame) = wire::encode(&Message::Push(RawBatch::Facts(facts))) else {
             continue;
         };
-        let (frame, now) = (Event::Frame(enemy.id(), frame), Duration::from_secs(n));
+        let (frame, now) = (Event::Frame(attacker.id(), frame), Duration::from_secs(n));
         drop(sync.handle(frame, now, &mut rng));
         for held in sync
             .replica()
             .scopes()
-            .filter_map(|scope| sync.replica().origin(scope, enemy.id()))
+            .filter_map(|scope| sync.replica().origin(scope, attacker.id()))
         {
             let whole = FactBatch::new(held.head.clone(), held.after(0));
-            assert!(whole.is_ok_and(|whole| matches!(judge(None, &whole), Judgement::Applies(_))));
+            assert!(whole.is_ok_and(|whole| matches!(judge(None, &whole), BatchVerdict::Applies(_))));
         }
     }
 }
 
 /// Builds a batch from `what`, then corrupts it as selected by the bits of `wrong`.
-fn says(enemy: &NodeKey, book: &mut Replica, n: u64, what: u8, wrong: u8) -> Option<RawFacts> {
+fn corrupted_batch(attacker: &NodeKey, replica: &mut Replica, n: u64, what: u8, wrong: u8) -> Option<RawFacts> {
     let stamp = Stamp { millis: n, logical: 0 };
     let write = |place: u8| writer::Write {
         key: Key::new("K", &(what.rotate_left(place.into()) % 5).to_string()),
@@ -131,10 +134,10 @@ fn says(enemy: &NodeKey, book: &mut Replica, n: u64, what: u8, wrong: u8) -> Opt
         }),
     };
     let writes = (0..=u8::from(what & 1 != 0)).map(|place| write(place * 3)).collect();
-    let made = writer::facts(book, enemy, &Scope::System, writes, stamp).ok()?;
+    let made = writer::facts(replica, attacker, &Scope::System, writes, stamp).ok()?;
     // If the sender skips merging this batch, its next batch will not include these facts.
     if what & 2 == 0 {
-        let _merged = book.merge(&made.batch);
+        let _merged = replica.merge(&made.batch);
     }
     let Batch::Facts(batch) = &made.batch else { return None };
     let (mut head, mut facts) = (batch.head().value().clone(), batch.to_raw().facts);
@@ -149,10 +152,10 @@ fn says(enemy: &NodeKey, book: &mut Replica, n: u64, what: u8, wrong: u8) -> Opt
         facts.pop();
     }
     if is(7) {
-        let known = book.origin(&Scope::System, enemy.id());
+        let known = replica.origin(&Scope::System, attacker.id());
         facts = known?.after(0).iter().map(|fact| fact.raw().clone()).collect();
     }
-    let head = Signed::sign(head, enemy).ok()?.raw().clone();
+    let head = Signed::sign(head, attacker).ok()?.raw().clone();
     Some(RawFacts { head, facts })
 }
 
@@ -160,7 +163,7 @@ fn says(enemy: &NodeKey, book: &mut Replica, n: u64, what: u8, wrong: u8) -> Opt
 pub fn record(bytes: &[u8]) {
     fn of<T: Content>(bytes: &[u8]) {
         if let Ok(raw) = Raw::new(Bytes::copy_from_slice(bytes)) {
-            let _read = Signed::<T>::trust(raw);
+            let _read = Signed::<T>::decode_unverified(raw);
         }
     }
     of::<Fact>(bytes);
@@ -177,7 +180,7 @@ pub fn store(mut bytes: &[u8]) {
         bytes = rest;
         Some((*table, row))
     });
-    if let Ok(store) = Store::planted(rows) {
+    if let Ok(store) = Store::with_raw_rows(rows) {
         // The first load drops inconsistent rows, so a second load must give the same state.
         let first = store.load(NodeId::of_key(&[1; 32]));
         let second = store.load(NodeId::of_key(&[1; 32]));
@@ -189,24 +192,24 @@ pub fn store(mut bytes: &[u8]) {
 
 /// Fuzzes the record bodies that this crate decodes, and RPC requests and responses.
 pub fn bodies(bytes: &[u8]) {
-    same::<NodeRecord>(bytes);
-    same::<Cluster>(bytes);
-    same::<rpc::Request>(bytes);
-    same::<rpc::Claimed>(bytes);
-    same::<decree::Answer>(bytes);
-    same::<decree::Sealed>(bytes);
-    same::<decree::Kept>(bytes);
-    same::<Claim>(bytes);
-    same::<Seen>(bytes);
-    same::<handover::Page>(bytes);
+    assert_round_trip::<NodeRecord>(bytes);
+    assert_round_trip::<Cluster>(bytes);
+    assert_round_trip::<rpc::Request>(bytes);
+    assert_round_trip::<rpc::Claimed>(bytes);
+    assert_round_trip::<config_change::Reply>(bytes);
+    assert_round_trip::<config_change::DecidedChange>(bytes);
+    assert_round_trip::<config_change::StoredChain>(bytes);
+    assert_round_trip::<Claim>(bytes);
+    assert_round_trip::<Seen>(bytes);
+    assert_round_trip::<handover::Page>(bytes);
     // The receiver of a CA key already knows the root certificate, so take that from the input too.
     if let Ok((_, root)) = postcard::from_bytes::<(&str, &[u8])>(bytes) {
-        let _key = authority::read(bytes, &Bytes::copy_from_slice(root));
+        let _key = authority::decode_response(bytes, &Bytes::copy_from_slice(root));
     }
 }
 
 /// Checks that a value that decodes also round-trips.
-fn same<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(bytes: &[u8]) {
+fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(bytes: &[u8]) {
     let Ok(value) = postcard::from_bytes::<T>(bytes) else {
         return;
     };
@@ -226,19 +229,19 @@ pub fn token(bytes: &[u8]) {
 /// Fuzzes join and renewal requests and responses.
 pub fn join(bytes: &[u8]) {
     let _request = join::read_request(bytes);
-    let _answer = join::read_answer(bytes);
-    let _renewed = postcard::from_bytes::<Result<Renewed, Denied>>(bytes);
+    let _answer = join::decode_response(bytes);
+    let _renewed = postcard::from_bytes::<Result<RenewalResponse, Denied>>(bytes);
 }
 
 /// Fuzzes a connection's first frame and the RPC header.
 pub fn mesh(bytes: &[u8]) {
-    let _common = Hello::read(bytes).map(|theirs| Versions::OWN.common(theirs, 1));
+    let _common = Hello::decode(bytes).map(|theirs| Versions::SUPPORTED.common(theirs, 1));
     let _call = mesh::read_call(&Bytes::copy_from_slice(bytes));
 }
 
 /// Fuzzes the gossip filter in front of chitchat.
 pub fn gossip(bytes: &[u8]) {
-    gossip::check_sieve(bytes);
+    gossip::check_filter(bytes);
 }
 
 /// Fuzzes node certificates and users' certificate signing requests.
@@ -252,7 +255,7 @@ pub fn certificate(bytes: &[u8]) {
 /// Fuzzes the data directory's files and the store's non-record rows.
 pub fn files(bytes: &[u8]) {
     let _bootstrap = postcard::from_bytes::<Bootstrap>(bytes);
-    let _older = postcard::from_bytes::<Unchained>(bytes);
+    let _older = postcard::from_bytes::<LegacyBootstrap>(bytes);
     let _tokens = postcard::from_bytes::<Tokens>(bytes);
     let _manifest = serde_json::from_slice::<Manifest>(bytes);
 }

@@ -14,16 +14,16 @@ use crate::replica::writer;
 use crate::service::{Config, Outcome, rpc, set_up};
 use crate::sim::fixture::{Host, domain, stamp, write};
 use crate::store::ClaimRow;
-use crate::store::data_dir::Home;
-use crate::wire::{self, Have, Item, Listed, Part, Pull};
+use crate::store::data_dir::DataDir;
+use crate::wire::{self, BucketListing, HeadSummary, Item, Part, Pull};
 
 /// Valid messages of each kind.
 fn frames() -> Vec<Vec<u8>> {
     let (host, red) = (Host::new(1), domain("red"));
-    let mut book = Replica::default();
-    let record = writer::facts(&book, &host, &Scope::System, vec![host.record()], stamp(1)).unwrap();
-    let facts = host.says(&mut book, &red, 2, vec![write("a", Some("1")), write("b", None)]);
-    let wants = host.wants(&mut book, &red, 3, vec![write("c", Some("2"))]);
+    let mut replica = Replica::default();
+    let record = writer::facts(&replica, &host, &Scope::System, vec![host.record()], stamp(1)).unwrap();
+    let facts = host.write_facts(&mut replica, &red, 2, vec![write("a", Some("1")), write("b", None)]);
+    let wants = host.write_intents(&mut replica, &red, 3, vec![write("c", Some("2"))]);
     let push = |batch: &Batch| match batch {
         Batch::Facts(facts) => Message::Push(RawBatch::Facts(facts.to_raw())),
         Batch::Intents(intents) => Message::Push(RawBatch::Intents {
@@ -43,14 +43,14 @@ fn frames() -> Vec<Vec<u8>> {
         Message::Pull(Pull {
             id: 1,
             scope: red,
-            vector: vec![Have {
+            vector: vec![HeadSummary {
                 origin: NodeId::of_key(&[3; 32]),
                 epoch: 1,
                 seq: 2,
                 head: Digest([4; 32]),
             }],
             sums: vec![(1, [5; 16])],
-            listed: vec![Listed {
+            listed: vec![BucketListing {
                 bucket: 1,
                 objects: vec![([6; 16], [7; 16])],
             }],
@@ -79,9 +79,9 @@ fn frames() -> Vec<Vec<u8>> {
 }
 
 fn records() -> Vec<Vec<u8>> {
-    let (host, red, mut book) = (Host::new(1), domain("red"), Replica::default());
-    let facts = host.says(&mut book, &red, 2, vec![write("a", Some("1"))]);
-    let wants = host.wants(&mut book, &red, 3, vec![write("c", Some("2"))]);
+    let (host, red, mut replica) = (Host::new(1), domain("red"), Replica::default());
+    let facts = host.write_facts(&mut replica, &red, 2, vec![write("a", Some("1"))]);
+    let wants = host.write_intents(&mut replica, &red, 3, vec![write("c", Some("2"))]);
     let (Batch::Facts(facts), Batch::Intents(wants)) = (facts.batch, wants.batch) else {
         unreachable!()
     };
@@ -93,28 +93,28 @@ fn records() -> Vec<Vec<u8>> {
 }
 
 /// Runs `init` and returns the key, certificate, bootstrap data and manifest that it writes.
-fn made() -> (NodeKey, Vec<u8>, Bootstrap, Vec<u8>) {
+fn initialized_node() -> (NodeKey, Vec<u8>, Bootstrap, Vec<u8>) {
     let dir = tempfile::tempdir().unwrap();
     let config = Config {
         data: dir.path().join("data"),
         listen: "127.0.0.1:0".parse().unwrap(),
         advertise: vec!["192.0.2.1:7790".parse().unwrap()],
-        certificate_life: crate::pki::LEAF_LIFE,
+        certificate_life: crate::pki::LEAF_LIFETIME,
         intent: true,
-        wire: Versions::OWN,
+        wire: Versions::SUPPORTED,
     };
     let outcome = set_up(&config, "one".parse().unwrap(), "lab".parse().unwrap(), None);
     assert!(matches!(outcome, Ok(Outcome::Made { .. })));
-    let files = Home::at(&config.data).node().unwrap().unwrap();
+    let files = DataDir::at(&config.data).node().unwrap().unwrap();
     let manifest = std::fs::read(config.data.join("node.json")).unwrap();
     (files.key, files.certificate.to_vec(), files.bootstrap, manifest)
 }
 
-fn packed<T: Serialize>(value: &T) -> Vec<u8> {
+fn encode_value<T: Serialize>(value: &T) -> Vec<u8> {
     postcard::to_stdvec(value).unwrap()
 }
 
-fn claimed(holder: NodeId) -> ClaimRow {
+fn claim_row(holder: NodeId) -> ClaimRow {
     ClaimRow {
         scope: "red".to_owned(),
         key: "10.0.0.1".to_owned(),
@@ -127,11 +127,11 @@ fn authority() -> Vec<u8> {
     let (cluster, key) = (ClusterId::from_random([1; 16]), NodeKey::from_seed(&[1; 32]));
     let made = Authority::create(cluster, key, Duration::from_secs(1_800_000_000)).unwrap();
     let pem = made.key().to_pem().unwrap();
-    packed(&(pem.as_str(), &made.certificate()[..]))
+    encode_value(&(pem.as_str(), &made.certificate()[..]))
 }
 
 fn valid(target: &str) -> Vec<Vec<u8>> {
-    let (key, certificate, bootstrap, manifest) = made();
+    let (key, certificate, bootstrap, manifest) = initialized_node();
     let secret = Secret([9; 32]);
     match target {
         "membership-frame" | "membership-sync" => frames(),
@@ -146,14 +146,14 @@ fn valid(target: &str) -> Vec<Vec<u8>> {
         }
         "membership-bodies" => vec![
             Host::new(1).record().body.unwrap().bytes.to_vec(),
-            packed(&bootstrap.cluster),
-            packed(&rpc::Request::Claim {
+            encode_value(&bootstrap.cluster),
+            encode_value(&rpc::Request::Claim {
                 scope: domain("red"),
                 key: "10.0.0.1".to_owned(),
             }),
-            packed(&rpc::Claimed::Held(key.id())),
-            packed(&Seen::default()),
-            packed(&(vec![claimed(key.id())], true)),
+            encode_value(&rpc::Claimed::Held(key.id())),
+            encode_value(&Seen::default()),
+            encode_value(&(vec![claim_row(key.id())], true)),
             authority(),
         ],
         "membership-token" => {
@@ -181,33 +181,36 @@ fn valid(target: &str) -> Vec<Vec<u8>> {
                 bootstrap,
             };
             let older = (&grant.certificate, (&grant.bootstrap.cluster, &grant.bootstrap.nodes));
-            let renewed = Renewed {
+            let renewed = RenewalResponse {
                 certificate: grant.certificate.clone(),
                 decrees: Vec::new(),
             };
             vec![
-                packed(&request),
-                packed(&Ok::<_, Denied>(&grant)),
-                packed(&Err::<Grant, _>(Denied::CellFull(800))),
-                packed(&Ok::<_, Denied>(older)),
-                packed(&Ok::<_, Denied>(renewed)),
+                encode_value(&request),
+                encode_value(&Ok::<_, Denied>(&grant)),
+                encode_value(&Err::<Grant, _>(Denied::CellFull(800))),
+                encode_value(&Ok::<_, Denied>(older)),
+                encode_value(&Ok::<_, Denied>(renewed)),
             ]
         }
-        "membership-mesh" => vec![packed(&Hello::of(Versions::OWN)), vec![1, 0, 0, 3, 0xe8, 7, 7]],
+        "membership-mesh" => vec![
+            encode_value(&Hello::new(Versions::SUPPORTED)),
+            vec![1, 0, 0, 3, 0xe8, 7, 7],
+        ],
         "membership-gossip" => gossip::valid_messages(),
         "membership-certificate" => {
             let request = request::make(&key, &"alice".parse().unwrap()).unwrap();
             vec![certificate, request.into_bytes()]
         }
         "membership-member" => {
-            let said = |wrong: fn(u8) -> u8| (0..64).flat_map(|n: u8| [n.wrapping_mul(11), wrong(n)]).collect();
-            vec![said(|_| 0), said(|n| if n % 3 == 0 { n.wrapping_mul(4) } else { 0 })]
+            let input = |wrong: fn(u8) -> u8| (0..64).flat_map(|n: u8| [n.wrapping_mul(11), wrong(n)]).collect();
+            vec![input(|_| 0), input(|n| if n % 3 == 0 { n.wrapping_mul(4) } else { 0 })]
         }
         "membership-files" => {
-            let mut book = Tokens::default();
+            let mut tokens = Tokens::default();
             let (id, hour) = (TokenId([1; 8]), Duration::from_secs(3_600));
-            book.create(id, &secret, 2, hour, hour).unwrap();
-            vec![packed(&bootstrap), packed(&book), manifest]
+            tokens.create(id, &secret, 2, hour, hour).unwrap();
+            vec![encode_value(&bootstrap), encode_value(&tokens), manifest]
         }
         other => panic!("no inputs for {other}"),
     }

@@ -8,7 +8,7 @@ use rand::Rng as _;
 use tokio::time::timeout;
 
 use super::token::Token;
-use super::{ANSWER_MAX, Denied, Grant, Request, VERSION, keying_material, proof_message, read_answer};
+use super::{Denied, Grant, RESPONSE_MAX, Request, VERSION, decode_response, keying_material, proof_message};
 use crate::id::Label;
 use crate::mesh::{Close, tls};
 use crate::pki::identity::NodeKey;
@@ -21,9 +21,9 @@ use crate::wire::Versions;
 const ADDRESS_DEADLINE: Duration = Duration::from_secs(18);
 
 /// How long to keep retrying a busy anchor: long enough for a few hundred hosts to join at once.
-const BUSY_PATIENCE: Duration = Duration::from_secs(90);
+const BUSY_RETRY_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum pause between those retries.
-const BUSY_PAUSE: Duration = Duration::from_secs(1);
+const BUSY_RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Why a host did not join.
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +36,7 @@ pub(crate) enum JoinError {
     Unreachable(String),
     /// An address responded, but not as a node of the token's cluster.
     #[error("{0}")]
-    Stranger(String),
+    WrongCluster(String),
     /// The token's root or the issued certificate is invalid.
     #[error("{0}")]
     Certificate(#[from] PkiError),
@@ -60,21 +60,25 @@ pub(crate) async fn join(
     let roots = Roots::new(token.cluster, std::slice::from_ref(&token.root))?;
     let mut reasons = Vec::new();
     let mut stranger = false;
-    let patient = wallclock::monotonic() + BUSY_PATIENCE;
+    let patient = wallclock::monotonic() + BUSY_RETRY_TIMEOUT;
     for seed in &token.seeds {
         let answer = loop {
-            let answer = timeout(ADDRESS_DEADLINE, ask(token, &roots, key, name, (from, wire), *seed)).await;
+            let answer = timeout(
+                ADDRESS_DEADLINE,
+                join_via_seed(token, &roots, key, name, (from, wire), *seed),
+            )
+            .await;
             if !matches!(answer, Ok(Err(JoinError::Busy))) || wallclock::monotonic() >= patient {
                 break answer;
             }
-            let pause = BUSY_PAUSE.mul_f64(rand::rng().random());
+            let pause = BUSY_RETRY_PAUSE_MAX.mul_f64(rand::rng().random());
             tokio::time::sleep(pause).await;
         };
         match answer {
-            Ok(Ok(grant)) => return check(token, key, name, grant, now),
+            Ok(Ok(grant)) => return validate_grant(token, key, name, grant, now),
             Ok(Err(JoinError::Unreachable(why))) => reasons.push(format!("{seed}: {why}")),
             Ok(Err(busy @ JoinError::Busy)) => reasons.push(format!("{seed}: {busy}")),
-            Ok(Err(JoinError::Stranger(why))) => {
+            Ok(Err(JoinError::WrongCluster(why))) => {
                 stranger = true;
                 reasons.push(format!("{seed}: {why}"));
             }
@@ -84,7 +88,7 @@ pub(crate) async fn join(
     }
     let reasons = reasons.join("; ");
     Err(if stranger {
-        JoinError::Stranger(reasons)
+        JoinError::WrongCluster(reasons)
     } else {
         JoinError::Unreachable(reasons)
     })
@@ -92,7 +96,7 @@ pub(crate) async fn join(
 
 /// Validates a grant against the roots that it contains. The token's root only authenticates the anchor, which may
 /// issue from a different root.
-fn check(token: &Token, key: &NodeKey, name: &Label, grant: Grant, now: Duration) -> Result<Grant, JoinError> {
+fn validate_grant(token: &Token, key: &NodeKey, name: &Label, grant: Grant, now: Duration) -> Result<Grant, JoinError> {
     let roots = Roots::new(token.cluster, &grant.bootstrap.cluster.roots)?;
     let leaf = roots.check(&grant.certificate, now)?;
     if leaf.node != key.id() || grant.bootstrap.cluster.id != token.cluster {
@@ -108,7 +112,7 @@ fn check(token: &Token, key: &NodeKey, name: &Label, grant: Grant, now: Duration
     }
 }
 
-async fn ask(
+async fn join_via_seed(
     token: &Token,
     roots: &Roots,
     key: &NodeKey,
@@ -117,7 +121,7 @@ async fn ask(
     seed: SocketAddr,
 ) -> Result<Grant, JoinError> {
     let local = |error: &dyn std::fmt::Display| JoinError::Local(error.to_string());
-    let source = source(from, seed);
+    let source = source_address(from, seed);
     let mut endpoint = Endpoint::client(source).map_err(|error| {
         JoinError::Local(format!(
             "nothing can be sent from {}: {error}; give --listen an address of this host",
@@ -129,7 +133,7 @@ async fn ask(
         .connect(seed, &pki::dns_name(token.anchor, token.cluster))
         .map_err(|error| JoinError::Unreachable(error.to_string()))?
         .await
-        .map_err(|error| not_connected(&error))?;
+        .map_err(|error| classify_connect_error(&error))?;
     let answer = exchange(&connection, token, key, (name, wire)).await;
     let answer = answer.map_err(|error| match connection.close_reason() {
         Some(reason) if Close::Busy.is_reason(&reason) => JoinError::Busy,
@@ -142,10 +146,10 @@ async fn ask(
 
 /// Classifies a connection failure. With a host of another cluster, the handshake ends in a TLS alert, which QUIC
 /// reports as an error code from 0x100 up (RFC 9001 section 4.8).
-fn not_connected(error: &ConnectionError) -> JoinError {
+fn classify_connect_error(error: &ConnectionError) -> JoinError {
     match error {
         ConnectionError::TransportError(failed) if (0x100..0x200).contains(&u64::from(failed.code)) => {
-            JoinError::Stranger(error.to_string())
+            JoinError::WrongCluster(error.to_string())
         }
         ConnectionError::ConnectionClosed(closed) if closed.error_code == TransportErrorCode::CONNECTION_REFUSED => {
             JoinError::Busy
@@ -155,7 +159,7 @@ fn not_connected(error: &ConnectionError) -> JoinError {
 }
 
 /// Chooses the local address: `from` if its family and scope suit the seed, otherwise the unspecified address.
-fn source(from: IpAddr, seed: SocketAddr) -> SocketAddr {
+fn source_address(from: IpAddr, seed: SocketAddr) -> SocketAddr {
     let any = if seed.is_ipv4() {
         IpAddr::from(Ipv4Addr::UNSPECIFIED)
     } else {
@@ -187,6 +191,6 @@ async fn exchange(
     let (mut send, mut receive) = connection.open_bi().await.map_err(|error| lost(&error))?;
     send.write_all(&request).await.map_err(|error| lost(&error))?;
     send.finish().map_err(|error| lost(&error))?;
-    let answer = receive.read_to_end(ANSWER_MAX).await.map_err(|error| lost(&error))?;
-    read_answer(&answer).ok_or_else(|| lost(&"its answer cannot be read"))
+    let answer = receive.read_to_end(RESPONSE_MAX).await.map_err(|error| lost(&error))?;
+    decode_response(&answer).ok_or_else(|| lost(&"its answer cannot be read"))
 }

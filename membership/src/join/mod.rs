@@ -29,15 +29,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use client::{JoinError, join};
-pub(crate) use renewal::{Renewal, Renewed, renew, renewing};
+pub(crate) use renewal::{RenewalRequest, RenewalResponse, renew, renewal_client_config};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use server::read as read_request;
-pub(crate) use server::{Applicant, Registrar, Served, serve};
+pub(crate) use server::{Applicant, Enrollment, Served, serve};
 
 use self::token::{Refusal, Secret, TokenId};
-use crate::consensus::decree::Sealed;
+use crate::consensus::config_change::DecidedChange;
 use crate::id::{Label, NodeId};
-use crate::store::data_dir::{Bootstrap, Unchained};
+use crate::store::data_dir::{Bootstrap, LegacyBootstrap};
 
 /// The version of the join protocol.
 const VERSION: u16 = 1;
@@ -46,7 +46,7 @@ const RENEWAL_VERSION: u16 = 2;
 /// Maximum request size, in bytes.
 const REQUEST_MAX: usize = 4 * 1024;
 /// Maximum response size, in bytes: enough for the bootstrap data of 800 nodes.
-const ANSWER_MAX: usize = 2 * 1024 * 1024;
+const RESPONSE_MAX: usize = 2 * 1024 * 1024;
 
 /// RFC 5705 label of the keying material that the proof signs.
 const EXPORTER: &[u8] = b"EXPORTER-fabric-join";
@@ -78,18 +78,18 @@ pub(crate) struct Grant {
 
 /// A [`Grant`] from an older anchor that has no chain of configuration changes.
 #[derive(Debug, Serialize, Deserialize)]
-struct UnchainedGrant {
+struct LegacyGrant {
     certificate: Bytes,
-    bootstrap: Unchained,
+    bootstrap: LegacyBootstrap,
 }
 
 /// Decodes a join response in the current or the older format.
-pub(crate) fn read_answer(bytes: &[u8]) -> Option<Result<Grant, Denied>> {
+pub(crate) fn decode_response(bytes: &[u8]) -> Option<Result<Grant, Denied>> {
     if let Ok(answer) = postcard::from_bytes(bytes) {
         return Some(answer);
     }
-    let older: Result<UnchainedGrant, Denied> = postcard::from_bytes(bytes).ok()?;
-    Some(older.map(|UnchainedGrant { certificate, bootstrap }| Grant {
+    let older: Result<LegacyGrant, Denied> = postcard::from_bytes(bytes).ok()?;
+    Some(older.map(|LegacyGrant { certificate, bootstrap }| Grant {
         certificate,
         bootstrap: bootstrap.into(),
     }))
@@ -133,14 +133,14 @@ pub(crate) enum Denied {
     NotMember(NodeId),
     /// The contacted member is not an anchor. It refers the client to the current anchors.
     #[error("that node is not an anchor")]
-    NoAnchor(Box<Anchors>),
+    NoAnchor(Box<AnchorReferral>),
 }
 
 /// A referral to the current anchors, which a non-anchor sends in response to a renewal request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Anchors {
+pub(crate) struct AnchorReferral {
     /// The configuration changes that the client missed. It verifies them as usual.
-    pub(crate) decrees: Vec<Sealed>,
+    pub(crate) decrees: Vec<DecidedChange>,
     /// The anchors' possible addresses. The client authenticates each anchor by its key.
     pub(crate) addresses: BTreeMap<NodeId, Vec<SocketAddr>>,
 }

@@ -11,8 +11,8 @@ use quinn::Connection;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::{ANSWER_MAX, Denied, JoinError, RENEWAL_VERSION, keying_material, renewal_message};
-use crate::consensus::decree::Sealed;
+use super::{Denied, JoinError, RENEWAL_VERSION, RESPONSE_MAX, keying_material, renewal_message};
+use crate::consensus::config_change::DecidedChange;
 use crate::id::ClusterId;
 use crate::mesh::{Close, tls};
 use crate::pki::identity::NodeKey;
@@ -22,7 +22,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 
 /// A member's request for a new certificate.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Renewal {
+pub(crate) struct RenewalRequest {
     pub(crate) version: u16,
     pub(crate) key: [u8; 32],
     /// The version of the member's cluster configuration.
@@ -33,31 +33,35 @@ pub(crate) struct Renewal {
 
 /// The response to a successful renewal.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Renewed {
+pub(crate) struct RenewalResponse {
     /// The new certificate (DER).
     pub(crate) certificate: Bytes,
     /// The configuration changes that the member missed. It verifies them as usual.
-    pub(crate) decrees: Vec<Sealed>,
+    pub(crate) decrees: Vec<DecidedChange>,
 }
 
 /// Builds the client configuration for connecting to the anchor with this public key.
-pub(crate) fn renewing(cluster: ClusterId, anchor: &[u8; 32]) -> Result<quinn::ClientConfig, JoinError> {
+pub(crate) fn renewal_client_config(cluster: ClusterId, anchor: &[u8; 32]) -> Result<quinn::ClientConfig, JoinError> {
     tls::renewer(cluster, *anchor).map_err(|error| JoinError::Local(error.to_string()))
 }
 
 /// Requests a renewal over a connection to an anchor, then closes the connection.
-pub(crate) async fn renew(connection: &Connection, key: &NodeKey, since: u64) -> Result<Renewed, JoinError> {
+pub(crate) async fn renew(connection: &Connection, key: &NodeKey, since: u64) -> Result<RenewalResponse, JoinError> {
     let answer = timeout(DEADLINE, exchange(connection, key, since)).await;
     Close::Done.close(connection);
     let late = || JoinError::Unreachable("no answer in time".to_owned());
     Ok(answer.map_err(|_| late())???)
 }
 
-async fn exchange(connection: &Connection, key: &NodeKey, since: u64) -> Result<Result<Renewed, Denied>, JoinError> {
+async fn exchange(
+    connection: &Connection,
+    key: &NodeKey,
+    since: u64,
+) -> Result<Result<RenewalResponse, Denied>, JoinError> {
     let lost = |error: &dyn std::fmt::Display| JoinError::Unreachable(error.to_string());
     let material = keying_material(connection, &key.public())
         .ok_or_else(|| JoinError::Local("cannot export TLS keying material".to_owned()))?;
-    let request = Renewal {
+    let request = RenewalRequest {
         version: RENEWAL_VERSION,
         key: key.public(),
         since,
@@ -67,6 +71,6 @@ async fn exchange(connection: &Connection, key: &NodeKey, since: u64) -> Result<
     let (mut send, mut receive) = connection.open_bi().await.map_err(|error| lost(&error))?;
     send.write_all(&request).await.map_err(|error| lost(&error))?;
     send.finish().map_err(|error| lost(&error))?;
-    let answer = receive.read_to_end(ANSWER_MAX).await.map_err(|error| lost(&error))?;
+    let answer = receive.read_to_end(RESPONSE_MAX).await.map_err(|error| lost(&error))?;
     postcard::from_bytes(&answer).map_err(|_| lost(&"its answer cannot be read"))
 }

@@ -11,8 +11,8 @@ use tokio::time::timeout;
 
 use super::token::{Secret, TokenId};
 use super::{
-    Denied, Grant, RENEWAL_VERSION, REQUEST_MAX, Renewal, Renewed, Request, VERSION, keying_material, proof_message,
-    renewal_message,
+    Denied, Grant, RENEWAL_VERSION, REQUEST_MAX, RenewalRequest, RenewalResponse, Request, VERSION, keying_material,
+    proof_message, renewal_message,
 };
 use crate::id::{Label, NodeId};
 use crate::mesh::Close;
@@ -23,7 +23,7 @@ use crate::wire::versions::{FIRST, Versions};
 /// Timeout for receiving a request. Slots for unauthenticated clients are few, and idle clients must not hold them.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(3);
 /// Timeout for the client to read a successful response.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
+const RESPONSE_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout for the client to read a denial.
 const DENIAL_DEADLINE: Duration = Duration::from_secs(2);
 
@@ -41,14 +41,14 @@ pub(crate) struct Applicant {
 }
 
 /// The anchor's enrollment service, as used by the join protocol.
-pub(crate) trait Registrar: Send + Sync {
+pub(crate) trait Enrollment: Send + Sync {
     /// Spends one use of the token on the applicant's key and returns its certificate (DER). Both are persisted before
     /// this returns.
     fn admit(&self, applicant: Applicant) -> BoxFuture<'_, Result<Bytes, Denied>>;
 
     /// Issues a new certificate (DER) to a member that has proved possession of `key`, and returns it with the
     /// configuration changes after version `since`.
-    fn renew(&self, key: &[u8; 32], since: u64) -> Result<Renewed, Denied>;
+    fn renew(&self, key: &[u8; 32], since: u64) -> Result<RenewalResponse, Denied>;
 
     /// The cluster state that a new node starts from.
     fn bootstrap(&self) -> Bootstrap;
@@ -56,11 +56,11 @@ pub(crate) trait Registrar: Send + Sync {
 
 /// A decoded request.
 #[derive(Debug)]
-pub(crate) enum Asked {
+pub(crate) enum DecodedRequest {
     /// Join the cluster.
     Join(Request, Versions),
     /// Renew a member's certificate.
-    Renew(Renewal),
+    Renew(RenewalRequest),
 }
 
 /// The outcome of a successful request.
@@ -73,7 +73,7 @@ pub(crate) enum Served {
 }
 
 /// Serves one connection and returns the outcome, or the reason for the denial.
-pub(crate) async fn serve(connection: &Connection, registrar: &Arc<dyn Registrar>) -> Result<Served, Denied> {
+pub(crate) async fn serve(connection: &Connection, registrar: &Arc<dyn Enrollment>) -> Result<Served, Denied> {
     let lost = |_| Denied::Failed("the connection was lost".to_owned());
     let asked = async {
         let (send, mut receive) = connection.accept_bi().await.map_err(lost)?;
@@ -83,13 +83,13 @@ pub(crate) async fn serve(connection: &Connection, registrar: &Arc<dyn Registrar
     let (mut send, request) = timeout(REQUEST_DEADLINE, asked)
         .await
         .unwrap_or_else(|_| Err(Denied::Failed("its request did not come in time".to_owned())))?;
-    let decided = decide(connection, registrar, &request).await;
+    let decided = handle_request(connection, registrar, &request).await;
     let (answer, outcome) = match decided {
         Ok((served, answer)) => (Ok(answer), Ok(served)),
-        Err(denied) => (said(&Err::<(), _>(denied.clone())), Err(denied)),
+        Err(denied) => (encode_response(&Err::<(), _>(denied.clone())), Err(denied)),
     };
     let patience = if outcome.is_ok() {
-        ANSWER_DEADLINE
+        RESPONSE_DEADLINE
     } else {
         DENIAL_DEADLINE
     };
@@ -104,30 +104,33 @@ pub(crate) async fn serve(connection: &Connection, registrar: &Arc<dyn Registrar
     outcome
 }
 
-async fn decide(
+async fn handle_request(
     connection: &Connection,
-    registrar: &Arc<dyn Registrar>,
+    registrar: &Arc<dyn Enrollment>,
     request: &[u8],
 ) -> Result<(Served, Vec<u8>), Denied> {
     match read(request)? {
-        Asked::Join(request, wire) => {
+        DecodedRequest::Join(request, wire) => {
             let (node, grant) = admit(connection, registrar, request, wire).await?;
-            Ok((Served::Joined(node), said(&Ok(grant))?))
+            Ok((Served::Joined(node), encode_response(&Ok(grant))?))
         }
-        Asked::Renew(request) => {
-            prove(connection, &request.key, &request.proof, renewal_message)?;
+        DecodedRequest::Renew(request) => {
+            verify_proof(connection, &request.key, &request.proof, renewal_message)?;
             let renewed = registrar.renew(&request.key, request.since)?;
-            Ok((Served::Renewed(NodeId::of_key(&request.key)), said(&Ok(renewed))?))
+            Ok((
+                Served::Renewed(NodeId::of_key(&request.key)),
+                encode_response(&Ok(renewed))?,
+            ))
         }
     }
 }
 
-fn said<T: Serialize>(answer: &Result<T, Denied>) -> Result<Vec<u8>, Denied> {
+fn encode_response<T: Serialize>(answer: &Result<T, Denied>) -> Result<Vec<u8>, Denied> {
     postcard::to_stdvec(answer).map_err(|error| Denied::Failed(error.to_string()))
 }
 
 /// Verifies the client's proof of possession of `key`.
-fn prove(
+fn verify_proof(
     connection: &Connection,
     key: &[u8; 32],
     proof: &[u8],
@@ -144,11 +147,11 @@ fn prove(
 
 async fn admit(
     connection: &Connection,
-    registrar: &Arc<dyn Registrar>,
+    registrar: &Arc<dyn Enrollment>,
     request: Request,
     wire: Versions,
 ) -> Result<(NodeId, Grant), Denied> {
-    prove(connection, &request.key, &request.proof, proof_message)?;
+    verify_proof(connection, &request.key, &request.proof, proof_message)?;
     let node = NodeId::of_key(&request.key);
     let Request {
         name,
@@ -177,21 +180,24 @@ async fn admit(
 
 /// Decodes a request. A join request is followed by the client's wire versions; clients that predate version
 /// negotiation omit them.
-pub(crate) fn read(bytes: &[u8]) -> Result<Asked, Denied> {
+pub(crate) fn read(bytes: &[u8]) -> Result<DecodedRequest, Denied> {
     // The version comes first, so that a newer protocol can be distinguished from garbage.
     let (version, _) = postcard::take_from_bytes::<u16>(bytes).map_err(|_| Denied::Version(0))?;
     let unreadable = || Denied::Failed("the request cannot be read".to_owned());
     if version == RENEWAL_VERSION {
         let renewal = postcard::from_bytes(bytes).map_err(|_| unreadable())?;
-        return Ok(Asked::Renew(renewal));
+        return Ok(DecodedRequest::Renew(renewal));
     }
     if version != VERSION {
         return Err(Denied::Version(version));
     }
     let (request, rest) = postcard::take_from_bytes(bytes).map_err(|_| unreadable())?;
-    let said: (u16, u16) = match rest {
+    let versions: (u16, u16) = match rest {
         [] => (FIRST, FIRST),
         rest => postcard::from_bytes(rest).map_err(|_| unreadable())?,
     };
-    Ok(Asked::Join(request, said.try_into().map_err(|()| unreadable())?))
+    Ok(DecodedRequest::Join(
+        request,
+        versions.try_into().map_err(|()| unreadable())?,
+    ))
 }

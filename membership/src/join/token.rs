@@ -28,12 +28,12 @@ const TOKENS_MAX: usize = 1_000;
 /// Maximum nodes that one token admits.
 const USES_MAX: u32 = 800;
 /// How long an expired token is kept, so that it is refused as expired rather than unknown.
-const REMEMBERED: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+const EXPIRED_RETENTION: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// Maximum names reserved for nodes that other anchors admit.
-const PROMISED_MAX: usize = 800;
+const RESERVATIONS_MAX: usize = 800;
 /// How long an admitted node's name stays reserved while it has yet to start.
-const FRESH: Duration = Duration::from_secs(10 * 60);
+const NAME_RESERVATION_TTL: Duration = Duration::from_secs(10 * 60);
 
 /// The public identifier of a token.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -158,12 +158,12 @@ struct Entry {
     /// Since 1970-01-01 UTC.
     expires: Duration,
     /// The keys admitted with this token.
-    bound: Vec<Bound>,
+    bound: Vec<AdmittedKey>,
 }
 
 /// A key admitted with a token.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Bound {
+struct AdmittedKey {
     key: [u8; 32],
     /// The requested node name.
     name: Label,
@@ -177,12 +177,12 @@ struct Bound {
 pub struct Tokens {
     entries: BTreeMap<TokenId, Entry>,
     /// Names reserved for nodes that another anchor is admitting.
-    promised: Vec<Promised>,
+    promised: Vec<NameReservation>,
 }
 
 /// A temporary reservation of a node name.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Promised {
+struct NameReservation {
     node: NodeId,
     name: Label,
     /// Since 1970-01-01 UTC.
@@ -205,7 +205,7 @@ impl Tokens {
         if ttl < Duration::from_secs(1) || ttl > TTL_MAX {
             return Err(CreateError::Ttl(ttl));
         }
-        self.entries.retain(|_, entry| entry.expires + REMEMBERED > now);
+        self.entries.retain(|_, entry| entry.expires + EXPIRED_RETENTION > now);
         if self.entries.len() >= TOKENS_MAX {
             return Err(CreateError::Full);
         }
@@ -244,7 +244,7 @@ impl Tokens {
     pub fn bind(&mut self, id: TokenId, key: [u8; 32], name: Label, certificate: Bytes, now: Duration) {
         if let Some(entry) = self.entries.get_mut(&id) {
             let at = now;
-            entry.bound.push(Bound {
+            entry.bound.push(AdmittedKey {
                 key,
                 name,
                 certificate,
@@ -254,29 +254,29 @@ impl Tokens {
     }
 
     /// Reserves a name for a node that another anchor is about to admit.
-    pub fn promise(&mut self, node: NodeId, name: Label, now: Duration) {
+    pub fn reserve_name(&mut self, node: NodeId, name: Label, now: Duration) {
         self.promised
-            .retain(|promised| promised.node != node && is_fresh(promised.at, now));
-        if self.promised.len() < PROMISED_MAX {
-            self.promised.push(Promised { node, name, at: now });
+            .retain(|promised| promised.node != node && is_recent(promised.at, now));
+        if self.promised.len() < RESERVATIONS_MAX {
+            self.promised.push(NameReservation { node, name, at: now });
         }
     }
 
     /// The IDs and names of the nodes that any anchor admitted in the last ten minutes. Their node records may not have
     /// arrived yet.
-    pub fn fresh(&self, now: Duration) -> impl Iterator<Item = (NodeId, &Label)> {
+    pub fn recently_admitted(&self, now: Duration) -> impl Iterator<Item = (NodeId, &Label)> {
         let bound = self.entries.values().flat_map(|entry| &entry.bound);
         let bound = bound.map(|bound| (NodeId::of_key(&bound.key), &bound.name, bound.at));
         let promised = self
             .promised
             .iter()
             .map(|promised| (promised.node, &promised.name, promised.at));
-        let all = bound.chain(promised).filter(move |(_, _, at)| is_fresh(*at, now));
+        let all = bound.chain(promised).filter(move |(_, _, at)| is_recent(*at, now));
         all.map(|(node, name, _)| (node, name))
     }
 
     /// Decodes the stored form, or the older one without name reservations.
-    pub fn read(bytes: &[u8]) -> Result<Self, postcard::Error> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, postcard::Error> {
         let before = || {
             let entries = postcard::from_bytes(bytes)?;
             Ok(Self {
@@ -288,8 +288,8 @@ impl Tokens {
     }
 }
 
-fn is_fresh(at: Duration, now: Duration) -> bool {
-    at.saturating_add(FRESH) > now
+fn is_recent(at: Duration, now: Duration) -> bool {
+    at.saturating_add(NAME_RESERVATION_TTL) > now
 }
 
 fn hash(secret: &Secret) -> [u8; 32] {
@@ -308,7 +308,7 @@ mod tests {
     const ID: TokenId = TokenId([1; 8]);
     const SECRET: Secret = Secret([2; 32]);
 
-    fn book(uses: u32) -> Tokens {
+    fn tokens_with_uses(uses: u32) -> Tokens {
         let mut tokens = Tokens::default();
         tokens.create(ID, &SECRET, uses, HOUR, NOW).unwrap();
         tokens
@@ -335,15 +335,15 @@ mod tests {
 
     #[test]
     fn key_spends_one_use_and_retry_returns_same_certificate() {
-        let mut tokens = book(1);
+        let mut tokens = tokens_with_uses(1);
         assert_eq!(tokens.redeem(ID, &SECRET, &[7; 32], NOW), Ok(Redeemed::Fresh));
         let name: Label = "seven".parse().unwrap();
         tokens.bind(ID, [7; 32], name.clone(), Bytes::from_static(b"certificate"), NOW);
         assert_eq!(
-            tokens.fresh(NOW).collect::<Vec<_>>(),
+            tokens.recently_admitted(NOW).collect::<Vec<_>>(),
             [(NodeId::of_key(&[7; 32]), &name)]
         );
-        assert_eq!(tokens.fresh(NOW + FRESH).count(), 0);
+        assert_eq!(tokens.recently_admitted(NOW + NAME_RESERVATION_TTL).count(), 0);
         let again = Ok(Redeemed::Again(Bytes::from_static(b"certificate")));
         assert_eq!(tokens.redeem(ID, &SECRET, &[7; 32], NOW + 2 * HOUR), again);
         assert_eq!(tokens.redeem(ID, &SECRET, &[8; 32], NOW), Err(Refusal::UsedUp));
@@ -351,29 +351,29 @@ mod tests {
 
     #[test]
     fn name_reservations_persist_and_expire() {
-        let (mut tokens, node) = (book(1), NodeId::of_key(&[9; 32]));
+        let (mut tokens, node) = (tokens_with_uses(1), NodeId::of_key(&[9; 32]));
         let before = postcard::to_stdvec(&tokens.entries).unwrap();
         assert_eq!(
-            Tokens::read(&before).unwrap().entries.len(),
+            Tokens::decode(&before).unwrap().entries.len(),
             1,
             "the older format is readable"
         );
         let names = ["nine".parse::<Label>().unwrap(), "ten".parse().unwrap()];
         for name in &names {
-            tokens.promise(node, name.clone(), NOW);
+            tokens.reserve_name(node, name.clone(), NOW);
         }
-        let tokens = Tokens::read(&postcard::to_stdvec(&tokens).unwrap()).unwrap();
+        let tokens = Tokens::decode(&postcard::to_stdvec(&tokens).unwrap()).unwrap();
         assert_eq!(
-            tokens.fresh(NOW).collect::<Vec<_>>(),
+            tokens.recently_admitted(NOW).collect::<Vec<_>>(),
             [(node, &names[1])],
             "one reservation per node"
         );
-        assert_eq!(tokens.fresh(NOW + FRESH).count(), 0);
+        assert_eq!(tokens.recently_admitted(NOW + NAME_RESERVATION_TTL).count(), 0);
     }
 
     #[test]
     fn unknown_and_expired_tokens_are_refused() {
-        let tokens = book(2);
+        let tokens = tokens_with_uses(2);
         assert_eq!(
             tokens.redeem(ID, &Secret([9; 32]), &[7; 32], NOW),
             Err(Refusal::Unknown)
@@ -401,13 +401,13 @@ mod tests {
             Err(CreateError::Full)
         );
         tokens
-            .create(TokenId([255; 8]), &SECRET, 1, HOUR, NOW + HOUR + REMEMBERED)
+            .create(TokenId([255; 8]), &SECRET, 1, HOUR, NOW + HOUR + EXPIRED_RETENTION)
             .unwrap();
     }
 
     #[test]
     fn stored_tokens_contain_no_secret() {
-        let bytes = postcard::to_stdvec(&book(1)).unwrap();
+        let bytes = postcard::to_stdvec(&tokens_with_uses(1)).unwrap();
         assert!(!bytes.windows(SECRET.0.len()).any(|window| window == SECRET.0));
     }
 }

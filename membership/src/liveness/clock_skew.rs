@@ -2,7 +2,7 @@
 //!
 //! No I/O: the caller feeds in peers' clock readings, and this module chooses the next peer to query and detects skew.
 //! It never sets the clock. Timestamps only order concurrent versions, but a skewed node's versions would always win or
-//! lose, so a node that is off by more than [`OFF_MAX`] refuses user writes.
+//! lose, so a node that is off by more than [`SKEW_MAX`] refuses user writes.
 //!
 //! Each reading is stored as an offset from this node's monotonic clock, so that a step of the local wall clock is
 //! detected immediately. Skew is measured from the median of all clocks, including this one: with two nodes neither is
@@ -20,26 +20,26 @@ use rand::seq::IteratorRandom as _;
 use crate::id::NodeId;
 
 /// The maximum tolerated skew.
-const OFF_MAX: Duration = Duration::from_secs(5);
+const SKEW_MAX: Duration = Duration::from_secs(5);
 /// Samples with a longer round trip are too imprecise, and are discarded.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
-/// The interval between queries. `AT_FIRST` applies instead while there are fewer than `FEW` samples.
-const EVERY: Duration = Duration::from_secs(5);
-const AT_FIRST: Duration = Duration::from_millis(500);
-const FEW: usize = 3;
+/// The interval between queries. `INITIAL_QUERY_INTERVAL` applies instead while there are fewer than `INITIAL_SAMPLES` samples.
+const QUERY_INTERVAL: Duration = Duration::from_secs(5);
+const INITIAL_QUERY_INTERVAL: Duration = Duration::from_millis(500);
+const INITIAL_SAMPLES: usize = 3;
 /// How long a sample stays valid. In a large cluster, this keeps about a dozen samples.
-const LIFE: Duration = Duration::from_secs(60);
+const SAMPLE_TTL: Duration = Duration::from_secs(60);
 
 /// The offset of this node's clock from the median.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Off {
+pub(crate) enum Skew {
     /// This clock is ahead of the median.
     Ahead(Duration),
     /// This clock is behind the median.
     Behind(Duration),
 }
 
-impl fmt::Display for Off {
+impl fmt::Display for Skew {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (by, which) = match self {
             Self::Ahead(by) => (by, "ahead of"),
@@ -56,77 +56,80 @@ impl fmt::Display for Off {
 
 /// One reading of a peer's clock.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Heard {
+pub(crate) struct ClockSample {
     /// When the query was sent and the response arrived, on this node's monotonic clock.
-    pub(crate) asked: Duration,
+    pub(crate) requested: Duration,
     pub(crate) answered: Duration,
     /// The peer's time since 1970-01-01.
-    pub(crate) shows: Duration,
+    pub(crate) remote_time: Duration,
 }
 
 /// A peer's wall clock minus this node's monotonic clock, in milliseconds, and the time of the sample.
 #[derive(Debug, Clone, Copy)]
-struct Start {
+struct ClockOffset {
     millis: i128,
-    heard: Duration,
+    sampled_at: Duration,
 }
 
 /// Recent samples of the peers' clocks.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Clocks {
-    starts: BTreeMap<NodeId, Start>,
+pub(crate) struct SkewEstimator {
+    offsets: BTreeMap<NodeId, ClockOffset>,
     /// The peers queried recently, including those that did not respond, such as older releases.
-    asked: BTreeMap<NodeId, Duration>,
-    last: Option<Duration>,
+    requested: BTreeMap<NodeId, Duration>,
+    last_query: Option<Duration>,
 }
 
 fn millis(time: Duration) -> i128 {
     i128::try_from(time.as_millis()).unwrap_or(i128::MAX)
 }
 
-impl Clocks {
+impl SkewEstimator {
     /// The peer among `can` to query, if a query is due. Peers not queried recently are preferred, and queries are more
     /// frequent while there are few samples.
     pub(crate) fn due(&mut self, can: &[NodeId], now: Duration, rng: &mut impl Rng) -> Option<NodeId> {
-        let recent = |then: Duration| now.saturating_sub(then) < LIFE;
-        self.starts.retain(|_, start| recent(start.heard));
-        self.asked.retain(|_, asked| recent(*asked));
-        let fresh = can.iter().filter(|node| !self.asked.contains_key(*node)).choose(rng);
-        let pause = if self.starts.len() < FEW && fresh.is_some() {
-            AT_FIRST
+        let recent = |then: Duration| now.saturating_sub(then) < SAMPLE_TTL;
+        self.offsets.retain(|_, start| recent(start.sampled_at));
+        self.requested.retain(|_, asked| recent(*asked));
+        let fresh = can
+            .iter()
+            .filter(|node| !self.requested.contains_key(*node))
+            .choose(rng);
+        let pause = if self.offsets.len() < INITIAL_SAMPLES && fresh.is_some() {
+            INITIAL_QUERY_INTERVAL
         } else {
-            EVERY
+            QUERY_INTERVAL
         };
-        if self.last.is_some_and(|last| now.saturating_sub(last) < pause) {
+        if self.last_query.is_some_and(|last| now.saturating_sub(last) < pause) {
             return None;
         }
         let node = *fresh.or_else(|| can.iter().choose(rng))?;
-        self.last = Some(now);
-        self.asked.insert(node, now);
+        self.last_query = Some(now);
+        self.requested.insert(node, now);
         Some(node)
     }
 
     /// Records a peer's clock reading.
-    pub(crate) fn heard(&mut self, node: NodeId, heard: Heard) {
-        let took = heard.answered.saturating_sub(heard.asked);
+    pub(crate) fn record_sample(&mut self, node: NodeId, sample: ClockSample) {
+        let took = sample.answered.saturating_sub(sample.requested);
         if took > ROUND_TRIP_MAX {
             return;
         }
-        let at = heard.asked + took / 2;
-        let start = Start {
-            millis: millis(heard.shows).saturating_sub(millis(at)),
-            heard: heard.answered,
+        let at = sample.requested + took / 2;
+        let start = ClockOffset {
+            millis: millis(sample.remote_time).saturating_sub(millis(at)),
+            sampled_at: sample.answered,
         };
-        self.starts.insert(node, start);
+        self.offsets.insert(node, start);
     }
 
     /// This node's skew, if it exceeds the limit. `shows` is its time since 1970-01-01 at monotonic time `now`.
-    pub(crate) fn off(&self, shows: Duration, now: Duration) -> Option<Off> {
+    pub(crate) fn skew(&self, shows: Duration, now: Duration) -> Option<Skew> {
         let own = millis(shows).saturating_sub(millis(now));
         let fresh = self
-            .starts
+            .offsets
             .values()
-            .filter(|start| now.saturating_sub(start.heard) < LIFE);
+            .filter(|start| now.saturating_sub(start.sampled_at) < SAMPLE_TTL);
         let mut differ: Vec<i128> = fresh.map(|start| own.saturating_sub(start.millis)).collect();
         differ.push(0);
         differ.sort_unstable();
@@ -134,17 +137,17 @@ impl Clocks {
         let middle = [differ[(differ.len() - 1) / 2], differ[differ.len() / 2]];
         let off = middle.into_iter().min_by_key(|by| by.unsigned_abs())?;
         let by = Duration::from_millis(u64::try_from(off.unsigned_abs()).unwrap_or(u64::MAX));
-        match by > OFF_MAX {
+        match by > SKEW_MAX {
             false => None,
-            true if off > 0 => Some(Off::Ahead(by)),
-            true => Some(Off::Behind(by)),
+            true if off > 0 => Some(Skew::Ahead(by)),
+            true => Some(Skew::Behind(by)),
         }
     }
 
     /// The number of sampled peers.
     #[cfg(test)]
-    pub(crate) fn known(&self) -> usize {
-        self.starts.len()
+    pub(crate) fn sample_count(&self) -> usize {
+        self.offsets.len()
     }
 }
 
@@ -167,21 +170,21 @@ mod tests {
     }
 
     /// Samples taken at `NOW` of peers whose clocks are off by these numbers of seconds.
-    fn others(differ: &[i64]) -> Clocks {
-        let mut clocks = Clocks::default();
+    fn with_samples(differ: &[i64]) -> SkewEstimator {
+        let mut clocks = SkewEstimator::default();
         for (number, by) in (1..).zip(differ) {
-            let heard = Heard {
-                asked: NOW,
+            let sample = ClockSample {
+                requested: NOW,
                 answered: NOW,
-                shows: shown(*by),
+                remote_time: clock_reading(*by),
             };
-            clocks.heard(node(number), heard);
+            clocks.record_sample(node(number), sample);
         }
         clocks
     }
 
     /// The reading at `NOW` of a clock that is off by `differs` seconds.
-    fn shown(differs: i64) -> Duration {
+    fn clock_reading(differs: i64) -> Duration {
         let by = Duration::from_secs(differs.unsigned_abs());
         if differs < 0 {
             EPOCH.saturating_sub(by)
@@ -190,74 +193,74 @@ mod tests {
         }
     }
 
-    fn off(differ: &[i64], own: i64) -> Option<Off> {
-        others(differ).off(shown(own), NOW)
+    fn skew_of(differ: &[i64], own: i64) -> Option<Skew> {
+        with_samples(differ).skew(clock_reading(own), NOW)
     }
 
     #[test]
     fn skew_is_measured_from_median() {
         let hour = 3600;
-        assert_eq!(off(&[], hour), None, "alone");
-        assert_eq!(off(&[0], hour), None, "with two nodes, neither is skewed");
-        assert_eq!(off(&[0, 0], hour), Some(Off::Ahead(Duration::from_secs(3600))));
-        assert_eq!(off(&[0, 0], -hour), Some(Off::Behind(Duration::from_secs(3600))));
-        assert_eq!(off(&[0, hour], 0), None, "only the peer is skewed");
-        assert_eq!(off(&[0, hour, -hour, 2], 1), None);
-        assert_eq!(off(&[0, 0], 5), None);
-        assert_eq!(off(&[0, 0], 6), Some(Off::Ahead(Duration::from_secs(6))));
+        assert_eq!(skew_of(&[], hour), None, "alone");
+        assert_eq!(skew_of(&[0], hour), None, "with two nodes, neither is skewed");
+        assert_eq!(skew_of(&[0, 0], hour), Some(Skew::Ahead(Duration::from_secs(3600))));
+        assert_eq!(skew_of(&[0, 0], -hour), Some(Skew::Behind(Duration::from_secs(3600))));
+        assert_eq!(skew_of(&[0, hour], 0), None, "only the peer is skewed");
+        assert_eq!(skew_of(&[0, hour, -hour, 2], 1), None);
+        assert_eq!(skew_of(&[0, 0], 5), None);
+        assert_eq!(skew_of(&[0, 0], 6), Some(Skew::Ahead(Duration::from_secs(6))));
     }
 
     #[test]
     fn local_clock_step_is_detected_until_samples_expire() {
-        let clocks = others(&[0, 0, 0]);
+        let clocks = with_samples(&[0, 0, 0]);
         let later = Duration::from_secs(50);
-        assert_eq!(clocks.off(EPOCH + later, NOW + later), None);
+        assert_eq!(clocks.skew(EPOCH + later, NOW + later), None);
         let stepped = EPOCH + later + Duration::from_secs(60);
         assert_eq!(
-            clocks.off(stepped, NOW + later),
-            Some(Off::Ahead(Duration::from_secs(60)))
+            clocks.skew(stepped, NOW + later),
+            Some(Skew::Ahead(Duration::from_secs(60)))
         );
-        assert_eq!(clocks.off(stepped, NOW + LIFE), None, "the samples have expired");
+        assert_eq!(clocks.skew(stepped, NOW + SAMPLE_TTL), None, "the samples have expired");
     }
 
     #[test]
     fn samples_with_long_round_trip_are_discarded() {
-        let mut clocks = Clocks::default();
+        let mut clocks = SkewEstimator::default();
         for number in 1..4 {
-            let heard = Heard {
-                asked: NOW,
+            let sample = ClockSample {
+                requested: NOW,
                 answered: NOW + Duration::from_millis(1001),
-                shows: EPOCH,
+                remote_time: EPOCH,
             };
-            clocks.heard(node(number), heard);
+            clocks.record_sample(node(number), sample);
         }
-        assert_eq!(clocks.known(), 0);
+        assert_eq!(clocks.sample_count(), 0);
     }
 
     #[test]
     fn all_peers_are_queried_in_turn() {
-        let (mut clocks, mut rng) = (Clocks::default(), StdRng::seed_from_u64(1));
+        let (mut clocks, mut rng) = (SkewEstimator::default(), StdRng::seed_from_u64(1));
         let can: Vec<NodeId> = (1..9).map(node).collect();
         let mut now = NOW;
         for _ in 0..can.len() {
             let asked = clocks.due(&can, now, &mut rng).expect("a query is due");
             assert_eq!(clocks.due(&can, now, &mut rng), None, "one at a time");
-            let soon = clocks.known() + 1 < FEW;
-            let heard = Heard {
-                asked: now,
+            let soon = clocks.sample_count() + 1 < INITIAL_SAMPLES;
+            let sample = ClockSample {
+                requested: now,
                 answered: now,
-                shows: EPOCH,
+                remote_time: EPOCH,
             };
-            clocks.heard(asked, heard);
-            let next = now + AT_FIRST;
+            clocks.record_sample(asked, sample);
+            let next = now + INITIAL_QUERY_INTERVAL;
             assert_eq!(
                 clocks.clone().due(&can, next, &mut rng).is_some(),
                 soon,
                 "queries are faster while there are few samples"
             );
-            now += EVERY;
+            now += QUERY_INTERVAL;
         }
-        assert_eq!(clocks.known(), can.len());
+        assert_eq!(clocks.sample_count(), can.len());
         assert_eq!(clocks.due(&[], now, &mut rng), None);
     }
 
@@ -268,7 +271,7 @@ mod tests {
             prop_assume!(wrong.len() <= right);
             let mut differ: Vec<i64> = wrong.into_iter().map(i64::from).collect();
             differ.extend(std::iter::repeat_n(0, right - 1));
-            prop_assert_eq!(off(&differ, 0), None);
+            prop_assert_eq!(skew_of(&differ, 0), None);
         }
     }
 }

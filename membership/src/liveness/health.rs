@@ -15,20 +15,20 @@ use std::time::{Duration, Instant};
 use crate::id::NodeId;
 
 /// A tick that is late by more than this indicates a local stall.
-const LATE: Duration = Duration::from_secs(1);
+const LATENESS_MAX: Duration = Duration::from_secs(1);
 /// How long ticks must be on time before the failure detector is trusted again.
 const RECOVERY: Duration = Duration::from_secs(10);
 /// Peer losses within this window are counted together.
 const WINDOW: Duration = Duration::from_secs(10);
-/// A mass failure is at least this many lost peers, and more than `MASS_PERCENT` percent of all.
-const MASS_LEAST: usize = 3;
-const MASS_PERCENT: usize = 30;
+/// A mass failure is at least this many lost peers, and more than `MASS_FAILURE_PERCENT` percent of all.
+const MASS_FAILURE_MIN: usize = 3;
+const MASS_FAILURE_PERCENT: usize = 30;
 /// Losing all peers is a mass failure if there were at least this many.
-const ALL_LEAST: usize = 2;
+const TOTAL_FAILURE_MIN: usize = 2;
 
 /// Why this node's view of its peers' liveness cannot be trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Doubt {
+pub(crate) enum UnreliableView {
     /// This node was paused or starved of CPU.
     Late,
     /// So many peers were lost at once that this node is probably cut off.
@@ -36,7 +36,7 @@ pub(crate) enum Doubt {
         /// Peers that were lost within the window.
         died: usize,
         /// Peers that were live at the start of the window.
-        knew: usize,
+        live_before: usize,
     },
 }
 
@@ -44,11 +44,11 @@ pub(crate) enum Doubt {
 #[derive(Debug)]
 pub(crate) struct Health {
     /// The expected time between ticks.
-    every: Duration,
-    last: Option<Instant>,
+    tick_interval: Duration,
+    last_tick: Option<Instant>,
     /// Why the failure detector is currently distrusted, and when that cause last occurred.
-    doubt: Option<(Doubt, Instant)>,
-    heard: BTreeSet<NodeId>,
+    doubt: Option<(UnreliableView, Instant)>,
+    live: BTreeSet<NodeId>,
     /// Peers that were lost within the window, and when.
     lost: BTreeMap<NodeId, Instant>,
 }
@@ -57,21 +57,21 @@ impl Health {
     /// Starts with the failure detector trusted. `every` is the expected time between ticks.
     pub(crate) fn new(every: Duration) -> Self {
         Self {
-            every,
-            last: None,
+            tick_interval: every,
+            last_tick: None,
             doubt: None,
-            heard: BTreeSet::new(),
+            live: BTreeSet::new(),
             lost: BTreeMap::new(),
         }
     }
 
     /// Records a tick, and returns whether it was late.
-    pub(crate) fn beat(&mut self, now: Instant) -> bool {
+    pub(crate) fn tick(&mut self, now: Instant) -> bool {
         let late = self.is_late(now);
         if late {
-            self.doubt = Some((Doubt::Late, now));
+            self.doubt = Some((UnreliableView::Late, now));
         }
-        self.last = Some(now);
+        self.last_tick = Some(now);
         self.doubt = self
             .doubt
             .filter(|(_, since)| now.saturating_duration_since(*since) < RECOVERY);
@@ -79,46 +79,49 @@ impl Health {
     }
 
     /// Updates the peers that gossip considers alive, excluding this node.
-    pub(crate) fn hears(&mut self, heard: BTreeSet<NodeId>, members: impl Fn(NodeId) -> bool, now: Instant) {
+    pub(crate) fn set_live(&mut self, live: BTreeSet<NodeId>, members: impl Fn(NodeId) -> bool, now: Instant) {
         self.lost
             .retain(|id, at| now.saturating_duration_since(*at) < WINDOW && members(*id));
-        let mut died = self.heard.difference(&heard).filter(|id| members(**id)).peekable();
+        let mut died = self.live.difference(&live).filter(|id| members(**id)).peekable();
         let more = died.peek().is_some();
         self.lost.extend(died.map(|id| (*id, now)));
-        self.heard = heard;
+        self.live = live;
         if more {
-            self.weigh(now);
+            self.check_mass_failure(now);
         }
     }
 
-    fn weigh(&mut self, now: Instant) {
+    fn check_mass_failure(&mut self, now: Instant) {
         let died = self.lost.len();
-        let returned = self.heard.iter().filter(|id| self.lost.contains_key(id)).count();
-        let knew = self.heard.len() + died - returned;
-        let many = died >= MASS_LEAST && died * 100 > knew * MASS_PERCENT;
-        if many || (died >= ALL_LEAST && died == knew) {
+        let returned = self.live.iter().filter(|id| self.lost.contains_key(id)).count();
+        let knew = self.live.len() + died - returned;
+        let many = died >= MASS_FAILURE_MIN && died * 100 > knew * MASS_FAILURE_PERCENT;
+        if many || (died >= TOTAL_FAILURE_MIN && died == knew) {
             // After a local stall, the stall is the cause of the losses.
-            let late = self.is_late(now) || matches!(self.doubt, Some((Doubt::Late, _)));
-            let doubt = if late {
-                Doubt::Late
+            let late = self.is_late(now) || matches!(self.doubt, Some((UnreliableView::Late, _)));
+            let reason = if late {
+                UnreliableView::Late
             } else {
-                Doubt::MassDeath { died, knew }
+                UnreliableView::MassDeath {
+                    died,
+                    live_before: knew,
+                }
             };
-            self.doubt = Some((doubt, now));
+            self.doubt = Some((reason, now));
         }
     }
 
     /// The current reason to distrust liveness, if any. A tick that is overdue at `now` also counts.
-    pub(crate) fn doubt(&self, now: Instant) -> Option<Doubt> {
+    pub(crate) fn doubt(&self, now: Instant) -> Option<UnreliableView> {
         if self.is_late(now) {
-            return Some(Doubt::Late);
+            return Some(UnreliableView::Late);
         }
-        self.doubt.map(|(doubt, _)| doubt)
+        self.doubt.map(|(reason, _)| reason)
     }
 
     fn is_late(&self, now: Instant) -> bool {
-        self.last
-            .is_some_and(|last| now.saturating_duration_since(last) > self.every + LATE)
+        self.last_tick
+            .is_some_and(|last| now.saturating_duration_since(last) > self.tick_interval + LATENESS_MAX)
     }
 }
 
@@ -140,10 +143,10 @@ mod tests {
     }
 
     /// A node that has `peers` live peers and has ticked once.
-    fn hearing(peers: usize, now: Instant) -> Health {
+    fn with_live_peers(peers: usize, now: Instant) -> Health {
         let mut health = Health::new(EVERY);
-        health.beat(now);
-        health.hears(nodes(peers), |_| true, now);
+        health.tick(now);
+        health.set_live(nodes(peers), |_| true, now);
         assert_eq!(health.doubt(now), None);
         health
     }
@@ -153,7 +156,7 @@ mod tests {
         let mut now = from;
         while now < from + long {
             now += EVERY;
-            assert!(!health.beat(now));
+            assert!(!health.tick(now));
         }
         now
     }
@@ -161,16 +164,16 @@ mod tests {
     #[test]
     fn failure_detector_is_distrusted_for_ten_seconds_after_a_late_tick() {
         let now = start();
-        let mut health = hearing(5, now);
+        let mut health = with_live_peers(5, now);
         let resumed = now + Duration::from_secs(6);
         assert_eq!(
             health.doubt(resumed),
-            Some(Doubt::Late),
+            Some(UnreliableView::Late),
             "an overdue tick already counts"
         );
-        assert!(health.beat(resumed));
+        assert!(health.tick(resumed));
         let soon = ticks(&mut health, resumed, RECOVERY - EVERY);
-        assert_eq!(health.doubt(soon), Some(Doubt::Late));
+        assert_eq!(health.doubt(soon), Some(UnreliableView::Late));
         let well = ticks(&mut health, soon, EVERY);
         assert_eq!(health.doubt(well), None);
     }
@@ -178,15 +181,15 @@ mod tests {
     #[test]
     fn second_stall_restarts_recovery() {
         let now = start();
-        let mut health = hearing(5, now);
+        let mut health = with_live_peers(5, now);
         let first = now + Duration::from_secs(5);
-        assert!(health.beat(first));
+        assert!(health.tick(first));
         let half = ticks(&mut health, first, RECOVERY / 2);
         // The gap is longer than the recovery time, but has no timely ticks.
         let second = half + 2 * RECOVERY;
-        assert!(health.beat(second));
+        assert!(health.tick(second));
         let soon = ticks(&mut health, second, RECOVERY / 2);
-        assert_eq!(health.doubt(soon), Some(Doubt::Late));
+        assert_eq!(health.doubt(soon), Some(UnreliableView::Late));
     }
 
     #[test]
@@ -204,13 +207,13 @@ mod tests {
             (200, 61, true),
         ] {
             let now = start();
-            let mut health = hearing(peers, now);
+            let mut health = with_live_peers(peers, now);
             // The failures are detected one at a time.
             let step = WINDOW / 250;
             for gone in 1..=dead {
                 let at = now + step * u32::try_from(gone).unwrap();
-                health.beat(at);
-                health.hears(nodes(peers).into_iter().skip(gone).collect(), |_| true, at);
+                health.tick(at);
+                health.set_live(nodes(peers).into_iter().skip(gone).collect(), |_| true, at);
             }
             let end = now + step * u32::try_from(dead).unwrap();
             let expected = doubted.then_some(true);
@@ -223,16 +226,16 @@ mod tests {
     #[test]
     fn spread_out_failures_and_removed_members_are_not_a_mass_failure() {
         let now = start();
-        let mut health = hearing(5, now);
+        let mut health = with_live_peers(5, now);
         let mut at = now;
         for gone in 1..=4 {
             at = ticks(&mut health, at, WINDOW);
-            health.hears(nodes(5).into_iter().skip(gone).collect(), |_| true, at);
+            health.set_live(nodes(5).into_iter().skip(gone).collect(), |_| true, at);
             assert_eq!(health.doubt(at), None, "{gone}");
         }
-        let mut health = hearing(5, now);
+        let mut health = with_live_peers(5, now);
         let left: BTreeSet<_> = nodes(5).into_iter().skip(3).collect();
-        health.hears(left.clone(), |id| left.contains(&id), now);
+        health.set_live(left.clone(), |id| left.contains(&id), now);
         assert_eq!(health.doubt(now), None);
     }
 
@@ -241,21 +244,21 @@ mod tests {
         let now = start();
         let resumed = now + Duration::from_secs(6);
         for tick_first in [true, false] {
-            let mut health = hearing(5, now);
-            let _late = tick_first && health.beat(resumed);
-            health.hears(BTreeSet::new(), |_| true, resumed);
-            health.beat(resumed + EVERY);
-            assert_eq!(health.doubt(resumed + EVERY), Some(Doubt::Late));
+            let mut health = with_live_peers(5, now);
+            let _late = tick_first && health.tick(resumed);
+            health.set_live(BTreeSet::new(), |_| true, resumed);
+            health.tick(resumed + EVERY);
+            assert_eq!(health.doubt(resumed + EVERY), Some(UnreliableView::Late));
         }
     }
 
     #[test]
     fn flapping_peer_counts_once() {
         let now = start();
-        let mut health = hearing(6, now);
+        let mut health = with_live_peers(6, now);
         for _ in 0..10 {
-            health.hears(nodes(6).into_iter().skip(1).collect(), |_| true, now);
-            health.hears(nodes(6), |_| true, now);
+            health.set_live(nodes(6).into_iter().skip(1).collect(), |_| true, now);
+            health.set_live(nodes(6), |_| true, now);
         }
         assert_eq!(health.doubt(now), None);
     }
@@ -268,12 +271,12 @@ mod tests {
             gaps in proptest::collection::vec((0u64..4_000, 0usize..20), 1..80)
         ) {
             let mut now = start();
-            let mut health = hearing(20, now);
-            for (gap, heard) in gaps {
+            let mut health = with_live_peers(20, now);
+            for (gap, live) in gaps {
                 let (late, gap) = (gap > 1_250, Duration::from_millis(gap));
                 now += gap;
-                prop_assert_eq!(health.beat(now), late);
-                health.hears(nodes(heard), |_| true, now);
+                prop_assert_eq!(health.tick(now), late);
+                health.set_live(nodes(live), |_| true, now);
                 prop_assert!(!late || health.doubt(now).is_some());
             }
             let well = ticks(&mut health, now, RECOVERY);

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use crate::id::NodeId;
 
 /// How long a disconnected node stays suspect after gossip loses it, before it is considered dead.
-const SUSPECT: Duration = Duration::from_secs(5);
+const SUSPECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy)]
 struct Peer {
@@ -33,7 +33,7 @@ impl Peer {
         match (self.lost, self.connected) {
             (None, true) => Liveness::Live,
             (None, false) | (Some(_), true) => Liveness::Suspect,
-            (Some(since), false) if now.duration_since(since) < SUSPECT => Liveness::Suspect,
+            (Some(since), false) if now.duration_since(since) < SUSPECT_TIMEOUT => Liveness::Suspect,
             (Some(_), false) => Liveness::Dead,
         }
     }
@@ -41,15 +41,15 @@ impl Peer {
 
 /// Tracks the liveness of all members.
 #[derive(Debug, Default)]
-pub(crate) struct Watch {
+pub(crate) struct LivenessTracker {
     peers: BTreeMap<NodeId, Peer>,
     live: BTreeSet<NodeId>,
     connected: BTreeSet<NodeId>,
 }
 
-impl Watch {
+impl LivenessTracker {
     /// Sets the members, excluding this node. A new member that gossip has not seen counts as lost at `now`.
-    pub(crate) fn members(&mut self, members: &BTreeSet<NodeId>, now: Instant) {
+    pub(crate) fn set_members(&mut self, members: &BTreeSet<NodeId>, now: Instant) {
         self.peers.retain(|id, _| members.contains(id));
         for id in members {
             let lost = (!self.live.contains(id)).then_some(now);
@@ -59,7 +59,7 @@ impl Watch {
     }
 
     /// Updates the nodes that gossip considers alive.
-    pub(crate) fn gossip(&mut self, live: BTreeSet<NodeId>, now: Instant) {
+    pub(crate) fn set_gossip_live(&mut self, live: BTreeSet<NodeId>, now: Instant) {
         for (id, peer) in &mut self.peers {
             peer.lost = match (live.contains(id), peer.lost) {
                 (true, _) => None,
@@ -87,13 +87,13 @@ impl Watch {
     }
 
     /// The members that gossip considers alive.
-    pub(crate) fn heard(&self) -> BTreeSet<NodeId> {
-        let heard = self.peers.iter().filter(|(_, peer)| peer.lost.is_none());
-        heard.map(|(id, _)| *id).collect()
+    pub(crate) fn gossip_live(&self) -> BTreeSet<NodeId> {
+        let live = self.peers.iter().filter(|(_, peer)| peer.lost.is_none());
+        live.map(|(id, _)| *id).collect()
     }
 
     /// Whether a node is a member.
-    pub(crate) fn has(&self, id: NodeId) -> bool {
+    pub(crate) fn is_member(&self, id: NodeId) -> bool {
         self.peers.contains_key(&id)
     }
 
@@ -129,10 +129,10 @@ mod tests {
     }
 
     /// A tracker with one live member.
-    fn live_peer(now: Instant) -> Watch {
-        let mut watch = Watch::default();
-        watch.members(&BTreeSet::from([node(1)]), now);
-        watch.gossip(BTreeSet::from([node(1)]), now);
+    fn live_peer(now: Instant) -> LivenessTracker {
+        let mut watch = LivenessTracker::default();
+        watch.set_members(&BTreeSet::from([node(1)]), now);
+        watch.set_gossip_live(BTreeSet::from([node(1)]), now);
         watch.connected(node(1));
         assert_eq!(watch.all(now)[&node(1)], Liveness::Live);
         watch
@@ -143,10 +143,10 @@ mod tests {
         let now = start();
         let mut watch = live_peer(now);
         watch.disconnected(node(1));
-        assert_eq!(watch.all(now + 100 * SUSPECT)[&node(1)], Liveness::Suspect);
+        assert_eq!(watch.all(now + 100 * SUSPECT_TIMEOUT)[&node(1)], Liveness::Suspect);
         let mut watch = live_peer(now);
-        watch.gossip(BTreeSet::new(), now);
-        assert_eq!(watch.all(now + 100 * SUSPECT)[&node(1)], Liveness::Suspect);
+        watch.set_gossip_live(BTreeSet::new(), now);
+        assert_eq!(watch.all(now + 100 * SUSPECT_TIMEOUT)[&node(1)], Liveness::Suspect);
     }
 
     #[test]
@@ -154,28 +154,34 @@ mod tests {
         let now = start();
         let mut watch = live_peer(now);
         let gossip_lost = now + Duration::from_secs(2);
-        watch.gossip(BTreeSet::new(), gossip_lost);
+        watch.set_gossip_live(BTreeSet::new(), gossip_lost);
         watch.disconnected(node(1));
-        assert_eq!(watch.all(gossip_lost + SUSPECT / 2)[&node(1)], Liveness::Suspect);
-        watch.gossip(BTreeSet::new(), gossip_lost + SUSPECT / 2);
-        assert_eq!(watch.all(gossip_lost + SUSPECT)[&node(1)], Liveness::Dead);
+        assert_eq!(
+            watch.all(gossip_lost + SUSPECT_TIMEOUT / 2)[&node(1)],
+            Liveness::Suspect
+        );
+        watch.set_gossip_live(BTreeSet::new(), gossip_lost + SUSPECT_TIMEOUT / 2);
+        assert_eq!(watch.all(gossip_lost + SUSPECT_TIMEOUT)[&node(1)], Liveness::Dead);
         watch.connected(node(1));
-        assert_eq!(watch.all(gossip_lost + 2 * SUSPECT)[&node(1)], Liveness::Suspect);
-        watch.gossip(BTreeSet::from([node(1)]), gossip_lost + 2 * SUSPECT);
-        assert_eq!(watch.all(gossip_lost + 2 * SUSPECT)[&node(1)], Liveness::Live);
+        assert_eq!(
+            watch.all(gossip_lost + 2 * SUSPECT_TIMEOUT)[&node(1)],
+            Liveness::Suspect
+        );
+        watch.set_gossip_live(BTreeSet::from([node(1)]), gossip_lost + 2 * SUSPECT_TIMEOUT);
+        assert_eq!(watch.all(gossip_lost + 2 * SUSPECT_TIMEOUT)[&node(1)], Liveness::Live);
     }
 
     #[test]
     fn new_member_inherits_earlier_signals_or_times_out() {
         let now = start();
-        let mut watch = Watch::default();
-        watch.gossip(BTreeSet::from([node(2)]), now);
+        let mut watch = LivenessTracker::default();
+        watch.set_gossip_live(BTreeSet::from([node(2)]), now);
         watch.connected(node(2));
-        watch.members(&BTreeSet::from([node(1), node(2)]), now);
+        watch.set_members(&BTreeSet::from([node(1), node(2)]), now);
         assert_eq!(watch.all(now)[&node(1)], Liveness::Suspect);
-        assert_eq!(watch.all(now + SUSPECT)[&node(1)], Liveness::Dead);
-        assert_eq!(watch.all(now + SUSPECT)[&node(2)], Liveness::Live);
-        watch.members(&BTreeSet::from([node(2)]), now);
+        assert_eq!(watch.all(now + SUSPECT_TIMEOUT)[&node(1)], Liveness::Dead);
+        assert_eq!(watch.all(now + SUSPECT_TIMEOUT)[&node(2)], Liveness::Live);
+        watch.set_members(&BTreeSet::from([node(2)]), now);
         assert_eq!(watch.all(now).len(), 1);
     }
 }

@@ -41,7 +41,7 @@ pub(crate) enum Close {
 
 impl Close {
     /// The reason phrase sent to the peer.
-    fn words(self) -> &'static [u8] {
+    fn reason_phrase(self) -> &'static [u8] {
         match self {
             Self::Shutdown => b"the node stops",
             Self::Duplicate => b"duplicate connection",
@@ -58,11 +58,11 @@ impl Close {
 
     /// Closes a connection for this reason.
     pub(crate) fn close(self, connection: &Connection) {
-        self.close_saying(connection, self.words());
+        self.close_with_reason(connection, self.reason_phrase());
     }
 
     /// Closes a connection with this code and a custom reason phrase.
-    pub(super) fn close_saying(self, connection: &Connection, words: &[u8]) {
+    pub(super) fn close_with_reason(self, connection: &Connection, words: &[u8]) {
         connection.close(VarInt::from_u32(self as u32), words);
     }
 
@@ -78,10 +78,10 @@ pub(crate) fn removed_us(error: &ConnectionError) -> bool {
 }
 
 /// The peer's reason phrase, if it closed the connection for lack of a common wire version.
-pub(super) fn other_wire(error: &ConnectionError) -> Option<String> {
+pub(super) fn wire_mismatch_reason(error: &ConnectionError) -> Option<String> {
     match error {
         ConnectionError::ApplicationClosed(close) if Close::WireVersion.is_reason(error) => {
-            Some(wire::plain(&String::from_utf8_lossy(&close.reason)))
+            Some(wire::sanitize_peer_text(&String::from_utf8_lossy(&close.reason)))
         }
         _ => None,
     }
@@ -89,12 +89,13 @@ pub(super) fn other_wire(error: &ConnectionError) -> Option<String> {
 
 /// Whether the peer refused this node's certificate. A client learns this only after its own handshake completes.
 pub(crate) fn refused_us(error: &ConnectionError) -> bool {
-    let by_tls = matches!(error, ConnectionError::ConnectionClosed(_)) && failed(error) == Counter::RefusedCertificate;
+    let by_tls = matches!(error, ConnectionError::ConnectionClosed(_))
+        && handshake_failure_counter(error) == Counter::RefusedCertificate;
     by_tls || Close::Certificate.is_reason(error) || Close::NoCertificate.is_reason(error)
 }
 
 /// Describes a handshake failure for operators, replacing a TLS name mismatch with its likely cause.
-pub(super) fn told(error: &ConnectionError) -> String {
+pub(super) fn describe_handshake_error(error: &ConnectionError) -> String {
     let words = error.to_string();
     // This is rustls's wording, which also appears in the peer's close reason.
     match words.contains("not valid for name") {
@@ -188,23 +189,23 @@ pub(crate) fn peer(connection: &Connection, roots: &Roots, own: NodeId, now: Dur
 
 /// Verifies and returns the peer's certificate.
 pub(crate) fn leaf(connection: &Connection, roots: &Roots, now: Duration) -> Result<Leaf, Refused> {
-    let shown = shown(connection).ok_or(Refused::NoCertificate)?;
+    let shown = peer_certificate(connection).ok_or(Refused::NoCertificate)?;
     Ok(roots.check(&shown, now)?)
 }
 
 /// Whether one of `roots` signed the peer's certificate, ignoring expiry.
-pub(crate) fn is_of(connection: &Connection, roots: &Roots) -> bool {
-    shown(connection).is_some_and(|shown| roots.check_record(&shown).is_ok())
+pub(crate) fn is_signed_by(connection: &Connection, roots: &Roots) -> bool {
+    peer_certificate(connection).is_some_and(|shown| roots.check_record(&shown).is_ok())
 }
 
-fn shown(connection: &Connection) -> Option<CertificateDer<'static>> {
+fn peer_certificate(connection: &Connection) -> Option<CertificateDer<'static>> {
     let identity = connection.peer_identity()?;
     let chain = identity.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     chain.into_iter().next()
 }
 
 /// The counter for a failed handshake.
-pub(crate) fn failed(error: &ConnectionError) -> Counter {
+pub(crate) fn handshake_failure_counter(error: &ConnectionError) -> Counter {
     const NO_APPLICATION_PROTOCOL: u64 = 0x178;
     const CRYPTO: std::ops::RangeInclusive<u64> = 0x100..=0x1ff;
     let code = match error {

@@ -23,7 +23,7 @@ const REASON_MAX: usize = 1_000;
 const PRIORITY: i32 = 1;
 
 /// Size of the request header: class (u8) and timeout in milliseconds (u32).
-const HEADER: usize = 5;
+const HEADER_LEN: usize = 5;
 const ANSWERED: u8 = 0;
 const REFUSED: u8 = 1;
 
@@ -45,7 +45,7 @@ impl Class {
 }
 
 /// Calls the peer of `connection` and waits up to `wait` for the response.
-pub(super) async fn ask(
+pub(super) async fn invoke(
     connection: &Connection,
     to: NodeId,
     class: Class,
@@ -94,7 +94,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, peer: NodeId, connection: &Conne
     loop {
         tokio::select! {
             stream = connection.accept_bi() => match stream {
-                Ok((send, receive)) => drop(calls.spawn(one(shared.clone(), peer, send, receive))),
+                Ok((send, receive)) => drop(calls.spawn(serve_call(shared.clone(), peer, send, receive))),
                 Err(_) => return,
             },
             Some(_) = calls.join_next() => {}
@@ -102,8 +102,8 @@ pub(super) async fn serve(shared: &Arc<Shared>, peer: NodeId, connection: &Conne
     }
 }
 
-async fn one(shared: Arc<Shared>, peer: NodeId, send: SendStream, mut receive: RecvStream) {
-    let (status, body) = match answer(&shared, peer, &mut receive).await {
+async fn serve_call(shared: Arc<Shared>, peer: NodeId, send: SendStream, mut receive: RecvStream) {
+    let (status, body) = match handle_request(&shared, peer, &mut receive).await {
         Ok(body) if body.len() <= FRAME_MAX => (ANSWERED, body),
         Ok(_) => (REFUSED, Bytes::from_static(b"the answer is too large")),
         Err(why) => (REFUSED, why.into()),
@@ -119,8 +119,8 @@ async fn one(shared: Arc<Shared>, peer: NodeId, send: SendStream, mut receive: R
     let _sent = timeout(frame::FRAME_DEADLINE, sent).await;
 }
 
-async fn answer(shared: &Shared, peer: NodeId, receive: &mut RecvStream) -> Result<Bytes, String> {
-    let request = frame::read_rest(receive, FRAME_MAX + HEADER, REQUEST_DEADLINE)
+async fn handle_request(shared: &Shared, peer: NodeId, receive: &mut RecvStream) -> Result<Bytes, String> {
+    let request = frame::read_rest(receive, FRAME_MAX + HEADER_LEN, REQUEST_DEADLINE)
         .await
         .map_err(|error| error.to_string())?;
     let (class, wait, body) = read(&request)?;
@@ -132,13 +132,13 @@ async fn answer(shared: &Shared, peer: NodeId, receive: &mut RecvStream) -> Resu
 
 /// Splits a request into its class, the caller's timeout and the body.
 pub(crate) fn read(request: &Bytes) -> Result<(Class, Duration, Bytes), String> {
-    let Some((header, _)) = request.split_first_chunk::<HEADER>() else {
+    let Some((header, _)) = request.split_first_chunk::<HEADER_LEN>() else {
         return Err("the request cannot be read".to_owned());
     };
     let [class, millis @ ..] = *header;
     let class = Class::from_code(class).ok_or("the class of the request is not known here")?;
     let wait = Duration::from_millis(u32::from_be_bytes(millis).into()).min(WAIT_MAX);
-    Ok((class, wait, request.slice(HEADER..)))
+    Ok((class, wait, request.slice(HEADER_LEN..)))
 }
 
 /// Why a call to another node failed.

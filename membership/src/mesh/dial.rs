@@ -35,14 +35,14 @@ pub(super) async fn run(shared: Arc<Shared>) {
             shared
                 .clone()
                 .tasks
-                .spawn(async move { one(&shared, peer, address).await });
+                .spawn(async move { dial_peer(&shared, peer, address).await });
         }
     }
 }
 
-async fn one(shared: &Arc<Shared>, peer: NodeId, address: SocketAddr) {
+async fn dial_peer(shared: &Arc<Shared>, peer: NodeId, address: SocketAddr) {
     let stood = match connect(shared, peer, address).await {
-        Ok(connection) => link::serve(shared, peer, Dialled::Here, connection).await,
+        Ok(connection) => link::serve(shared, peer, Dialled::Outbound, connection).await,
         Err(why) => {
             tracing::debug!(%peer, %address, "dial failed: {why}");
             false
@@ -55,11 +55,11 @@ async fn one(shared: &Arc<Shared>, peer: NodeId, address: SocketAddr) {
 }
 
 async fn connect(shared: &Shared, peer: NodeId, address: SocketAddr) -> Result<Connection, String> {
-    let face = shared.face();
-    let name = pki::dns_name(peer, face.roots.cluster());
+    let tls_config = shared.tls_config();
+    let name = pki::dns_name(peer, tls_config.roots.cluster());
     let connecting = shared
         .endpoint
-        .connect_with(face.client.clone(), address, &name)
+        .connect_with(tls_config.client.clone(), address, &name)
         .map_err(|error| error.to_string())?;
     let connection = match timeout(DIAL_DEADLINE, connecting).await {
         Ok(Ok(connection)) => connection,
@@ -69,8 +69,8 @@ async fn connect(shared: &Shared, peer: NodeId, address: SocketAddr) -> Result<C
         }
         Err(_) => return Err("no answer in time".to_owned()),
     };
-    match admission::peer(&connection, &face.roots, shared.own, wallclock::since_epoch()) {
-        Ok(found) if shared.banished().contains(&found) => Err(refuse(shared, &connection, &Refused::Removed(found))),
+    match admission::peer(&connection, &tls_config.roots, shared.own, wallclock::since_epoch()) {
+        Ok(found) if shared.removed().contains(&found) => Err(refuse(shared, &connection, &Refused::Removed(found))),
         Ok(found) if found == peer => Ok(connection),
         Ok(found) => Err(refuse(shared, &connection, &Refused::WrongPeer(found))),
         Err(refused) => Err(refuse(shared, &connection, &refused)),
@@ -78,7 +78,7 @@ async fn connect(shared: &Shared, peer: NodeId, address: SocketAddr) -> Result<C
 }
 
 /// Opens a connection outside the mesh protocol. `client` determines how the server is verified.
-pub(super) async fn other(
+pub(super) async fn connect_with(
     shared: &Shared,
     client: quinn::ClientConfig,
     address: SocketAddr,
@@ -95,9 +95,9 @@ pub(super) async fn other(
 
 /// Records a certificate failure as a refusal, since it is more significant than an unreachable address.
 fn note_refusal(shared: &Shared, address: SocketAddr, error: &quinn::ConnectionError) {
-    let counter = admission::failed(error);
+    let counter = admission::handshake_failure_counter(error);
     if counter == Counter::RefusedCertificate {
-        shared.refuse(counter, address, &admission::told(error));
+        shared.refuse(counter, address, &admission::describe_handshake_error(error));
     }
 }
 

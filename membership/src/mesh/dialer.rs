@@ -13,9 +13,9 @@ use crate::id::NodeId;
 /// Maximum dials per second, to all peers together.
 const DIALS_PER_SECOND: u32 = 50;
 /// After a disconnect, how long the node with the higher ID waits for the other to dial.
-const PATIENCE: Duration = Duration::from_secs(3);
+const HIGHER_ID_DELAY: Duration = Duration::from_secs(3);
 /// The shorter wait for a newly known peer, which may not know this node yet.
-const FIRST_PATIENCE: Duration = Duration::from_millis(300);
+const HIGHER_ID_INITIAL_DELAY: Duration = Duration::from_millis(300);
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// Maximum address hints tried per peer.
@@ -72,13 +72,17 @@ impl Dialer {
     }
 
     /// Sets the members and their addresses. This node itself is skipped.
-    pub(crate) fn members(&mut self, members: BTreeMap<NodeId, Vec<SocketAddr>>, now: Instant) {
+    pub(crate) fn set_members(&mut self, members: BTreeMap<NodeId, Vec<SocketAddr>>, now: Instant) {
         self.peers.retain(|id, _| members.contains_key(id));
         for (id, addresses) in members {
             if id == self.own {
                 continue;
             }
-            let wait = if self.own < id { Duration::ZERO } else { FIRST_PATIENCE };
+            let wait = if self.own < id {
+                Duration::ZERO
+            } else {
+                HIGHER_ID_INITIAL_DELAY
+            };
             let state = State::Waiting(now + wait);
             let peer = self.peers.entry(id).or_insert_with(|| Peer {
                 addresses: Vec::new(),
@@ -97,7 +101,7 @@ impl Dialer {
     }
 
     /// Replaces the hints: extra addresses at which peers may be reachable.
-    pub(crate) fn hints(&mut self, hints: BTreeMap<NodeId, Vec<SocketAddr>>) {
+    pub(crate) fn set_hints(&mut self, hints: BTreeMap<NodeId, Vec<SocketAddr>>) {
         self.hints = hints;
     }
 
@@ -112,7 +116,7 @@ impl Dialer {
 
     /// Records that the peer's last connection ended.
     pub(crate) fn disconnected(&mut self, id: NodeId, now: Instant, rng: &mut impl Rng) {
-        let patience = if self.own < id { Duration::ZERO } else { PATIENCE };
+        let patience = if self.own < id { Duration::ZERO } else { HIGHER_ID_DELAY };
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.state = State::Waiting(now + patience + jitter(BACKOFF_MIN, rng));
         }
@@ -180,29 +184,29 @@ mod tests {
         Instant::now()
     }
 
-    fn knows(own: u8, others: &[u8], now: Instant) -> Dialer {
+    fn dialer_with_peers(own: u8, others: &[u8], now: Instant) -> Dialer {
         let mut dialer = Dialer::new(node(own));
-        dialer.members(others.iter().map(|n| (node(*n), vec![address(*n)])).collect(), now);
+        dialer.set_members(others.iter().map(|n| (node(*n), vec![address(*n)])).collect(), now);
         dialer
     }
 
     #[test]
     fn lower_id_dials_immediately_and_higher_id_waits() {
         let now = start();
-        let mut dialer = knows(1, &[0, 1, 2], now);
+        let mut dialer = dialer_with_peers(1, &[0, 1, 2], now);
         assert_eq!(dialer.due(now), [(node(2), address(2))]);
-        assert_eq!(dialer.due(now + FIRST_PATIENCE), [(node(0), address(0))]);
+        assert_eq!(dialer.due(now + HIGHER_ID_INITIAL_DELAY), [(node(0), address(0))]);
         dialer.connected(node(0));
         dialer.disconnected(node(0), now, &mut StdRng::seed_from_u64(1));
-        assert_eq!(dialer.due(now + PATIENCE - Duration::from_millis(1)), []);
-        assert_eq!(dialer.due(now + PATIENCE + BACKOFF_MIN), [(node(0), address(0))]);
+        assert_eq!(dialer.due(now + HIGHER_ID_DELAY - Duration::from_millis(1)), []);
+        assert_eq!(dialer.due(now + HIGHER_ID_DELAY + BACKOFF_MIN), [(node(0), address(0))]);
     }
 
     #[test]
     fn failures_back_off_and_try_the_next_address() {
         let (mut now, mut rng) = (start(), StdRng::seed_from_u64(2));
         let mut dialer = Dialer::new(node(0));
-        dialer.members(BTreeMap::from([(node(1), vec![address(1), address(2)])]), now);
+        dialer.set_members(BTreeMap::from([(node(1), vec![address(1), address(2)])]), now);
         let mut waits = Vec::new();
         for round in 0..12 {
             assert_eq!(dialer.due(now), [(node(1), address(1 + round % 2))]);
@@ -222,9 +226,9 @@ mod tests {
     #[test]
     fn hints_are_fallback_and_only_for_members() {
         let (mut now, mut rng) = (start(), StdRng::seed_from_u64(3));
-        let mut dialer = knows(0, &[1], now);
+        let mut dialer = dialer_with_peers(0, &[1], now);
         let many = (1..=9).map(address).collect();
-        dialer.hints(BTreeMap::from([(node(1), many), (node(2), vec![address(9)])]));
+        dialer.set_hints(BTreeMap::from([(node(1), many), (node(2), vec![address(9)])]));
         let mut dial = |dialer: &mut Dialer| {
             let due = dialer.due(now);
             dialer.failed(node(1), now, &mut rng);
@@ -251,17 +255,20 @@ mod tests {
             .map(|n| (NodeId::of_key(&[n; 32]), vec![address(n)]))
             .collect();
         dialer.own = "222222222222".parse().unwrap();
-        dialer.members(many, now);
-        let first = dialer.due(now + FIRST_PATIENCE).len();
-        assert_eq!((first, dialer.due(now + FIRST_PATIENCE).len()), (50, 0));
-        assert_eq!(dialer.due(now + FIRST_PATIENCE + Duration::from_secs(1)).len(), 50);
+        dialer.set_members(many, now);
+        let first = dialer.due(now + HIGHER_ID_INITIAL_DELAY).len();
+        assert_eq!((first, dialer.due(now + HIGHER_ID_INITIAL_DELAY).len()), (50, 0));
+        assert_eq!(
+            dialer.due(now + HIGHER_ID_INITIAL_DELAY + Duration::from_secs(1)).len(),
+            50
+        );
     }
 
     #[test]
     fn former_members_are_not_dialled() {
         let now = start();
-        let mut dialer = knows(0, &[1], now);
-        dialer.members(BTreeMap::new(), now);
+        let mut dialer = dialer_with_peers(0, &[1], now);
+        dialer.set_members(BTreeMap::new(), now);
         assert_eq!(dialer.due(now), []);
     }
 }

@@ -15,44 +15,44 @@ use tokio::time::timeout;
 
 use super::admission::{self, Close};
 use super::frame::{self, FrameError, Outgoing};
-use super::table::{Dialled, Queues, Seat};
+use super::table::{ConnectionEntry, Dialled, Queues};
 use super::{Event, Shared, call};
 use crate::counter::Counter;
 use crate::id::NodeId;
-use crate::wire::versions::{Hello, NoCommon, Versions};
+use crate::wire::versions::{Hello, NoCommonVersion, Versions};
 
 /// Timeout for the exchange of hellos.
 const HELLO_DEADLINE: Duration = Duration::from_secs(5);
 /// Timeout for one gossip message. By then the next round has superseded it.
 const GOSSIP_DEADLINE: Duration = Duration::from_millis(250);
 /// Invalid gossip streams tolerated before the connection is closed.
-const INVALID_STREAMS: u32 = 16;
+const INVALID_STREAMS_MAX: u32 = 16;
 /// Gossip has priority over records.
 const GOSSIP_PRIORITY: i32 = 1;
 
 /// Serves a connection to the authenticated `peer` until it ends. Returns whether the peer was ever connected.
 pub(super) async fn serve(shared: &Arc<Shared>, peer: NodeId, dialled: Dialled, connection: Connection) -> bool {
-    let (send, receive, theirs) = match timeout(HELLO_DEADLINE, greet(shared, &connection)).await {
+    let (send, receive, theirs) = match timeout(HELLO_DEADLINE, exchange_hellos(shared, &connection)).await {
         Ok(Ok(greeted)) => greeted,
-        Ok(Err(close)) => return turn_away(shared, peer, &connection, close),
-        Err(_) => return turn_away(shared, peer, &connection, Close::Slow),
+        Ok(Err(close)) => return reject_failed_hello(shared, peer, &connection, close),
+        Err(_) => return reject_failed_hello(shared, peer, &connection, Close::Slow),
     };
-    let wire = match shared.wire.common(theirs, shared.agreed()) {
+    let wire = match shared.wire.common(theirs, shared.cluster_version()) {
         Ok(wire) => wire,
-        Err(apart) => return speaks_otherwise(shared, peer, &connection, &apart),
+        Err(apart) => return reject_wire_mismatch(shared, peer, &connection, &apart),
     };
-    let seat = match shared.up(peer, dialled, connection.clone(), wire).await {
-        Ok(seat) => seat,
-        Err(close) => return no_place(shared, peer, &connection, close),
+    let entry = match shared.register(peer, dialled, connection.clone(), wire).await {
+        Ok(entry) => entry,
+        Err(close) => return reject_unregistered(shared, peer, &connection, close),
     };
-    let close = carry(shared, peer, &connection, &seat, send, receive).await;
+    let close = run_traffic_loops(shared, peer, &connection, &entry, send, receive).await;
     close.close(&connection);
-    shared.down(peer, seat.serial).await;
+    shared.unregister(peer, entry.serial).await;
     true
 }
 
 /// Closes a connection that was not registered. Returns true for a duplicate, since the peer is then connected anyway.
-fn no_place(shared: &Shared, peer: NodeId, connection: &Connection, close: Close) -> bool {
+fn reject_unregistered(shared: &Shared, peer: NodeId, connection: &Connection, close: Close) -> bool {
     let counter = match close {
         Close::Removed => Some(Counter::RefusedRemoved),
         Close::WireVersion => Some(Counter::RefusedWireVersion),
@@ -71,21 +71,24 @@ fn no_place(shared: &Shared, peer: NodeId, connection: &Connection, close: Close
 }
 
 /// Closes a connection with no common wire version, and reports both ranges on both sides.
-fn speaks_otherwise(shared: &Shared, peer: NodeId, connection: &Connection, apart: &NoCommon) -> bool {
-    let NoCommon { ours, theirs, agreed } = apart;
-    let (own, older) = (shared.own, if apart.they_are_older() { peer } else { shared.own });
+fn reject_wire_mismatch(shared: &Shared, peer: NodeId, connection: &Connection, apart: &NoCommonVersion) -> bool {
+    let NoCommonVersion { ours, theirs, agreed } = apart;
+    let (own, older) = (shared.own, if apart.peer_is_older() { peer } else { shared.own });
     let words = format!(
         "node {peer} supports wire version {theirs}, node {own} {ours}, the cluster version is {agreed}: upgrade node {older}, or raise \
          `max` under [wire] there"
     );
     shared.refuse(Counter::RefusedWireVersion, connection.remote_address(), &words);
-    Close::WireVersion.close_saying(connection, words.as_bytes());
+    Close::WireVersion.close_with_reason(connection, words.as_bytes());
     false
 }
 
-fn turn_away(shared: &Shared, peer: NodeId, connection: &Connection, close: Close) -> bool {
-    let told = connection.close_reason().as_ref().and_then(admission::other_wire);
-    if let Some(words) = told {
+fn reject_failed_hello(shared: &Shared, peer: NodeId, connection: &Connection, close: Close) -> bool {
+    let mismatch = connection
+        .close_reason()
+        .as_ref()
+        .and_then(admission::wire_mismatch_reason);
+    if let Some(words) = mismatch {
         shared.refuse(Counter::RefusedWireVersion, connection.remote_address(), &words);
         return false;
     }
@@ -118,16 +121,19 @@ fn turn_away(shared: &Shared, peer: NodeId, connection: &Connection, close: Clos
 }
 
 /// Exchanges hellos, which opens the record stream in both directions. Also returns the peer's wire versions.
-async fn greet(shared: &Shared, connection: &Connection) -> Result<(SendStream, RecvStream, Versions), Close> {
-    let offer = shared.wire.offered(shared.agreed());
-    let (send, heard) = tokio::join!(say_hello(connection, offer), hear_hello(connection));
-    let (receive, theirs) = heard?;
+async fn exchange_hellos(
+    shared: &Shared,
+    connection: &Connection,
+) -> Result<(SendStream, RecvStream, Versions), Close> {
+    let offer = shared.wire.offered(shared.cluster_version());
+    let (send, hello) = tokio::join!(send_hello(connection, offer), receive_hello(connection));
+    let (receive, theirs) = hello?;
     Ok((send.map_err(|_| Close::Done)?, receive, theirs))
 }
 
-async fn say_hello(connection: &Connection, offer: Versions) -> Result<SendStream, FrameError> {
+async fn send_hello(connection: &Connection, offer: Versions) -> Result<SendStream, FrameError> {
     let mut stream = connection.open_uni().await.map_err(|_| FrameError::Ended)?;
-    let hello = postcard::to_stdvec(&Hello::of(offer)).map_err(|_| FrameError::Malformed)?;
+    let hello = postcard::to_stdvec(&Hello::new(offer)).map_err(|_| FrameError::Malformed)?;
     stream
         .write_all(&[frame::RECORDS])
         .await
@@ -136,13 +142,13 @@ async fn say_hello(connection: &Connection, offer: Versions) -> Result<SendStrea
     Ok(stream)
 }
 
-async fn hear_hello(connection: &Connection) -> Result<(RecvStream, Versions), Close> {
+async fn receive_hello(connection: &Connection) -> Result<(RecvStream, Versions), Close> {
     let mut stream = connection.accept_uni().await.map_err(|_| Close::Done)?;
     if frame::read_tag(&mut stream).await.map_err(close_for)? != frame::RECORDS {
         return Err(Close::Protocol);
     }
     let bytes = frame::read(&mut stream).await.map_err(close_for)?;
-    let theirs = Hello::read(&bytes).ok_or(Close::Protocol)?;
+    let theirs = Hello::decode(&bytes).ok_or(Close::Protocol)?;
     Ok((stream, theirs))
 }
 
@@ -154,22 +160,22 @@ fn close_for(error: FrameError) -> Close {
     }
 }
 
-async fn carry(
+async fn run_traffic_loops(
     shared: &Arc<Shared>,
     peer: NodeId,
     connection: &Connection,
-    seat: &Seat,
+    entry: &ConnectionEntry,
     send: SendStream,
     receive: RecvStream,
 ) -> Close {
     let close = tokio::select! {
-        error = send_records(&seat.queues, send) => close_for(error),
+        error = send_records(&entry.queues, send) => close_for(error),
         close = receive_records(shared, peer, receive) => close,
-        () = send_gossip(&seat.queues, connection) => Close::Done,
+        () = send_gossip(&entry.queues, connection) => Close::Done,
         close = receive_gossip_streams(shared, peer, connection) => close,
         () = receive_datagrams(shared, peer, connection) => Close::Done,
         () = call::serve(shared, peer, connection) => Close::Done,
-        () = seat.replaced.cancelled() => Close::Duplicate,
+        () = entry.replaced.cancelled() => Close::Duplicate,
         () = shared.stop.cancelled() => Close::Shutdown,
     };
     if matches!(close, Close::Protocol | Close::Slow) {
@@ -191,7 +197,7 @@ async fn send_records(queues: &Queues, mut stream: SendStream) -> FrameError {
 async fn receive_records(shared: &Shared, peer: NodeId, mut stream: RecvStream) -> Close {
     loop {
         match frame::read(&mut stream).await {
-            Ok(bytes) => shared.tell(Event::Frame(peer, bytes)).await,
+            Ok(bytes) => shared.emit(Event::Frame(peer, bytes)).await,
             Err(error) => return close_for(error),
         }
     }
@@ -223,7 +229,7 @@ async fn send_gossip_stream(connection: &Connection, message: Bytes) -> Result<(
 
 async fn receive_datagrams(shared: &Shared, peer: NodeId, connection: &Connection) {
     while let Ok(message) = connection.read_datagram().await {
-        shared.gossip_came(peer, connection, message);
+        shared.on_gossip(peer, connection, message);
     }
 }
 
@@ -238,12 +244,12 @@ async fn receive_gossip_streams(shared: &Arc<Shared>, peer: NodeId, connection: 
                 Err(_) => return Close::Done,
             },
             Some(read) = readers.join_next() => match read {
-                Ok(Ok(message)) => shared.gossip_came(peer, connection, message),
+                Ok(Ok(message)) => shared.on_gossip(peer, connection, message),
                 Ok(Err(FrameError::Malformed | FrameError::TooLarge(_))) => {
                     let words = format!("node {peer} sent an invalid or oversized gossip stream");
                     shared.refuse(Counter::GossipInvalid, connection.remote_address(), &words);
                     invalid += 1;
-                    if invalid > INVALID_STREAMS {
+                    if invalid > INVALID_STREAMS_MAX {
                         return Close::Protocol;
                     }
                 }

@@ -15,45 +15,45 @@ use crate::counter::Counter;
 use crate::wallclock;
 
 /// Maximum concurrent handshakes.
-const HANDSHAKES: usize = 64;
+const HANDSHAKES_MAX: usize = 64;
 /// With this many handshakes in progress, new clients must validate their address through a QUIC Retry.
-const UNPROVEN: usize = 16;
+const RETRY_THRESHOLD: usize = 16;
 /// Maximum concurrent joins.
-const JOINS: usize = 8;
+const JOINS_MAX: usize = 8;
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 const JOIN_DEADLINE: Duration = Duration::from_secs(20);
 
 /// Concurrency limits for unauthenticated clients.
 #[derive(Debug)]
-struct Doors {
+struct AcceptLimits {
     handshakes: Arc<Semaphore>,
     joins: Arc<Semaphore>,
 }
 
 /// Accepts connections until the endpoint is closed.
 pub(super) async fn accept(shared: Arc<Shared>) {
-    let doors = Arc::new(Doors {
-        handshakes: Arc::new(Semaphore::new(HANDSHAKES)),
-        joins: Arc::new(Semaphore::new(JOINS)),
+    let limits = Arc::new(AcceptLimits {
+        handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
+        joins: Arc::new(Semaphore::new(JOINS_MAX)),
     });
     while let Some(incoming) = shared.endpoint.accept().await {
         let from = incoming.remote_address();
-        if doors.handshakes.available_permits() <= HANDSHAKES - UNPROVEN && incoming.may_retry() {
+        if limits.handshakes.available_permits() <= HANDSHAKES_MAX - RETRY_THRESHOLD && incoming.may_retry() {
             // This cannot fail, because `may_retry` was just checked.
             let _impossible = incoming.retry();
             continue;
         }
-        let Ok(permit) = doors.handshakes.clone().try_acquire_owned() else {
+        let Ok(permit) = limits.handshakes.clone().try_acquire_owned() else {
             shared.refuse(Counter::RefusedBusy, from, "too many handshakes at once");
             incoming.refuse();
             continue;
         };
-        let (shared, doors) = (shared.clone(), doors.clone());
+        let (shared, limits) = (shared.clone(), limits.clone());
         shared.clone().tasks.spawn(async move {
             let connection = handshake(&shared, incoming, from).await;
             drop(permit);
             if let Some(connection) = connection {
-                admit(&shared, &doors, connection).await;
+                admit(&shared, &limits, connection).await;
             }
         });
     }
@@ -64,7 +64,11 @@ async fn handshake(shared: &Shared, incoming: Incoming, from: SocketAddr) -> Opt
     match timeout(HANDSHAKE_DEADLINE, shaken).await {
         Ok(Ok(connection)) => Some(connection),
         Ok(Err(error)) => {
-            shared.refuse(admission::failed(&error), from, &admission::told(&error));
+            shared.refuse(
+                admission::handshake_failure_counter(&error),
+                from,
+                &admission::describe_handshake_error(&error),
+            );
             None
         }
         Err(_) => {
@@ -74,31 +78,36 @@ async fn handshake(shared: &Shared, incoming: Incoming, from: SocketAddr) -> Opt
     }
 }
 
-async fn admit(shared: &Arc<Shared>, doors: &Doors, connection: Connection) {
+async fn admit(shared: &Arc<Shared>, limits: &AcceptLimits, connection: Connection) {
     match admission::protocol(&connection) {
         Ok(Protocol::Mesh) => admit_member(shared, connection).await,
-        Ok(Protocol::Join) => admit_joiner(shared, doors, connection).await,
-        Err(refused) => turn_away(shared, &connection, &refused),
+        Ok(Protocol::Join) => admit_joiner(shared, limits, connection).await,
+        Err(refused) => reject(shared, &connection, &refused),
     }
 }
 
 async fn admit_member(shared: &Arc<Shared>, connection: Connection) {
-    match admission::peer(&connection, &shared.face().roots, shared.own, wallclock::since_epoch()) {
-        Ok(peer) if shared.banished().contains(&peer) => turn_away(shared, &connection, &Refused::Removed(peer)),
-        Ok(peer) => match shared.places.enter(peer) {
-            Some(_place) => drop(link::serve(shared, peer, Dialled::There, connection).await),
+    match admission::peer(
+        &connection,
+        &shared.tls_config().roots,
+        shared.own,
+        wallclock::since_epoch(),
+    ) {
+        Ok(peer) if shared.removed().contains(&peer) => reject(shared, &connection, &Refused::Removed(peer)),
+        Ok(peer) => match shared.connection_limiter.try_acquire(peer) {
+            Some(_place) => drop(link::serve(shared, peer, Dialled::Inbound, connection).await),
             None => {
                 let words = format!("node {peer} has too many connections at once");
                 shared.refuse(Counter::RefusedBusy, connection.remote_address(), &words);
                 Close::Busy.close(&connection);
             }
         },
-        Err(refused) => turn_away(shared, &connection, &refused),
+        Err(refused) => reject(shared, &connection, &refused),
     }
 }
 
-async fn admit_joiner(shared: &Shared, doors: &Doors, connection: Connection) {
-    let Ok(_permit) = doors.joins.try_acquire() else {
+async fn admit_joiner(shared: &Shared, limits: &AcceptLimits, connection: Connection) {
+    let Ok(_permit) = limits.joins.try_acquire() else {
         shared.refuse(
             Counter::RefusedBusy,
             connection.remote_address(),
@@ -114,7 +123,7 @@ async fn admit_joiner(shared: &Shared, doors: &Doors, connection: Connection) {
     }
 }
 
-fn turn_away(shared: &Shared, connection: &Connection, refused: &Refused) {
+fn reject(shared: &Shared, connection: &Connection, refused: &Refused) {
     shared.refuse(refused.counter(), connection.remote_address(), &refused.to_string());
     refused.close().close(connection);
 }

@@ -42,11 +42,11 @@ pub(crate) use self::call::Class;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::call::read as read_call;
 use self::dialer::Dialer;
-use self::limits::connections::Places;
-use self::limits::gossip_rate::Meters;
+use self::limits::connections::ConnectionLimiter;
+use self::limits::gossip_rate::GossipRateLimiter;
 use self::queue::{Bounds, Queue};
 use self::refusals::Refusals;
-use self::table::{Dialled, Seat, Table};
+use self::table::{ConnectionEntry, Dialled, Table};
 use self::tls::TlsError;
 use crate::counter::{Counter, Counters};
 use crate::id::{ClusterId, NodeId};
@@ -56,17 +56,17 @@ use crate::wallclock;
 use crate::wire::Versions;
 
 /// Limits of the gossip receive queue.
-const GOSSIP_WAITING: Bounds = Bounds {
+const GOSSIP_INBOX_BOUNDS: Bounds = Bounds {
     items: 256,
     bytes: 4 * 1024 * 1024,
 };
 /// How long a removed node stays connected, so that it can learn of its removal. Its records are ignored meanwhile.
-const LAST_WORDS: Duration = Duration::from_millis(200);
+const REMOVAL_GRACE: Duration = Duration::from_millis(200);
 /// Timeout for closing, which is long enough to notify the peers.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(2);
 
 /// An event for the mesh's owner. One peer's connections and frames are reported in order, but the end of a connection
-/// may be reported after the start of the next. [`Mesh::has`] gives the current state.
+/// may be reported after the start of the next. [`Mesh::is_connected`] gives the current state.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Event {
     /// A connection to the peer is up, with this wire version. Repeated when another connection replaces it; frames
@@ -79,7 +79,7 @@ pub(crate) enum Event {
 }
 
 /// Handles a call. An `Err` is sent to the caller as the reason for refusal.
-pub(crate) type Answer = dyn Fn(Class, NodeId, Bytes) -> BoxFuture<'static, Result<Bytes, String>> + Send + Sync;
+pub(crate) type CallHandler = dyn Fn(Class, NodeId, Bytes) -> BoxFuture<'static, Result<Bytes, String>> + Send + Sync;
 /// Serves a connection of a node that wants to join.
 pub(crate) type ServeJoin = dyn Fn(Connection) -> BoxFuture<'static, ()> + Send + Sync;
 
@@ -87,7 +87,7 @@ pub(crate) type ServeJoin = dyn Fn(Connection) -> BoxFuture<'static, ()> + Send 
 #[derive(Clone)]
 pub(crate) struct Handlers {
     /// Answers calls of members.
-    pub(crate) answer: Arc<Answer>,
+    pub(crate) answer: Arc<CallHandler>,
     /// Serves joins.
     pub(crate) join: Arc<ServeJoin>,
 }
@@ -145,12 +145,12 @@ impl WeakMesh {
 
 /// The trusted roots and the client TLS configuration, which are replaced together.
 #[derive(Debug)]
-struct Face {
+struct TlsConfig {
     roots: Roots,
     client: quinn::ClientConfig,
 }
 
-impl Face {
+impl TlsConfig {
     fn new(key: &NodeKey, certificate: &Bytes, roots: Roots) -> Result<Arc<Self>, TlsError> {
         let client = tls::member(key, certificate, &roots)?;
         Ok(Arc::new(Self { roots, client }))
@@ -161,28 +161,28 @@ impl Face {
 struct Shared {
     own: NodeId,
     endpoint: Endpoint,
-    face: Mutex<Arc<Face>>,
+    tls_config: Mutex<Arc<TlsConfig>>,
     handlers: Handlers,
     counters: Arc<Counters>,
     refusals: Refusals,
     table: Mutex<Table>,
     /// Nodes that were removed from the cluster. They are refused even with a valid certificate.
-    banished: Mutex<BTreeSet<NodeId>>,
+    removed: Mutex<BTreeSet<NodeId>>,
     /// Peers that refused this node as removed, and have not connected since.
     refused_by: Mutex<BTreeSet<NodeId>>,
     wire: Versions,
-    agreed: AtomicU16,
+    cluster_version: AtomicU16,
     dialer: Mutex<Dialer>,
     events: mpsc::Sender<Event>,
     gossip: Arc<Queue<(NodeId, Bytes)>>,
-    meters: Mutex<Meters>,
-    places: Places,
+    gossip_limiter: Mutex<GossipRateLimiter>,
+    connection_limiter: ConnectionLimiter,
     stop: CancellationToken,
     tasks: TaskTracker,
 }
 
 impl Mesh {
-    /// Binds the endpoint and starts listening. No peer is dialled until [`Mesh::members`] is called.
+    /// Binds the endpoint and starts listening. No peer is dialled until [`Mesh::set_members`] is called.
     pub(crate) fn start(
         settings: Settings<'_>,
         handlers: Handlers,
@@ -203,21 +203,21 @@ impl Mesh {
         let endpoint = Endpoint::new(tls::endpoint(key), Some(server), socket, Arc::new(TokioRuntime)).map_err(bind)?;
         let shared = Arc::new(Shared {
             own: key.id(),
-            face: Mutex::new(Face::new(key, certificate, roots)?),
+            tls_config: Mutex::new(TlsConfig::new(key, certificate, roots)?),
             endpoint,
             handlers,
             refusals: Refusals::new(counters.clone()),
             counters,
             table: Mutex::new(Table::new(key.id())),
-            banished: Mutex::default(),
+            removed: Mutex::default(),
             refused_by: Mutex::default(),
             wire,
-            agreed: AtomicU16::new(agreed),
+            cluster_version: AtomicU16::new(agreed),
             dialer: Mutex::new(Dialer::new(key.id())),
             events,
-            gossip: Arc::new(Queue::new(GOSSIP_WAITING)),
-            meters: Mutex::default(),
-            places: Places::default(),
+            gossip: Arc::new(Queue::new(GOSSIP_INBOX_BOUNDS)),
+            gossip_limiter: Mutex::default(),
+            connection_limiter: ConnectionLimiter::default(),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
         });
@@ -228,20 +228,20 @@ impl Mesh {
 
     /// Replaces this node's certificate and the trusted roots. Existing connections are unaffected until
     /// [`Mesh::recheck`].
-    pub(crate) fn show(&self, key: &NodeKey, certificate: &Bytes, roots: Roots) -> Result<(), TlsError> {
+    pub(crate) fn set_credentials(&self, key: &NodeKey, certificate: &Bytes, roots: Roots) -> Result<(), TlsError> {
         let server = tls::server(key, certificate, &roots)?;
-        let face = Face::new(key, certificate, roots)?;
+        let tls_config = TlsConfig::new(key, certificate, roots)?;
         self.0.endpoint.set_server_config(Some(server));
-        *self.0.face.lock().unwrap_or_else(PoisonError::into_inner) = face;
+        *self.0.tls_config.lock().unwrap_or_else(PoisonError::into_inner) = tls_config;
         Ok(())
     }
 
-    /// Disconnects peers whose handshake certificate was not signed by `roots`, the roots passed to [`Mesh::show`].
+    /// Disconnects peers whose handshake certificate was not signed by `roots`, the roots passed to [`Mesh::set_credentials`].
     /// Peers in `vouched` stay connected, since they have a newer, trusted certificate for the same key.
     pub(crate) fn recheck(&self, roots: &Roots, vouched: &BTreeSet<NodeId>) {
         let connections = self.0.table().connections();
         for (peer, connection) in connections {
-            if vouched.contains(&peer) || admission::is_of(&connection, roots) {
+            if vouched.contains(&peer) || admission::is_signed_by(&connection, roots) {
                 continue;
             }
             let words = format!("the certificate of node {peer} was issued by a root that is no longer trusted");
@@ -268,41 +268,41 @@ impl Mesh {
         node: NodeId,
         cluster: ClusterId,
     ) -> Result<Connection, String> {
-        dial::other(&self.0, client, address, &pki::dns_name(node, cluster)).await
+        dial::connect_with(&self.0, client, address, &pki::dns_name(node, cluster)).await
     }
 
     /// Sets the members and their addresses. This node itself may be included.
-    pub(crate) fn members(&self, members: BTreeMap<NodeId, Vec<SocketAddr>>) {
-        self.0.dialer().members(members, wallclock::monotonic());
+    pub(crate) fn set_members(&self, members: BTreeMap<NodeId, Vec<SocketAddr>>) {
+        self.0.dialer().set_members(members, wallclock::monotonic());
     }
 
     /// Replaces the hints: fallback addresses for members that are unreachable at those in their records.
-    pub(crate) fn hint(&self, hints: BTreeMap<NodeId, Vec<SocketAddr>>) {
-        self.0.dialer().hints(hints);
+    pub(crate) fn set_hints(&self, hints: BTreeMap<NodeId, Vec<SocketAddr>>) {
+        self.0.dialer().set_hints(hints);
     }
 
     /// Sets the removed nodes. New connections from them are refused, and existing ones are closed after a short grace
     /// period in which they can learn of the removal.
-    pub(crate) fn banish(&self, nodes: BTreeSet<NodeId>) {
+    pub(crate) fn set_removed(&self, nodes: BTreeSet<NodeId>) {
         let connections: Vec<Connection> = {
             let table = self.0.table();
-            *self.0.banished() = nodes.clone();
+            *self.0.removed() = nodes.clone();
             nodes.iter().filter_map(|node| table.connection(*node)).collect()
         };
         for connection in connections {
             self.0.tasks.spawn(async move {
-                let _ended = timeout(LAST_WORDS, connection.closed()).await;
+                let _ended = timeout(REMOVAL_GRACE, connection.closed()).await;
                 Close::Removed.close(&connection);
             });
         }
     }
 
     /// Sets the cluster's wire version. Peers that do not support it are disconnected and refused.
-    pub(crate) fn agree(&self, version: u16) {
-        if self.0.agreed.swap(version, Ordering::Relaxed) == version {
+    pub(crate) fn set_cluster_version(&self, version: u16) {
+        if self.0.cluster_version.swap(version, Ordering::Relaxed) == version {
             return;
         }
-        let older = self.0.table().older(version);
+        let older = self.0.table().below_version(version);
         older.iter().for_each(|connection| Close::WireVersion.close(connection));
     }
 
@@ -342,17 +342,17 @@ impl Mesh {
         wait: Duration,
     ) -> Result<Bytes, CallError> {
         let connection = self.0.table().connection(to).ok_or(CallError::NotConnected(to))?;
-        call::ask(&connection, to, class, request, wait).await
+        call::invoke(&connection, to, class, request, wait).await
     }
 
     /// Whether there is a connection to the peer.
-    pub(crate) fn has(&self, peer: NodeId) -> bool {
+    pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
         self.0.table().queues(peer).is_some()
     }
 
     /// Whether one of `nodes` refused this node as removed, and none of them is connected.
-    pub(crate) fn is_shut_out_by(&self, nodes: &[NodeId]) -> bool {
-        // Release the table lock before taking the next one: `Shared::up` holds both at once.
+    pub(crate) fn is_refused_as_removed_by(&self, nodes: &[NodeId]) -> bool {
+        // Release the table lock before taking the next one: `Shared::register` holds both at once.
         let connected = self.0.table().peers();
         let refused_by = self.0.refused_by();
         let is_there = |node| connected.contains_key(node);
@@ -375,7 +375,7 @@ impl Mesh {
     }
 
     /// Closes the endpoint without waiting.
-    pub(crate) fn abandon(&self) {
+    pub(crate) fn close_now(&self) {
         let shared = &self.0;
         shared.stop.cancel();
         shared
@@ -400,13 +400,13 @@ impl Mesh {
 }
 
 impl Shared {
-    fn face(&self) -> Arc<Face> {
-        self.face.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn tls_config(&self) -> Arc<TlsConfig> {
+        self.tls_config.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The cluster's wire version.
-    fn agreed(&self) -> u16 {
-        self.agreed.load(Ordering::Relaxed)
+    fn cluster_version(&self) -> u16 {
+        self.cluster_version.load(Ordering::Relaxed)
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
@@ -417,8 +417,8 @@ impl Shared {
         self.refused_by.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn banished(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.banished.lock().unwrap_or_else(PoisonError::into_inner)
+    fn removed(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
+        self.removed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn dialer(&self) -> MutexGuard<'_, Dialer> {
@@ -426,62 +426,68 @@ impl Shared {
     }
 
     fn refuse(&self, counter: Counter, from: SocketAddr, words: &str) {
-        self.refusals.note(counter, from, words, wallclock::monotonic());
+        self.refusals.record(counter, from, words, wallclock::monotonic());
     }
 
     /// Registers a connection, unless the peer has a preferred one or an admission condition has changed since the
     /// handshake. The dialer is updated under the table lock, so that it cannot mistake the end of an old connection
     /// for the end of this one.
-    async fn up(&self, peer: NodeId, dialled: Dialled, connection: Connection, wire: u16) -> Result<Seat, Close> {
-        let seat = {
+    async fn register(
+        &self,
+        peer: NodeId,
+        dialled: Dialled,
+        connection: Connection,
+        wire: u16,
+    ) -> Result<ConnectionEntry, Close> {
+        let entry = {
             let mut table = self.table();
             // Code that changes one of these conditions scans the table afterwards, so either it finds this connection
             // or this check sees the change.
-            if self.banished().contains(&peer) {
+            if self.removed().contains(&peer) {
                 return Err(Close::Removed);
             }
-            if wire < self.agreed() {
+            if wire < self.cluster_version() {
                 return Err(Close::WireVersion);
             }
-            if !admission::is_of(&connection, &self.face().roots) {
+            if !admission::is_signed_by(&connection, &self.tls_config().roots) {
                 return Err(Close::Certificate);
             }
-            let seat = table.take(peer, dialled, connection, wire).ok_or(Close::Duplicate)?;
+            let entry = table.insert(peer, dialled, connection, wire).ok_or(Close::Duplicate)?;
             self.dialer().connected(peer);
             self.refused_by().remove(&peer);
-            seat
+            entry
         };
         self.counters.add(Counter::LinksUp);
-        self.tell(Event::Up(peer, wire)).await;
-        Ok(seat)
+        self.emit(Event::Up(peer, wire)).await;
+        Ok(entry)
     }
 
     /// Unregisters a connection, unless another one has replaced it.
-    async fn down(&self, peer: NodeId, serial: u64) {
+    async fn unregister(&self, peer: NodeId, serial: u64) {
         {
             let mut table = self.table();
-            if !table.free(peer, serial) {
+            if !table.remove(peer, serial) {
                 return;
             }
             self.dialer()
                 .disconnected(peer, wallclock::monotonic(), &mut rand::rng());
         }
         self.counters.add(Counter::LinksDown);
-        self.tell(Event::Down(peer)).await;
+        self.emit(Event::Down(peer)).await;
     }
 
     /// Sends an event to the owner. Waits while the owner is busy, which applies backpressure to the peer through QUIC.
     /// The event is dropped if the owner is gone.
-    async fn tell(&self, event: Event) {
+    async fn emit(&self, event: Event) {
         tokio::select! {
             _gone = self.events.send(event) => {}
             () = self.stop.cancelled() => {}
         }
     }
 
-    fn gossip_came(&self, from: NodeId, connection: &Connection, message: Bytes) {
-        let mut meters = self.meters.lock().unwrap_or_else(PoisonError::into_inner);
-        let takes = meters.takes(from, wallclock::monotonic());
+    fn on_gossip(&self, from: NodeId, connection: &Connection, message: Bytes) {
+        let mut meters = self.gossip_limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        let takes = meters.try_acquire(from, wallclock::monotonic());
         drop(meters);
         if !takes {
             let words = format!("node {from} floods this one with gossip, which is dropped");

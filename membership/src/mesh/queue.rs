@@ -16,18 +16,18 @@ pub(crate) struct Bounds {
 }
 
 /// An item with a size in bytes.
-pub(crate) trait Weighed {
+pub(crate) trait ByteSize {
     /// The memory that it occupies, in bytes.
     fn size(&self) -> usize;
 }
 
-impl Weighed for bytes::Bytes {
+impl ByteSize for bytes::Bytes {
     fn size(&self) -> usize {
         self.len()
     }
 }
 
-impl<A: Copy> Weighed for (A, bytes::Bytes) {
+impl<A: Copy> ByteSize for (A, bytes::Bytes) {
     fn size(&self) -> usize {
         self.1.len()
     }
@@ -47,7 +47,7 @@ pub(crate) struct Queue<T> {
     filled: Notify,
 }
 
-impl<T: Weighed> Queue<T> {
+impl<T: ByteSize> Queue<T> {
     pub(crate) fn new(bounds: Bounds) -> Self {
         let state = State {
             items: VecDeque::new(),
@@ -111,7 +111,7 @@ impl<T: Weighed> Queue<T> {
     }
 }
 
-impl<T: Weighed> State<T> {
+impl<T: ByteSize> State<T> {
     fn push(&mut self, item: T) {
         self.bytes += item.size();
         self.items.push_back(item);

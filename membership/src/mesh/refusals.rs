@@ -8,23 +8,23 @@ use std::time::{Duration, Instant};
 use crate::counter::{Counter, Counters};
 
 /// Minimum time between log lines for the same reason.
-const LOG_EVERY: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a refusal stays visible to operators.
-const SHOWN: Duration = Duration::from_secs(600);
+const RETENTION: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
-struct Last {
+struct LastRefusal {
     at: Instant,
     logged: Instant,
     unlogged: u64,
-    words: String,
+    message: String,
 }
 
 /// The refusals of one endpoint.
 #[derive(Debug)]
 pub(crate) struct Refusals {
     counters: Arc<Counters>,
-    last: Mutex<BTreeMap<&'static str, Last>>,
+    last: Mutex<BTreeMap<&'static str, LastRefusal>>,
 }
 
 impl Refusals {
@@ -36,7 +36,7 @@ impl Refusals {
     }
 
     /// Counts a refusal, and logs it subject to the rate limit.
-    pub(crate) fn note(&self, reason: Counter, from: SocketAddr, words: &str, now: Instant) {
+    pub(crate) fn record(&self, reason: Counter, from: SocketAddr, words: &str, now: Instant) {
         self.counters.add(reason);
         if let Some(unlogged) = self.remember(reason, from, words, now) {
             tracing::warn!(reason = reason.name(), %from, unlogged, "connection refused: {words}");
@@ -50,17 +50,17 @@ impl Refusals {
         let Some(last) = all.get_mut(reason.name()) else {
             all.insert(
                 reason.name(),
-                Last {
+                LastRefusal {
                     at: now,
                     logged: now,
                     unlogged: 0,
-                    words,
+                    message: words,
                 },
             );
             return Some(0);
         };
-        (last.at, last.words) = (now, words);
-        if now.duration_since(last.logged) < LOG_EVERY {
+        (last.at, last.message) = (now, words);
+        if now.duration_since(last.logged) < LOG_INTERVAL {
             last.unlogged += 1;
             return None;
         }
@@ -73,8 +73,8 @@ impl Refusals {
         let all = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let aged = all
             .iter()
-            .map(|(reason, last)| (*reason, last.words.clone(), now.duration_since(last.at)));
-        aged.filter(|(_, _, age)| *age < SHOWN).collect()
+            .map(|(reason, last)| (*reason, last.message.clone(), now.duration_since(last.at)));
+        aged.filter(|(_, _, age)| *age < RETENTION).collect()
     }
 }
 
@@ -96,13 +96,13 @@ mod tests {
                 None
             );
         }
-        assert_eq!(refusals.remember(reason, from, "last", start + LOG_EVERY), Some(3));
-        refusals.note(reason, from, "last", start + LOG_EVERY);
+        assert_eq!(refusals.remember(reason, from, "last", start + LOG_INTERVAL), Some(3));
+        refusals.record(reason, from, "last", start + LOG_INTERVAL);
         assert_eq!(counters.value(reason), 1);
         assert_eq!(
-            refusals.recent(start + SHOWN),
-            [(reason.name(), "192.0.2.1:1: last".to_owned(), SHOWN - LOG_EVERY)]
+            refusals.recent(start + RETENTION),
+            [(reason.name(), "192.0.2.1:1: last".to_owned(), RETENTION - LOG_INTERVAL)]
         );
-        assert_eq!(refusals.recent(start + SHOWN + LOG_EVERY), []);
+        assert_eq!(refusals.recent(start + RETENTION + LOG_INTERVAL), []);
     }
 }

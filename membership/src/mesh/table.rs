@@ -14,12 +14,12 @@ use super::queue::{Bounds, Queue};
 use crate::id::NodeId;
 
 /// Limits of a peer's send queue for records. Repair delivers any that are dropped.
-const RECORDS_WAITING: Bounds = Bounds {
+const RECORD_QUEUE_BOUNDS: Bounds = Bounds {
     items: 1_024,
     bytes: 4 * 1024 * 1024,
 };
 /// Limits of a peer's send queue for gossip. It is short, because old messages are worthless.
-const GOSSIP_WAITING: Bounds = Bounds {
+const GOSSIP_QUEUE_BOUNDS: Bounds = Bounds {
     items: 8,
     bytes: 4 * 65_536,
 };
@@ -28,9 +28,9 @@ const GOSSIP_WAITING: Bounds = Bounds {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Dialled {
     /// This node.
-    Here,
+    Outbound,
     /// The peer.
-    There,
+    Inbound,
 }
 
 /// A connection's send queues.
@@ -43,15 +43,15 @@ pub(crate) struct Queues {
 impl Queues {
     fn new() -> Self {
         Self {
-            records: Arc::new(Queue::new(RECORDS_WAITING)),
-            gossip: Arc::new(Queue::new(GOSSIP_WAITING)),
+            records: Arc::new(Queue::new(RECORD_QUEUE_BOUNDS)),
+            gossip: Arc::new(Queue::new(GOSSIP_QUEUE_BOUNDS)),
         }
     }
 }
 
 /// A connection's entry in the table.
 #[derive(Debug, Clone)]
-pub(crate) struct Seat {
+pub(crate) struct ConnectionEntry {
     /// Distinguishes this connection from earlier and later ones to the same peer.
     pub(crate) serial: u64,
     pub(crate) queues: Queues,
@@ -67,7 +67,7 @@ pub(crate) struct Seat {
 #[derive(Debug)]
 pub(crate) struct Table {
     own: NodeId,
-    seats: BTreeMap<NodeId, Seat>,
+    entries: BTreeMap<NodeId, ConnectionEntry>,
     serial: u64,
 }
 
@@ -75,20 +75,26 @@ impl Table {
     pub(crate) fn new(own: NodeId) -> Self {
         Self {
             own,
-            seats: BTreeMap::new(),
+            entries: BTreeMap::new(),
             serial: 0,
         }
     }
 
     /// Registers a connection, replacing any existing one. Returns `None` if the existing one is preferred.
-    pub(crate) fn take(&mut self, peer: NodeId, dialled: Dialled, connection: Connection, wire: u16) -> Option<Seat> {
+    pub(crate) fn insert(
+        &mut self,
+        peer: NodeId,
+        dialled: Dialled,
+        connection: Connection,
+        wire: u16,
+    ) -> Option<ConnectionEntry> {
         let by_lower = by_lower(self.own, peer, dialled);
-        if !takes(self.seats.get(&peer).map(|seat| seat.by_lower), by_lower) {
+        if !replaces(self.entries.get(&peer).map(|entry| entry.by_lower), by_lower) {
             return None;
         }
         self.serial += 1;
         let replaced = CancellationToken::new();
-        let seat = Seat {
+        let entry = ConnectionEntry {
             serial: self.serial,
             queues: Queues::new(),
             replaced,
@@ -96,61 +102,61 @@ impl Table {
             by_lower,
             connection,
         };
-        if let Some(before) = self.seats.insert(peer, seat.clone()) {
+        if let Some(before) = self.entries.insert(peer, entry.clone()) {
             before.replaced.cancel();
         }
-        Some(seat)
+        Some(entry)
     }
 
     /// Removes a connection that ended. Returns false if it had already been replaced.
-    pub(crate) fn free(&mut self, peer: NodeId, serial: u64) -> bool {
-        let own = self.seats.get(&peer).is_some_and(|seat| seat.serial == serial);
+    pub(crate) fn remove(&mut self, peer: NodeId, serial: u64) -> bool {
+        let own = self.entries.get(&peer).is_some_and(|entry| entry.serial == serial);
         if own {
-            self.seats.remove(&peer);
+            self.entries.remove(&peer);
         }
         own
     }
 
     /// The connection to a peer.
     pub(crate) fn connection(&self, peer: NodeId) -> Option<Connection> {
-        self.seats.get(&peer).map(|seat| seat.connection.clone())
+        self.entries.get(&peer).map(|entry| entry.connection.clone())
     }
 
     /// All connections.
     pub(crate) fn connections(&self) -> Vec<(NodeId, Connection)> {
-        let seats = self.seats.iter();
-        seats.map(|(peer, seat)| (*peer, seat.connection.clone())).collect()
+        let entries = self.entries.iter();
+        entries.map(|(peer, entry)| (*peer, entry.connection.clone())).collect()
     }
 
     /// The connections whose wire version is below `wire`.
-    pub(crate) fn older(&self, wire: u16) -> Vec<Connection> {
-        let older = self.seats.values().filter(|seat| seat.wire < wire);
-        older.map(|seat| seat.connection.clone()).collect()
+    pub(crate) fn below_version(&self, wire: u16) -> Vec<Connection> {
+        let older = self.entries.values().filter(|entry| entry.wire < wire);
+        older.map(|entry| entry.connection.clone()).collect()
     }
 
     /// The send queues of a connected peer.
     pub(crate) fn queues(&self, peer: NodeId) -> Option<&Queues> {
-        self.seats.get(&peer).map(|seat| &seat.queues)
+        self.entries.get(&peer).map(|entry| &entry.queues)
     }
 
     /// The connected peers, with their smoothed round-trip times.
     pub(crate) fn peers(&self) -> BTreeMap<NodeId, Duration> {
-        self.seats
+        self.entries
             .iter()
-            .map(|(id, seat)| (*id, seat.connection.rtt()))
+            .map(|(id, entry)| (*id, entry.connection.rtt()))
             .collect()
     }
 }
 
 fn by_lower(own: NodeId, peer: NodeId, dialled: Dialled) -> bool {
     match dialled {
-        Dialled::Here => own < peer,
-        Dialled::There => peer < own,
+        Dialled::Outbound => own < peer,
+        Dialled::Inbound => peer < own,
     }
 }
 
 /// Whether a new connection wins against the existing one, if any.
-fn takes(existing_by_lower: Option<bool>, by_lower: bool) -> bool {
+fn replaces(existing_by_lower: Option<bool>, by_lower: bool) -> bool {
     match existing_by_lower {
         None => true,
         Some(existing) => by_lower || !existing,
@@ -165,16 +171,22 @@ mod tests {
     #[test]
     fn simultaneous_dials_keep_connection_from_lower_id() {
         let (low, high): (NodeId, NodeId) = ("aaaaaaaaaaaa".parse().unwrap(), "bbbbbbbbbbbb".parse().unwrap());
-        let low_dialled = [by_lower(low, high, Dialled::Here), by_lower(high, low, Dialled::There)];
-        let high_dialled = [by_lower(low, high, Dialled::There), by_lower(high, low, Dialled::Here)];
+        let low_dialled = [
+            by_lower(low, high, Dialled::Outbound),
+            by_lower(high, low, Dialled::Inbound),
+        ];
+        let high_dialled = [
+            by_lower(low, high, Dialled::Inbound),
+            by_lower(high, low, Dialled::Outbound),
+        ];
         assert_eq!((low_dialled, high_dialled), ([true, true], [false, false]));
         for end in 0..2 {
             assert!(
-                takes(Some(high_dialled[end]), low_dialled[end]),
+                replaces(Some(high_dialled[end]), low_dialled[end]),
                 "the lower ID's connection replaces the other"
             );
             assert!(
-                !takes(Some(low_dialled[end]), high_dialled[end]),
+                !replaces(Some(low_dialled[end]), high_dialled[end]),
                 "the higher ID's connection is refused"
             );
         }
@@ -182,7 +194,7 @@ mod tests {
 
     #[test]
     fn newer_connection_from_same_side_replaces_older() {
-        assert!(takes(None, false) && takes(None, true));
-        assert!(takes(Some(false), false) && takes(Some(true), true));
+        assert!(replaces(None, false) && replaces(None, true));
+        assert!(replaces(Some(false), false) && replaces(Some(true), true));
     }
 }

@@ -1,7 +1,7 @@
 //! Tests that connections are rechecked when the trusted roots or the cluster version change.
 
 use super::*;
-use crate::pki::{Authority, LEAF_LIFE};
+use crate::pki::{Authority, LEAF_LIFETIME};
 
 const SEEDS: [u8; 4] = [11, 12, 13, 14];
 
@@ -21,7 +21,7 @@ fn roots(of: &[&Authority]) -> Roots {
 
 fn leaf(authority: &Authority, seed: u8) -> Bytes {
     let now = wallclock::since_epoch();
-    authority.issue(None, &key(seed).public(), LEAF_LIFE, now).unwrap()
+    authority.issue(None, &key(seed).public(), LEAF_LIFETIME, now).unwrap()
 }
 
 /// Starts a mesh with a certificate issued by `by`, trusting the roots in `both`.
@@ -30,17 +30,17 @@ fn started(by: &Authority, both: &Roots, seed: u8) -> (Mesh, mpsc::Receiver<Even
         answer: Arc::new(|_, _, _| Box::pin(std::future::ready(Ok(Bytes::new())))),
         join: Arc::new(|_| Box::pin(std::future::ready(()))),
     };
-    let (events, heard) = mpsc::channel(1024);
+    let (events, receiver) = mpsc::channel(1024);
     let settings = Settings {
         key: &key(seed),
         certificate: &leaf(by, seed),
         roots: both.clone(),
         listen: "127.0.0.1:0".parse().unwrap(),
         counters: Arc::default(),
-        wire: Versions::OWN,
+        wire: Versions::SUPPORTED,
         agreed: 1,
     };
-    (Mesh::start(settings, handlers, events).unwrap(), heard)
+    (Mesh::start(settings, handlers, events).unwrap(), receiver)
 }
 
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {
@@ -60,27 +60,30 @@ async fn root_and_version_changes_reject_outdated_connections() {
     let [former, latter] = authorities();
     let both = roots(&[&former, &latter]);
     let by = [&latter, &former, &former, &latter];
-    let (meshes, _heard): (Vec<Mesh>, Vec<_>) =
+    let (meshes, _receiver): (Vec<Mesh>, Vec<_>) =
         SEEDS.iter().zip(by).map(|(seed, by)| started(by, &both, *seed)).unzip();
     let [thief, renewed, member] = [12, 13, 14].map(|seed| key(seed).id());
     let one = &meshes[0];
     let addresses = BTreeMap::from([(one.0.own, vec![one.local_addr().unwrap()])]);
     for other in &meshes[1..] {
-        other.members(addresses.clone());
+        other.set_members(addresses.clone());
     }
     until("all are connected", || one.peers().len() == 3).await;
     let of = |peer: NodeId| one.0.table().connection(peer).unwrap();
     let old = of(thief);
 
     let only = roots(&[&latter]);
-    one.show(&key(SEEDS[0]), &leaf(&latter, SEEDS[0]), only.clone())
+    one.set_credentials(&key(SEEDS[0]), &leaf(&latter, SEEDS[0]), only.clone())
         .unwrap();
     // A connection whose handshake finished just before the root was dropped is refused too.
-    let late = one.0.up(thief, Dialled::There, old, 1).await;
+    let late = one.0.register(thief, Dialled::Inbound, old, 1).await;
     assert_eq!(late.err(), Some(Close::Certificate));
     one.recheck(&only, &BTreeSet::from([renewed]));
-    until("the untrusted peer is disconnected", || !one.has(thief)).await;
-    assert!(one.has(renewed) && one.has(member), "trusted peers stay connected");
+    until("the untrusted peer is disconnected", || !one.is_connected(thief)).await;
+    assert!(
+        one.is_connected(renewed) && one.is_connected(member),
+        "trusted peers stay connected"
+    );
     assert!(
         one.refusals()
             .iter()
@@ -88,9 +91,9 @@ async fn root_and_version_changes_reject_outdated_connections() {
     );
 
     // So is one that exchanged hellos just before the cluster version was raised.
-    let spoken = of(member);
-    one.agree(2);
-    let late = one.0.up(member, Dialled::There, spoken, 1).await;
+    let established = of(member);
+    one.set_cluster_version(2);
+    let late = one.0.register(member, Dialled::Inbound, established, 1).await;
     assert_eq!(late.err(), Some(Close::WireVersion));
     for mesh in &meshes {
         mesh.close().await;

@@ -18,7 +18,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use crate::id::ClusterId;
 use crate::pki::identity::NodeKey;
-use crate::pki::{Pinned, Roots};
+use crate::pki::{PinnedKeyVerifier, Roots};
 
 /// The ALPN protocol between members. Its number is not the wire version, which the first frame negotiates.
 pub(crate) const MESH_ALPN: &[u8] = b"fabric/1";
@@ -45,7 +45,7 @@ pub(crate) enum TlsError {
     Config(String),
 }
 
-fn config(error: impl std::fmt::Display) -> TlsError {
+fn config_error(error: impl std::fmt::Display) -> TlsError {
     TlsError::Config(error.to_string())
 }
 
@@ -53,13 +53,13 @@ fn config(error: impl std::fmt::Display) -> TlsError {
 pub(crate) fn server(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Result<quinn::ServerConfig, TlsError> {
     let mut tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_protocol_versions(&[&TLS13])
-        .map_err(config)?
+        .map_err(config_error)?
         .with_client_cert_verifier(roots.verifier())
-        .with_single_cert(chain(certificate), private(key)?)
-        .map_err(config)?;
+        .with_single_cert(chain(certificate), private_key_der(key)?)
+        .map_err(config_error)?;
     tls.alpn_protocols = vec![MESH_ALPN.to_vec(), JOIN_ALPN.to_vec()];
     tls.send_tls13_tickets = 0;
-    let mut server = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls).map_err(config)?));
+    let mut server = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls).map_err(config_error)?));
     server.transport_config(Arc::new(transport()));
     server.max_incoming(INCOMING);
     Ok(server)
@@ -68,14 +68,14 @@ pub(crate) fn server(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Resul
 /// The client configuration for dialling members.
 pub(crate) fn member(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Result<quinn::ClientConfig, TlsError> {
     let tls = client(roots.store())?
-        .with_client_auth_cert(chain(certificate), private(key)?)
-        .map_err(config)?;
-    dialling(tls, MESH_ALPN)
+        .with_client_auth_cert(chain(certificate), private_key_der(key)?)
+        .map_err(config_error)?;
+    quic_client_config(tls, MESH_ALPN)
 }
 
 /// The client configuration for joining: it trusts the cluster's roots, and presents no certificate.
 pub(crate) fn joiner(roots: &Roots) -> Result<quinn::ClientConfig, TlsError> {
-    dialling(client(roots.store())?.with_no_client_auth(), JOIN_ALPN)
+    quic_client_config(client(roots.store())?.with_no_client_auth(), JOIN_ALPN)
 }
 
 /// The client configuration for renewing: it pins the anchor's key, and presents no certificate.
@@ -83,11 +83,11 @@ pub(crate) fn renewer(cluster: ClusterId, anchor: [u8; 32]) -> Result<quinn::Cli
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let tls = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])
-        .map_err(config)?
+        .map_err(config_error)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Pinned::new(cluster, anchor, provider)))
+        .with_custom_certificate_verifier(Arc::new(PinnedKeyVerifier::new(cluster, anchor, provider)))
         .with_no_client_auth();
-    dialling(tls, JOIN_ALPN)
+    quic_client_config(tls, JOIN_ALPN)
 }
 
 type ClientBuilder = rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>;
@@ -96,15 +96,15 @@ fn client(roots: Arc<RootCertStore>) -> Result<ClientBuilder, TlsError> {
     Ok(
         ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_protocol_versions(&[&TLS13])
-            .map_err(config)?
+            .map_err(config_error)?
             .with_root_certificates(roots),
     )
 }
 
-fn dialling(mut tls: ClientConfig, protocol: &[u8]) -> Result<quinn::ClientConfig, TlsError> {
+fn quic_client_config(mut tls: ClientConfig, protocol: &[u8]) -> Result<quinn::ClientConfig, TlsError> {
     tls.alpn_protocols = vec![protocol.to_vec()];
     tls.resumption = rustls::client::Resumption::disabled();
-    let mut client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).map_err(config)?));
+    let mut client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).map_err(config_error)?));
     client.transport_config(Arc::new(transport()));
     Ok(client)
 }
@@ -113,8 +113,8 @@ fn chain(certificate: &Bytes) -> Vec<CertificateDer<'static>> {
     vec![CertificateDer::from(certificate.to_vec())]
 }
 
-fn private(key: &NodeKey) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let der = key.to_der().map_err(config)?;
+fn private_key_der(key: &NodeKey) -> Result<PrivateKeyDer<'static>, TlsError> {
+    let der = key.to_der().map_err(config_error)?;
     Ok(PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(der.to_vec())))
 }
 

@@ -15,12 +15,12 @@ use super::{PkiError, Role, any_peer_name, dns_name, spiffe_uri, user};
 use crate::id::{ClusterId, Label, NodeId};
 
 /// The default lifetime of a node's certificate.
-pub const LEAF_LIFE: Duration = Duration::from_secs(90 * DAY);
+pub const LEAF_LIFETIME: Duration = Duration::from_secs(90 * DAY);
 /// The maximum lifetime of a user's certificate.
-pub const USER_LIFE_MAX: Duration = Duration::from_secs(90 * DAY);
+pub const USER_LIFETIME_MAX: Duration = Duration::from_secs(90 * DAY);
 /// How far certificates are backdated, for hosts whose clock is behind.
 pub(crate) const BACKDATE: Duration = Duration::from_secs(DAY);
-const ROOT_LIFE: Duration = Duration::from_secs(10 * 365 * DAY);
+const ROOT_LIFETIME: Duration = Duration::from_secs(10 * 365 * DAY);
 const DAY: u64 = 24 * 60 * 60;
 
 /// The certificate authority of a cluster.
@@ -34,11 +34,11 @@ pub struct Authority {
 impl Authority {
     /// Creates a CA with a self-signed root certificate. `now` is the time since 1970-01-01 UTC.
     pub fn create(cluster: ClusterId, key: NodeKey, now: Duration) -> Result<Self, PkiError> {
-        let mut params = params(now, ROOT_LIFE)?;
+        let mut params = params(now, ROOT_LIFETIME)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.distinguished_name = named(format!("fabric {cluster}"));
-        let certificate = params.self_signed(&Raw(&key)).map_err(issue)?;
+        params.distinguished_name = subject_name(format!("fabric {cluster}"));
+        let certificate = params.self_signed(&RcgenSigner(&key)).map_err(issue_error)?;
         Ok(Self {
             cluster,
             certificate: certificate.der().to_vec().into(),
@@ -84,17 +84,17 @@ impl Authority {
         let node = NodeId::of_key(public);
         let mut params = params(now, life)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
-        params.distinguished_name = named(node.to_string());
+        params.distinguished_name = subject_name(node.to_string());
         if let Some(name) = name {
-            let called = DnType::CustomDnType(NAME.to_vec());
+            let called = DnType::CustomDnType(NAME_OID.to_vec());
             params.distinguished_name.push(called, name.to_string());
         }
         params.subject_alt_names = vec![
-            SanType::DnsName(dns_name(node, self.cluster).try_into().map_err(issue)?),
-            SanType::DnsName(any_peer_name(self.cluster).try_into().map_err(issue)?),
-            SanType::URI(spiffe_uri(node, self.cluster).try_into().map_err(issue)?),
+            SanType::DnsName(dns_name(node, self.cluster).try_into().map_err(issue_error)?),
+            SanType::DnsName(any_peer_name(self.cluster).try_into().map_err(issue_error)?),
+            SanType::URI(spiffe_uri(node, self.cluster).try_into().map_err(issue_error)?),
         ];
-        self.signed(params, public)
+        self.sign_leaf(params, public)
     }
 
     /// Issues a certificate (DER) to an API user, valid from a day before `now` until `life` after it.
@@ -116,54 +116,55 @@ impl Authority {
         life: Duration,
         now: Duration,
     ) -> Result<Bytes, PkiError> {
-        if life.as_secs() == 0 || life > USER_LIFE_MAX {
+        if life.as_secs() == 0 || life > USER_LIFETIME_MAX {
             return Err(PkiError::Life);
         }
         let mut params = params(now, life)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        params.distinguished_name = named(name.to_string());
+        params.distinguished_name = subject_name(name.to_string());
         let uri = user::uri(name, role, self.cluster);
-        params.subject_alt_names = vec![SanType::URI(uri.try_into().map_err(issue)?)];
-        self.signed(params, public)
+        params.subject_alt_names = vec![SanType::URI(uri.try_into().map_err(issue_error)?)];
+        self.sign_leaf(params, public)
     }
 
-    fn signed(&self, mut params: CertificateParams, public: &[u8; 32]) -> Result<Bytes, PkiError> {
+    fn sign_leaf(&self, mut params: CertificateParams, public: &[u8; 32]) -> Result<Bytes, PkiError> {
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
-        let issuer = Issuer::from_ca_cert_der(&self.certificate[..].into(), Raw(&self.key)).map_err(issue)?;
-        let certificate = params.signed_by(&Subject(*public), &issuer).map_err(issue)?;
+        let issuer =
+            Issuer::from_ca_cert_der(&self.certificate[..].into(), RcgenSigner(&self.key)).map_err(issue_error)?;
+        let certificate = params.signed_by(&Subject(*public), &issuer).map_err(issue_error)?;
         Ok(certificate.der().to_vec().into())
     }
 }
 
 /// The OID of the X.520 `name` attribute, which holds the node's name. It follows the common name, the node's ID.
-const NAME: [u64; 4] = [2, 5, 4, 41];
+const NAME_OID: [u64; 4] = [2, 5, 4, 41];
 
 fn params(now: Duration, life: Duration) -> Result<CertificateParams, PkiError> {
     let mut params = CertificateParams::default();
-    params.not_before = instant(now.saturating_sub(BACKDATE))?;
-    params.not_after = instant(now.saturating_add(life))?;
+    params.not_before = to_datetime(now.saturating_sub(BACKDATE))?;
+    params.not_after = to_datetime(now.saturating_add(life))?;
     let mut serial: [u8; 16] = rand::random();
     serial[0] &= 0x7f;
     params.serial_number = Some(SerialNumber::from_slice(&serial));
     Ok(params)
 }
 
-pub(super) fn named(common_name: String) -> DistinguishedName {
+pub(super) fn subject_name(common_name: String) -> DistinguishedName {
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, common_name);
     name
 }
 
-fn instant(since_epoch: Duration) -> Result<OffsetDateTime, PkiError> {
+fn to_datetime(since_epoch: Duration) -> Result<OffsetDateTime, PkiError> {
     i64::try_from(since_epoch.as_secs())
         .ok()
         .and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds).ok())
         .ok_or_else(|| PkiError::Issue("this host's clock is far off".to_owned()))
 }
 
-fn issue(error: rcgen::Error) -> PkiError {
+fn issue_error(error: rcgen::Error) -> PkiError {
     PkiError::Issue(error.to_string())
 }
 
@@ -181,9 +182,9 @@ impl PublicKeyData for Subject {
 }
 
 /// Lets `rcgen` sign with a key without copying it out of memory that is zeroized on drop.
-pub(super) struct Raw<'a>(pub(super) &'a NodeKey);
+pub(super) struct RcgenSigner<'a>(pub(super) &'a NodeKey);
 
-impl PublicKeyData for Raw<'_> {
+impl PublicKeyData for RcgenSigner<'_> {
     fn der_bytes(&self) -> &[u8] {
         self.0.public_ref()
     }
@@ -193,7 +194,7 @@ impl PublicKeyData for Raw<'_> {
     }
 }
 
-impl SigningKey for Raw<'_> {
+impl SigningKey for RcgenSigner<'_> {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
         Ok(self.0.sign(message).to_vec())
     }

@@ -12,6 +12,7 @@ use ed25519_dalek::{Signature, Signer as _, SigningKey, VerifyingKey};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
+pub use crate::compat::pki_identity::*;
 use crate::id::NodeId;
 use crate::record::signed::Signer;
 
@@ -140,12 +141,12 @@ pub fn verify(public: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
 
 /// The hash that binds a store to this machine, or `None` where there is no machine id.
 #[must_use]
-pub fn machine() -> Option<String> {
-    machine_at(Path::new(MACHINE_ID))
+pub fn machine_hash() -> Option<String> {
+    machine_hash_at(Path::new(MACHINE_ID))
 }
 
 /// Returns a keyed hash of the machine ID at `path`, since the ID itself is confidential (machine-id(5)).
-fn machine_at(path: &Path) -> Option<String> {
+fn machine_hash_at(path: &Path) -> Option<String> {
     let text = std::fs::read_to_string(path).ok()?;
     let id = text.trim();
     let hash = Sha256::new_with_prefix(b"fabric machine binding\0")
@@ -198,9 +199,9 @@ mod tests {
         let (one, two) = (dir.path().join("one"), dir.path().join("two"));
         std::fs::write(&one, "0123456789abcdef0123456789abcdef\n").unwrap();
         std::fs::write(&two, "1123456789abcdef0123456789abcdef\n").unwrap();
-        let bound = machine_at(&one).unwrap();
+        let bound = machine_hash_at(&one).unwrap();
         assert!(!bound.contains("0123456789abcdef"));
-        assert_ne!(Some(&bound), machine_at(&two).as_ref());
-        assert_eq!(machine_at(&dir.path().join("none")), None);
+        assert_ne!(Some(&bound), machine_hash_at(&two).as_ref());
+        assert_eq!(machine_hash_at(&dir.path().join("none")), None);
     }
 }

@@ -32,7 +32,7 @@ pub struct Leaf {
 impl Leaf {
     /// Reads a certificate in DER form.
     pub fn parse(der: &[u8]) -> Result<Self, PkiError> {
-        let certificate = read(der)?;
+        let certificate = parse_end_entity(der)?;
         let (cluster, node) = spiffe_id(uri(&certificate)?)?;
         let key = public_key(&certificate)?;
         let actual = NodeId::of_key(&key);
@@ -52,7 +52,7 @@ impl Leaf {
 
     /// The lifetime that it was issued with, excluding backdating.
     #[must_use]
-    pub fn life(&self) -> Duration {
+    pub fn lifetime(&self) -> Duration {
         self.not_after.saturating_sub(self.not_before.saturating_add(BACKDATE))
     }
 }
@@ -78,7 +78,7 @@ pub fn root_validity(der: &[u8]) -> Result<(Duration, Duration), PkiError> {
 }
 
 /// Parses a certificate, rejecting trailing bytes and CA certificates.
-pub(super) fn read(der: &[u8]) -> Result<X509Certificate<'_>, PkiError> {
+pub(super) fn parse_end_entity(der: &[u8]) -> Result<X509Certificate<'_>, PkiError> {
     let (rest, certificate) = X509Certificate::from_der(der).map_err(|_| PkiError::Malformed("not DER"))?;
     if !rest.is_empty() {
         return Err(PkiError::Malformed("bytes after its end"));

@@ -17,15 +17,16 @@ pub mod tls;
 mod user;
 
 pub(crate) use authority::BACKDATE;
-pub use authority::{Authority, LEAF_LIFE, USER_LIFE_MAX};
+pub use authority::{Authority, LEAF_LIFETIME, USER_LIFETIME_MAX};
 pub use leaf::{Leaf, root_key, root_validity};
-pub(crate) use pinned::Pinned;
+pub(crate) use pinned::PinnedKeyVerifier;
 pub use roots::Roots;
 pub use user::{Role, User};
 
 use ed25519_dalek::pkcs8::spki::der::pem::{self, LineEnding};
 use sha2::{Digest as _, Sha256};
 
+pub use crate::compat::pki::*;
 use crate::id::{ClusterId, NodeId};
 
 /// Why a certificate was rejected or could not be issued.
@@ -55,7 +56,7 @@ pub enum PkiError {
     #[error("not a signed request for a certificate of an Ed25519 key (PKCS #10): {0}")]
     Request(String),
     /// The lifetime requested for a user's certificate is zero or above the maximum.
-    #[error("a user certificate's lifetime must be between 1 s and {} days", USER_LIFE_MAX.as_secs() / 86_400)]
+    #[error("a user certificate's lifetime must be between 1 s and {} days", USER_LIFETIME_MAX.as_secs() / 86_400)]
     Life,
     /// The certificate could not be generated.
     #[error("the certificate could not be made: {0}")]
@@ -80,7 +81,7 @@ fn spiffe_uri(node: NodeId, cluster: ClusterId) -> String {
 
 /// A certificate (DER) as PEM (RFC 7468 section 5).
 pub fn to_pem(der: &[u8]) -> Result<String, PkiError> {
-    armoured("CERTIFICATE", der)
+    encode_pem("CERTIFICATE", der)
 }
 
 /// The SHA-256 fingerprint of a certificate (DER), as colon-separated hexadecimal bytes.
@@ -90,6 +91,6 @@ pub fn fingerprint(der: &[u8]) -> String {
     pairs.join(":")
 }
 
-fn armoured(label: &str, der: &[u8]) -> Result<String, PkiError> {
+fn encode_pem(label: &str, der: &[u8]) -> Result<String, PkiError> {
     pem::encode_string(label, LineEnding::LF, der).map_err(|error| PkiError::Issue(error.to_string()))
 }

@@ -13,20 +13,20 @@ use crate::id::ClusterId;
 
 /// A TLS verifier that accepts only certificates for one public key.
 #[derive(Debug)]
-pub(crate) struct Pinned {
+pub(crate) struct PinnedKeyVerifier {
     cluster: ClusterId,
     key: [u8; 32],
     provider: Arc<CryptoProvider>,
 }
 
-impl Pinned {
+impl PinnedKeyVerifier {
     /// Pins the node of `cluster` that has `key`.
     pub(crate) fn new(cluster: ClusterId, key: [u8; 32], provider: Arc<CryptoProvider>) -> Self {
         Self { cluster, key, provider }
     }
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedKeyVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -71,7 +71,7 @@ mod tests {
 
     use super::*;
     use crate::pki::identity::NodeKey;
-    use crate::pki::{Authority, LEAF_LIFE};
+    use crate::pki::{Authority, LEAF_LIFETIME};
 
     #[test]
     fn accepts_only_pinned_key_regardless_of_issuer_and_expiry() {
@@ -79,11 +79,11 @@ mod tests {
         let (cluster, other) = (ClusterId::from_random([1; 16]), ClusterId::from_random([2; 16]));
         let key = NodeKey::from_seed(&[3; 32]);
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let pinned = Pinned::new(cluster, key.public(), provider);
+        let pinned = PinnedKeyVerifier::new(cluster, key.public(), provider);
         let takes = |cluster, key: &NodeKey| {
             let authority = Authority::create(cluster, NodeKey::generate(), now).unwrap();
-            let der = authority.issue(None, &key.public(), LEAF_LIFE, now).unwrap();
-            let late = UnixTime::since_unix_epoch(now + 10 * LEAF_LIFE);
+            let der = authority.issue(None, &key.public(), LEAF_LIFETIME, now).unwrap();
+            let late = UnixTime::since_unix_epoch(now + 10 * LEAF_LIFETIME);
             let name = ServerName::try_from("any").unwrap();
             pinned.verify_server_cert(&CertificateDer::from(&der[..]), &[], &name, &[], late)
         };

@@ -3,9 +3,9 @@
 
 use rcgen::{CertificateParams, CertificateSigningRequestParams, PKCS_ED25519, PublicKeyData as _};
 
-use super::authority::{Raw, named};
+use super::authority::{RcgenSigner, subject_name};
 use super::identity::NodeKey;
-use super::{PkiError, armoured};
+use super::{PkiError, encode_pem};
 use crate::id::Label;
 
 /// Maximum size of a request, in bytes.
@@ -15,9 +15,9 @@ const REQUEST_MAX: usize = 16 * 1024;
 pub fn make(key: &NodeKey, name: &Label) -> Result<String, PkiError> {
     let failed = |error: rcgen::Error| PkiError::Issue(error.to_string());
     let mut params = CertificateParams::default();
-    params.distinguished_name = named(name.to_string());
-    let request = params.serialize_request(&Raw(key)).map_err(failed)?;
-    armoured("CERTIFICATE REQUEST", request.der())
+    params.distinguished_name = subject_name(name.to_string());
+    let request = params.serialize_request(&RcgenSigner(key)).map_err(failed)?;
+    encode_pem("CERTIFICATE REQUEST", request.der())
 }
 
 /// Verifies a request's (PEM) signature and returns its Ed25519 public key.
@@ -68,7 +68,7 @@ mod tests {
         let (request, mut forged) = (der(request), der(other).to_vec());
         let at = request.windows(32).position(|window| window == mine).unwrap();
         forged[at..at + 32].copy_from_slice(mine);
-        armoured("CERTIFICATE REQUEST", &forged).unwrap()
+        encode_pem("CERTIFICATE REQUEST", &forged).unwrap()
     }
 
     #[test]

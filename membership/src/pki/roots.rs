@@ -19,7 +19,7 @@ pub struct Roots {
     store: Arc<RootCertStore>,
     verifier: Arc<dyn ClientCertVerifier>,
     /// One verifier per root, to find out which root signed a certificate.
-    each: Vec<(Bytes, Arc<dyn ClientCertVerifier>)>,
+    per_root: Vec<(Bytes, Arc<dyn ClientCertVerifier>)>,
 }
 
 impl Roots {
@@ -31,7 +31,7 @@ impl Roots {
             cluster,
             verifier: verifier(store.clone())?,
             store,
-            each: roots.iter().map(alone).collect::<Result<_, PkiError>>()?,
+            per_root: roots.iter().map(alone).collect::<Result<_, PkiError>>()?,
         })
     }
 
@@ -47,7 +47,7 @@ impl Roots {
         if leaf.cluster != self.cluster {
             return Err(PkiError::OtherCluster(leaf.cluster));
         }
-        self.chains(der, now)?;
+        self.verify_chain(der, now)?;
         Ok(leaf)
     }
 
@@ -64,7 +64,7 @@ impl Roots {
         if user.cluster != self.cluster {
             return Err(PkiError::OtherCluster(user.cluster));
         }
-        self.chains(der, now)?;
+        self.verify_chain(der, now)?;
         Ok(user)
     }
 
@@ -75,11 +75,11 @@ impl Roots {
         let signed = |verifier: &Arc<dyn ClientCertVerifier>| {
             verifier.verify_client_cert(&CertificateDer::from(der), &[], at).is_ok()
         };
-        let found = self.each.iter().find(|(_, verifier)| signed(verifier));
+        let found = self.per_root.iter().find(|(_, verifier)| signed(verifier));
         found.map(|(root, _)| root)
     }
 
-    fn chains(&self, der: &[u8], at: Duration) -> Result<(), PkiError> {
+    fn verify_chain(&self, der: &[u8], at: Duration) -> Result<(), PkiError> {
         self.verifier
             .verify_client_cert(&CertificateDer::from(der), &[], UnixTime::since_unix_epoch(at))
             .map(|_| ())
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
     use crate::id::NodeId;
     use crate::pki::identity::NodeKey;
-    use crate::pki::{Authority, LEAF_LIFE};
+    use crate::pki::{Authority, LEAF_LIFETIME};
 
     const NOW: Duration = Duration::from_secs(1_800_000_000);
     const DAY: Duration = Duration::from_secs(86_400);
@@ -147,18 +147,18 @@ mod tests {
     fn leaf_contains_node_key_and_cluster() {
         let (id, authority, roots) = cluster(1);
         let key = NodeKey::from_seed(&[9; 32]);
-        let der = authority.issue(None, &key.public(), LEAF_LIFE, NOW).unwrap();
+        let der = authority.issue(None, &key.public(), LEAF_LIFETIME, NOW).unwrap();
         let leaf = roots.check(&der, NOW).unwrap();
         assert_eq!((leaf.node, leaf.key, leaf.cluster), (key.id(), key.public(), id));
         assert_eq!(leaf.not_before, NOW - DAY);
-        assert_eq!((leaf.not_after, leaf.life()), (NOW + 90 * DAY, LEAF_LIFE));
+        assert_eq!((leaf.not_after, leaf.lifetime()), (NOW + 90 * DAY, LEAF_LIFETIME));
     }
 
     #[test]
     fn certificate_of_another_cluster_is_refused() {
         let (other, authority, _) = cluster(1);
         let (_, _, roots) = cluster(2);
-        let der = authority.issue(None, &[3; 32], LEAF_LIFE, NOW).unwrap();
+        let der = authority.issue(None, &[3; 32], LEAF_LIFETIME, NOW).unwrap();
         assert_eq!(roots.check(&der, NOW), Err(PkiError::OtherCluster(other)));
     }
 
@@ -167,13 +167,14 @@ mod tests {
         let (id, old, _) = cluster(1);
         let new = Authority::create(id, NodeKey::from_seed(&[2; 32]), NOW + 90 * DAY).unwrap();
         let both = Roots::new(id, &[old.certificate().clone(), new.certificate().clone()]).unwrap();
-        let leaves = [&old, &new].map(|authority| authority.issue(None, &[3; 32], LEAF_LIFE, NOW + 90 * DAY).unwrap());
+        let leaves =
+            [&old, &new].map(|authority| authority.issue(None, &[3; 32], LEAF_LIFETIME, NOW + 90 * DAY).unwrap());
         assert_eq!(both.signer(&leaves[0]), Some(old.certificate()));
         assert_eq!(both.signer(&leaves[1]), Some(new.certificate()));
         assert!(leaves.iter().all(|leaf| both.check(leaf, NOW + 90 * DAY).is_ok()));
         let forger = Authority::create(id, NodeKey::from_seed(&[7; 32]), NOW).unwrap();
         assert_eq!(
-            both.signer(&forger.issue(None, &[3; 32], LEAF_LIFE, NOW).unwrap()),
+            both.signer(&forger.issue(None, &[3; 32], LEAF_LIFETIME, NOW).unwrap()),
             None
         );
         assert_eq!(both.signer(b"junk"), None);
@@ -183,14 +184,14 @@ mod tests {
     fn untrusted_ca_with_same_cluster_id_is_refused() {
         let (id, _, roots) = cluster(1);
         let impostor = Authority::create(id, NodeKey::from_seed(&[7; 32]), NOW).unwrap();
-        let der = impostor.issue(None, &[3; 32], LEAF_LIFE, NOW).unwrap();
+        let der = impostor.issue(None, &[3; 32], LEAF_LIFETIME, NOW).unwrap();
         assert!(matches!(roots.check(&der, NOW), Err(PkiError::Untrusted(_))));
     }
 
     #[test]
     fn expiry_applies_to_connections_but_not_records() {
         let (_, authority, roots) = cluster(1);
-        let der = authority.issue(None, &[3; 32], LEAF_LIFE, NOW).unwrap();
+        let der = authority.issue(None, &[3; 32], LEAF_LIFETIME, NOW).unwrap();
         assert!(matches!(roots.check(&der, NOW + 91 * DAY), Err(PkiError::Untrusted(why)) if why == "it has expired"));
         assert!(roots.check(&der, NOW - 2 * DAY).is_err());
         assert_eq!(roots.check_record(&der).unwrap().node, NodeId::of_key(&[3; 32]));
@@ -219,7 +220,7 @@ mod tests {
         );
         assert!(matches!(roots.check(&user, NOW), Err(PkiError::Malformed(_))));
         assert!(matches!(roots.check_record(&user), Err(PkiError::Malformed(_))));
-        let node = authority.issue(None, &key.public(), LEAF_LIFE, NOW).unwrap();
+        let node = authority.issue(None, &key.public(), LEAF_LIFETIME, NOW).unwrap();
         assert!(matches!(roots.check_user(&node, NOW), Err(PkiError::NotUser(_))));
         assert!(roots.check_user(authority.certificate(), NOW).is_err());
 
@@ -233,7 +234,7 @@ mod tests {
             strangers.check_user(&forged, NOW),
             Err(PkiError::Untrusted(_))
         ));
-        for life in [Duration::ZERO, crate::pki::USER_LIFE_MAX + DAY] {
+        for life in [Duration::ZERO, crate::pki::USER_LIFETIME_MAX + DAY] {
             assert_eq!(
                 authority.issue_user(&name, &key.public(), life, NOW),
                 Err(PkiError::Life)

@@ -25,13 +25,13 @@ pub fn server(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Result<Serve
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.store(), provider.clone())
         .clear_root_hint_subjects()
         .build()
-        .map_err(unset)?;
+        .map_err(setup_error)?;
     let mut tls = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
-        .map_err(unset)?
+        .map_err(setup_error)?
         .with_client_cert_verifier(verifier)
-        .with_single_cert(chain(certificate), private(key)?)
-        .map_err(unset)?;
+        .with_single_cert(chain(certificate), private_key_der(key)?)
+        .map_err(setup_error)?;
     tls.alpn_protocols = vec![PROTOCOL.to_vec()];
     tls.send_tls13_tickets = 0;
     Ok(tls)
@@ -41,10 +41,10 @@ pub fn server(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Result<Serve
 pub fn client(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Result<ClientConfig, PkiError> {
     let mut tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_protocol_versions(&[&TLS13])
-        .map_err(unset)?
+        .map_err(setup_error)?
         .with_root_certificates(roots.store())
-        .with_client_auth_cert(chain(certificate), private(key)?)
-        .map_err(unset)?;
+        .with_client_auth_cert(chain(certificate), private_key_der(key)?)
+        .map_err(setup_error)?;
     tls.alpn_protocols = vec![PROTOCOL.to_vec()];
     tls.resumption = rustls::client::Resumption::disabled();
     tls.enable_sni = false;
@@ -53,18 +53,18 @@ pub fn client(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Result<Clien
 
 /// The server name that matches any node of the cluster.
 pub fn any_node(roots: &Roots) -> Result<ServerName<'static>, PkiError> {
-    ServerName::try_from(any_peer_name(roots.cluster())).map_err(unset)
+    ServerName::try_from(any_peer_name(roots.cluster())).map_err(setup_error)
 }
 
 fn chain(certificate: &Bytes) -> Vec<CertificateDer<'static>> {
     vec![CertificateDer::from(certificate.to_vec())]
 }
 
-fn private(key: &NodeKey) -> Result<PrivateKeyDer<'static>, PkiError> {
-    let der = key.to_der().map_err(unset)?;
+fn private_key_der(key: &NodeKey) -> Result<PrivateKeyDer<'static>, PkiError> {
+    let der = key.to_der().map_err(setup_error)?;
     Ok(PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(der.to_vec())))
 }
 
-fn unset(error: impl std::fmt::Display) -> PkiError {
+fn setup_error(error: impl std::fmt::Display) -> PkiError {
     PkiError::Untrusted(format!("TLS cannot be set up: {error}"))
 }

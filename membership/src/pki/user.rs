@@ -31,7 +31,7 @@ pub struct Role {
 impl User {
     /// Reads a certificate in DER form.
     pub fn parse(der: &[u8]) -> Result<Self, PkiError> {
-        let certificate = leaf::read(der)?;
+        let certificate = leaf::parse_end_entity(der)?;
         let (cluster, name, role) = spiffe_id(leaf::uri(&certificate)?)
             .ok_or(PkiError::NotUser("its URI is not spiffe://CLUSTER/user/NAME"))?;
         Ok(Self {

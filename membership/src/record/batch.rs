@@ -13,9 +13,9 @@ use super::{Digest, Fact, Head, Intent};
 use crate::id::{NodeId, Scope};
 
 /// Minimum records per verification thread, so that a thread is worth its startup cost.
-const CHECKED_ALONE: usize = 64;
+const RECORDS_PER_THREAD_MIN: usize = 64;
 /// Maximum threads that verify one batch.
-const CHECKERS: usize = 8;
+const VERIFY_THREADS_MAX: usize = 8;
 
 /// Facts of one origin in one scope, with the resulting head. It holds either a continuation of the receiver's facts or
 /// the full set.
@@ -128,30 +128,32 @@ impl RawFacts {
     /// Verifies the signatures. An unknown origin is accepted if the batch contains its certified node record; its
     /// public key is then returned with the batch.
     pub fn verify(self, keyring: &Keyring, certify: &dyn Certify) -> Result<(FactBatch, Option<[u8; 32]>), BatchError> {
-        let origin = Signed::<Head>::trust(self.head.clone())?.value().origin;
+        let origin = Signed::<Head>::decode_unverified(self.head.clone())?.value().origin;
         let mut learned = None;
         let mut known = Keyring::default();
         let key = match keyring.key(origin) {
             Some(key) => key,
             None => {
-                let public = self.certified(certify).ok_or(BatchError::UnknownOrigin(origin))?;
+                let public = self
+                    .certified_origin_key(certify)
+                    .ok_or(BatchError::UnknownOrigin(origin))?;
                 learned = Some(public);
                 known.insert(&public);
                 known.key(origin).ok_or(BatchError::UnknownOrigin(origin))?
             }
         };
         let head = Signed::verify(self.head, key)?;
-        let facts: Vec<Signed<Fact>> = read_all(self.facts)?;
+        let facts: Vec<Signed<Fact>> = decode_unverified(self.facts)?;
         check_all(&facts, |fact| Ok(fact.check(key)?))?;
         Ok((FactBatch::new(head, facts)?, learned))
     }
 
-    fn certified(&self, certify: &dyn Certify) -> Option<[u8; 32]> {
+    fn certified_origin_key(&self, certify: &dyn Certify) -> Option<[u8; 32]> {
         let facts = self
             .facts
             .iter()
             .rev()
-            .filter_map(|raw| Signed::<Fact>::trust(raw.clone()).ok());
+            .filter_map(|raw| Signed::<Fact>::decode_unverified(raw.clone()).ok());
         let system = facts.filter(|fact| fact.value().scope == Scope::System);
         system.into_iter().find_map(|fact| certified_key(fact.value(), certify))
     }
@@ -178,7 +180,7 @@ impl IntentBatch {
 
     /// Checks the signatures of received versions.
     pub fn verify(scope: Scope, versions: Vec<Raw>, keyring: &Keyring) -> Result<Self, BatchError> {
-        Self::check(scope, read_all(versions)?, keyring)
+        Self::check(scope, decode_unverified(versions)?, keyring)
     }
 
     /// Checks the signatures of versions that are already decoded.
@@ -211,18 +213,23 @@ impl IntentBatch {
 }
 
 /// Decodes records without verifying their signatures.
-pub(crate) fn read_all<T: Content>(records: Vec<Raw>) -> Result<Vec<Signed<T>>, BatchError> {
-    Ok(records.into_iter().map(Signed::trust).collect::<Result<_, _>>()?)
+pub(crate) fn decode_unverified<T: Content>(records: Vec<Raw>) -> Result<Vec<Signed<T>>, BatchError> {
+    Ok(records
+        .into_iter()
+        .map(Signed::decode_unverified)
+        .collect::<Result<_, _>>()?)
 }
 
 /// Checks records, in parallel if there are many: signature verification dominates the cost of receiving them.
 fn check_all<T: Sync>(records: &[T], check: impl Fn(&T) -> Result<(), BatchError> + Sync) -> Result<(), BatchError> {
     let check_part = |part: &[T]| part.iter().try_for_each(&check);
-    if records.len() <= CHECKED_ALONE {
+    if records.len() <= RECORDS_PER_THREAD_MIN {
         return check_part(records);
     }
-    let processors = thread::available_parallelism().map_or(1, NonZero::get).min(CHECKERS);
-    let (own, rest) = records.split_at(records.len().div_ceil(processors).max(CHECKED_ALONE));
+    let processors = thread::available_parallelism()
+        .map_or(1, NonZero::get)
+        .min(VERIFY_THREADS_MAX);
+    let (own, rest) = records.split_at(records.len().div_ceil(processors).max(RECORDS_PER_THREAD_MIN));
     thread::scope(|scope| {
         let start = |part| {
             (
@@ -272,16 +279,16 @@ mod tests {
 
     #[test]
     fn bad_signature_is_found_at_any_position() {
-        const MANY: usize = CHECKED_ALONE * 3 + 1;
+        const MANY: usize = RECORDS_PER_THREAD_MIN * 3 + 1;
         let (host, mut replica) = (Host::new(1), Replica::default());
-        replica.learn(&host.public());
+        replica.add_key(&host.public());
         let writes = (0..MANY).map(|n| write(&n.to_string(), Some("x"))).collect();
-        let Batch::Intents(batch) = host.wants(&mut replica, &domain("red"), 1, writes).batch else {
+        let Batch::Intents(batch) = host.write_intents(&mut replica, &domain("red"), 1, writes).batch else {
             panic!("expected an intent batch")
         };
         let verify = |records| IntentBatch::verify(domain("red"), records, replica.keyring());
         assert_eq!(verify(batch.to_raw()), Ok(batch.clone()));
-        for bad in [0, CHECKED_ALONE, MANY / 2, MANY - 1] {
+        for bad in [0, RECORDS_PER_THREAD_MIN, MANY / 2, MANY - 1] {
             let mut records = batch.to_raw();
             let mut bytes = records[bad].as_bytes().to_vec();
             bytes[7] ^= 1;

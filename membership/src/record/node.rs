@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use crate::compat::record_node::*;
 use crate::id::{ClusterId, Label, NodeId};
 
 /// Key kind of the configuration changes to [`Cluster`]. The key name is the change's version in decimal.
@@ -23,12 +24,12 @@ pub struct Anchors {
     pub nodes: Vec<NodeId>,
     /// The previous lists, newest first. Claims acknowledged under them remain valid.
     #[serde(skip)]
-    pub earlier: Vec<Earlier>,
+    pub earlier: Vec<PreviousAnchors>,
 }
 
 /// A superseded list of anchors.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Earlier {
+pub struct PreviousAnchors {
     /// Its version.
     pub version: u64,
     /// Its anchors, excluding those since removed from the cluster.
@@ -40,7 +41,7 @@ pub struct Earlier {
 impl Anchors {
     /// Creates a list with no known predecessors.
     #[must_use]
-    pub fn of(version: u64, nodes: Vec<NodeId>) -> Self {
+    pub fn new(version: u64, nodes: Vec<NodeId>) -> Self {
         Self {
             version,
             nodes,

@@ -209,12 +209,12 @@ impl<T: Content> Signed<T> {
 
     /// Decodes a value, then checks that `key` belongs to its signer and that the signature is valid.
     pub fn verify(raw: Raw, key: &VerifyingKey) -> Result<Self, SignedError> {
-        let signed = Self::trust(raw)?;
+        let signed = Self::decode_unverified(raw)?;
         signed.check(key)?;
         Ok(signed)
     }
 
-    /// Verifies a value from [`Self::trust`]: `key` must belong to its signer, and the signature must be valid.
+    /// Verifies a value from [`Self::decode_unverified`]: `key` must belong to its signer, and the signature must be valid.
     pub fn check(&self, key: &VerifyingKey) -> Result<(), SignedError> {
         let signer = self.value().signer();
         let (signature, payload) = self.raw().split().ok_or(SignedError::Malformed)?;
@@ -224,7 +224,7 @@ impl<T: Content> Signed<T> {
 
     /// Decodes a value without checking its signature. Use it only for data from this node's own disk, or to find out
     /// which key to verify with.
-    pub fn trust(raw: Raw) -> Result<Self, SignedError> {
+    pub fn decode_unverified(raw: Raw) -> Result<Self, SignedError> {
         let (_, payload) = raw.split().ok_or(SignedError::Malformed)?;
         let value = match payload {
             [FORMAT, value @ ..] => match postcard::take_from_bytes(value) {

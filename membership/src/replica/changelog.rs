@@ -7,38 +7,38 @@ use std::collections::{BTreeSet, VecDeque};
 use crate::record::Key;
 
 /// The number of changed keys that the log retains.
-const REMEMBERED: usize = 16_384;
+const CAPACITY: usize = 16_384;
 
 /// The log of recently changed keys for one domain, or for the cluster-wide data.
 #[derive(Debug, Default)]
-pub(crate) struct Touched {
+pub(crate) struct Changelog {
     /// The total number of changes logged so far, including those no longer retained.
-    moment: u64,
+    position: u64,
     /// The keys of the retained changes, oldest first.
     keys: VecDeque<Key>,
 }
 
-impl Touched {
+impl Changelog {
     /// The current position in the log: the total number of changes logged so far.
-    pub(crate) fn moment(&self) -> u64 {
-        self.moment
+    pub(crate) fn position(&self) -> u64 {
+        self.position
     }
 
     /// Appends changed keys to the log, discarding the oldest entries when it is full.
-    pub(crate) fn note<'a>(&mut self, keys: impl Iterator<Item = &'a Key>) {
+    pub(crate) fn record<'a>(&mut self, keys: impl Iterator<Item = &'a Key>) {
         for key in keys {
-            if self.keys.len() == REMEMBERED {
+            if self.keys.len() == CAPACITY {
                 self.keys.pop_front();
             }
             self.keys.push_back(key.clone());
-            self.moment += 1;
+            self.position += 1;
         }
     }
 
     /// The keys logged after position `moment`. `None` if the log has discarded some of them, or has not reached that
     /// position.
     pub(crate) fn since(&self, moment: u64) -> Option<BTreeSet<Key>> {
-        let ago = usize::try_from(self.moment.checked_sub(moment)?).ok()?;
+        let ago = usize::try_from(self.position.checked_sub(moment)?).ok()?;
         let known = self.keys.len().checked_sub(ago)?;
         Some(self.keys.iter().skip(known).cloned().collect())
     }
@@ -51,18 +51,18 @@ mod tests {
     #[test]
     fn changelog_returns_changed_keys_until_it_discards_them() {
         let key = |n: usize| Key::new("Endpoint", &format!("e{n}"));
-        let mut touched = Touched::default();
+        let mut touched = Changelog::default();
         assert_eq!(touched.since(0), Some(BTreeSet::new()));
-        touched.note([key(1), key(2), key(1)].iter());
-        assert_eq!(touched.moment(), 3);
+        touched.record([key(1), key(2), key(1)].iter());
+        assert_eq!(touched.position(), 3);
         assert_eq!(touched.since(0), Some([key(1), key(2)].into()));
         assert_eq!(touched.since(2), Some([key(1)].into()));
         assert_eq!(touched.since(3), Some(BTreeSet::new()));
         assert_eq!(touched.since(4), None, "the position is in the future");
-        let many: Vec<Key> = (0..REMEMBERED).map(key).collect();
-        touched.note(many.iter());
+        let many: Vec<Key> = (0..CAPACITY).map(key).collect();
+        touched.record(many.iter());
         assert_eq!(touched.since(2), None, "one change was discarded");
-        assert_eq!(touched.since(3).map(|keys| keys.len()), Some(REMEMBERED));
-        assert_eq!(touched.keys.len(), REMEMBERED);
+        assert_eq!(touched.since(3).map(|keys| keys.len()), Some(CAPACITY));
+        assert_eq!(touched.keys.len(), CAPACITY);
     }
 }

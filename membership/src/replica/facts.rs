@@ -36,7 +36,7 @@ pub struct FactChange {
 
 /// Whether a received batch of facts can be applied to the facts already stored for the same node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Judgement {
+pub(crate) enum BatchVerdict {
     /// The batch is no newer than the stored facts.
     Stale,
     /// The batch is newer than the stored facts, and applying it makes this change.
@@ -59,11 +59,11 @@ pub(crate) fn rank(head: &Signed<Head>) -> (u64, u64, Digest) {
 /// * The batch is newer, but includes an old fact that differs from the stored one.
 ///
 /// A batch from a later epoch contradicts the stored facts if it would lose one of them.
-pub(crate) fn forked(held: Option<&OriginFacts>, batch: &FactBatch) -> bool {
+pub(crate) fn is_fork(held: Option<&OriginFacts>, batch: &FactBatch) -> bool {
     let Some(held) = held else { return false };
     let (known, head) = (held.head.value(), batch.head().value());
     if known.epoch != head.epoch {
-        return known.epoch < head.epoch && forgets(held, batch);
+        return known.epoch < head.epoch && loses_facts(held, batch);
     }
     let twins = known.seq == head.seq && held.head.digest() != batch.head().digest();
     let differs = |fact: &Signed<Fact>| {
@@ -81,12 +81,12 @@ pub(crate) fn forked(held: Option<&OriginFacts>, batch: &FactBatch) -> bool {
 ///
 /// A stored fact is lost if it is newer than the batch's fact with the same key. If the batch lacks that key, the fact
 /// is lost only if it is newer than the whole batch: an older one may have been withdrawn and garbage-collected.
-fn forgets(held: &OriginFacts, batch: &FactBatch) -> bool {
+fn loses_facts(held: &OriginFacts, batch: &FactBatch) -> bool {
     let (head, set) = (batch.head().value(), newest(batch.facts()));
     let last = set.values().map(|fact| fact.value().stamp).max();
     let is_later = |fact: &Signed<Fact>| {
-        let said = set.get(&fact.value().key).map(|same| same.value().stamp).or(last);
-        said.is_some_and(|said| said < fact.value().stamp)
+        let stamp = set.get(&fact.value().key).map(|same| same.value().stamp).or(last);
+        stamp.is_some_and(|stamp| stamp < fact.value().stamp)
     };
     u64::try_from(set.len()) == Ok(head.count) && held.current.values().any(is_later)
 }
@@ -96,20 +96,23 @@ fn forgets(held: &OriginFacts, batch: &FactBatch) -> bool {
 /// After a disk restore, a node's facts exist in two diverging copies. `head` and `facts` are the copy that may have
 /// garbage-collected the marker, and the tested fact is from the other copy. The test also compares timestamps, because
 /// a restored node reuses sequence numbers.
-pub(crate) fn forgotten<'a>(head: &Head, facts: impl Iterator<Item = &'a Signed<Fact>>) -> impl Fn(&Fact) -> bool {
+pub(crate) fn withdrawn_below_floor<'a>(
+    head: &Head,
+    facts: impl Iterator<Item = &'a Signed<Fact>>,
+) -> impl Fn(&Fact) -> bool {
     let (epoch, floor) = (head.epoch, head.floor);
-    let said: BTreeMap<&Key, Stamp> = facts.map(|fact| (&fact.value().key, fact.value().stamp)).collect();
-    let last = said.values().max().copied();
+    let stamps: BTreeMap<&Key, Stamp> = facts.map(|fact| (&fact.value().key, fact.value().stamp)).collect();
+    let last = stamps.values().max().copied();
     move |fact| {
         let is_below = floor > 0 && (fact.epoch, fact.seq) < (epoch, floor);
-        is_below && Some(fact.stamp) < last && !said.contains_key(&fact.key)
+        is_below && Some(fact.stamp) < last && !stamps.contains_key(&fact.key)
     }
 }
 
 /// Returns those of a node's earlier `facts` that its current facts, `held`, have neither republished nor withdrawn.
 /// Skips the node's garbage collection state (`Seen`), which described its disk before the restore.
 pub(crate) fn missing<'a>(facts: impl Iterator<Item = &'a Signed<Fact>>, held: &OriginFacts) -> Vec<&'a Signed<Fact>> {
-    let is_forgotten = forgotten(held.head.value(), held.current.values());
+    let is_forgotten = withdrawn_below_floor(held.head.value(), held.current.values());
     let confirmed = gc::key();
     let is_missing = |fact: &&Signed<Fact>| {
         let fact = fact.value();
@@ -122,19 +125,19 @@ pub(crate) fn missing<'a>(facts: impl Iterator<Item = &'a Signed<Fact>>, held: &
 
 /// Decides whether a batch can be applied: either as an update to the node's stored facts, or as a complete set that
 /// replaces them.
-pub(crate) fn judge(held: Option<&OriginFacts>, batch: &FactBatch) -> Judgement {
+pub(crate) fn judge(held: Option<&OriginFacts>, batch: &FactBatch) -> BatchVerdict {
     if held.is_some_and(|held| rank(&held.head) >= rank(batch.head())) {
-        return Judgement::Stale;
+        return BatchVerdict::Stale;
     }
     held.and_then(|held| continuation(held, batch))
-        .or_else(|| whole(held, batch))
-        .map_or(Judgement::Gap, Judgement::Applies)
+        .or_else(|| full_set(held, batch))
+        .map_or(BatchVerdict::Gap, BatchVerdict::Applies)
 }
 
 fn continuation(held: &OriginFacts, batch: &FactBatch) -> Option<FactChange> {
     let (known, head) = (held.head.value(), batch.head().value());
     let follows = batch.facts().first().is_none_or(|fact| fact.value().seq > known.seq);
-    if known.epoch != head.epoch || !follows || forked(Some(held), batch) {
+    if known.epoch != head.epoch || !follows || is_fork(Some(held), batch) {
         return None;
     }
     let put = newest(batch.facts());
@@ -168,7 +171,7 @@ fn continuation(held: &OriginFacts, batch: &FactBatch) -> Option<FactChange> {
     })
 }
 
-fn whole(held: Option<&OriginFacts>, batch: &FactBatch) -> Option<FactChange> {
+fn full_set(held: Option<&OriginFacts>, batch: &FactBatch) -> Option<FactChange> {
     let head = batch.head().value();
     let set = newest(batch.facts());
     let sum = sum(set.values().copied());
@@ -208,13 +211,13 @@ pub(crate) fn sum<'a>(facts: impl Iterator<Item = &'a Signed<Fact>>) -> Digest {
 
 impl OriginFacts {
     /// Combines a node's signed summary of its facts with those facts. The caller must ensure that they match.
-    pub(crate) fn of(head: Signed<Head>, current: BTreeMap<Key, Signed<Fact>>) -> Self {
+    pub(crate) fn new(head: Signed<Head>, current: BTreeMap<Key, Signed<Fact>>) -> Self {
         let bytes = current.values().map(|fact| fact.raw().len()).sum();
         Self { head, current, bytes }
     }
 
     /// Applies `change` to a node's stored facts, `held`, and returns the result.
-    pub(crate) fn change(held: Option<Self>, change: &FactChange) -> Self {
+    pub(crate) fn apply(held: Option<Self>, change: &FactChange) -> Self {
         let bytes = Self::bytes_after(held.as_ref(), change);
         let mut current = held.map(|held| held.current).unwrap_or_default();
         for key in &change.removed {

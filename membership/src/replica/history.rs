@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use crate::compat::replica_history::*;
 use crate::record::hlc::Stamp;
 use crate::record::signed::Signed;
 use crate::record::{Dot, Intent, Key, VersionVector};
@@ -22,7 +23,7 @@ pub struct Timeline {
 
 /// The state of an object at a given time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Then<'a> {
+pub enum ObjectState<'a> {
     /// The object had not been created yet, or had been deleted.
     Absent,
     /// The object had this version.
@@ -33,7 +34,7 @@ pub enum Then<'a> {
 
 /// What a write did to its object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Act {
+pub enum ChangeKind {
     /// The write created the object.
     Created,
     /// The write replaced the object, possibly with the same content.
@@ -48,7 +49,7 @@ pub struct Entry<'a> {
     /// The version of the object that was written, with its signature.
     pub version: &'a Signed<Intent>,
     /// Whether the write created, changed or deleted the object.
-    pub act: Act,
+    pub act: ChangeKind,
     /// Whether the write replaced a version that this node does not have.
     pub gap: bool,
 }
@@ -56,7 +57,7 @@ pub struct Entry<'a> {
 impl Timeline {
     /// Builds the timeline from object versions in any order, ignoring duplicates. All must have the same `scope`.
     #[must_use]
-    pub fn of(versions: impl IntoIterator<Item = Signed<Intent>>) -> Self {
+    pub fn new(versions: impl IntoIterator<Item = Signed<Intent>>) -> Self {
         let (mut objects, mut known) = (BTreeMap::<Key, Vec<_>>::new(), BTreeSet::new());
         for version in versions {
             if known.insert(version.digest()) {
@@ -90,29 +91,29 @@ impl Timeline {
 
     /// The state of an object at `moment`, according to the writers' timestamps.
     #[must_use]
-    pub fn at(&self, key: &Key, moment: Stamp) -> Then<'_> {
+    pub fn at(&self, key: &Key, moment: Stamp) -> ObjectState<'_> {
         let versions = self.objects.get(key).map(Vec::as_slice).unwrap_or_default();
         let (before, after) = versions.split_at(versions.partition_point(|version| version.value().stamp <= moment));
-        if self.is_missing(before, after) {
-            return Then::Unknown;
+        if self.has_gap(before, after) {
+            return ObjectState::Unknown;
         }
         let is_dominated =
             |version: &Signed<Intent>| before.iter().any(|other| other.value().dominates(version.value()));
         match before.iter().rev().find(|version| !is_dominated(version)) {
-            Some(shown) if shown.value().body.is_some() => Then::Shown(shown),
-            Some(_) | None => Then::Absent,
+            Some(shown) if shown.value().body.is_some() => ObjectState::Shown(shown),
+            Some(_) | None => ObjectState::Absent,
         }
     }
 
     /// Whether this node lacks a version that the object may have had at some time. `before` and `after` are the
     /// object's known versions up to and after that time.
-    fn is_missing(&self, before: &[Signed<Intent>], after: &[Signed<Intent>]) -> bool {
+    fn has_gap(&self, before: &[Signed<Intent>], after: &[Signed<Intent>]) -> bool {
         let mut replaced = VersionVector::default();
         before
             .iter()
             .for_each(|version| replaced.join(&version.value().context));
-        let mut saw = after.iter().flat_map(|version| dots(&version.value().context));
-        saw.any(|dot| !self.dots.contains(&dot) && !replaced.contains(dot))
+        let mut seen = after.iter().flat_map(|version| dots(&version.value().context));
+        seen.any(|dot| !self.dots.contains(&dot) && !replaced.contains(dot))
     }
 
     /// Works out for each version of one object whether it created, changed or deleted the object.
@@ -128,9 +129,9 @@ impl Timeline {
             let gap = dots(context).any(|dot| !self.dots.contains(&dot) && !is_replaced(dot));
             let changes = |older: &&Intent| is_latest(older, &replaced) && older.body.is_some();
             let act = match version.value().body {
-                None => Act::Deleted,
-                Some(_) if gap || replaced.iter().any(changes) => Act::Changed,
-                Some(_) => Act::Created,
+                None => ChangeKind::Deleted,
+                Some(_) if gap || replaced.iter().any(changes) => ChangeKind::Changed,
+                Some(_) => ChangeKind::Created,
             };
             Entry { version, act, gap }
         })
@@ -159,8 +160,8 @@ mod tests {
     use crate::sim::fixture::{Host, domain, stamp, write};
 
     /// Writes the test object at time `millis`, or deletes it if `text` is `None`. Returns the new version.
-    fn wants(host: &Host, replica: &mut Replica, millis: u64, text: Option<&str>) -> Signed<Intent> {
-        let made = host.wants(replica, &domain("red"), millis, vec![write("a", text)]);
+    fn write_version(host: &Host, replica: &mut Replica, millis: u64, text: Option<&str>) -> Signed<Intent> {
+        let made = host.write_intents(replica, &domain("red"), millis, vec![write("a", text)]);
         match made.batch {
             Batch::Intents(batch) => batch.versions()[0].clone(),
             Batch::Facts(_) => unreachable!("expected an intent batch"),
@@ -172,16 +173,16 @@ mod tests {
     }
 
     /// The test object's content at each of the given times: `-` if it was absent, `?` if that is unknown.
-    fn told(timeline: &Timeline, moments: impl IntoIterator<Item = u64>) -> Vec<String> {
-        let said = |moment| match timeline.at(&key(), stamp(moment)) {
-            Then::Absent => "-".to_owned(),
-            Then::Unknown => "?".to_owned(),
-            Then::Shown(version) => {
+    fn contents_at(timeline: &Timeline, moments: impl IntoIterator<Item = u64>) -> Vec<String> {
+        let content_at = |moment| match timeline.at(&key(), stamp(moment)) {
+            ObjectState::Absent => "-".to_owned(),
+            ObjectState::Unknown => "?".to_owned(),
+            ObjectState::Shown(version) => {
                 let body = version.value().body.as_ref().unwrap();
                 String::from_utf8(body.bytes.to_vec()).unwrap()
             }
         };
-        moments.into_iter().map(said).collect()
+        moments.into_iter().map(content_at).collect()
     }
 
     #[test]
@@ -190,33 +191,38 @@ mod tests {
         let texts = [Some("1"), Some("2"), None, Some("4")];
         let versions: Vec<_> = (1..)
             .zip(texts)
-            .map(|(at, text)| wants(&host, &mut replica, at * 10, text))
+            .map(|(at, text)| write_version(&host, &mut replica, at * 10, text))
             .collect();
-        let timeline = Timeline::of(versions.iter().rev().chain(&versions).cloned());
+        let timeline = Timeline::new(versions.iter().rev().chain(&versions).cloned());
         assert_eq!(
-            told(&timeline, [9, 10, 19, 20, 30, 39, 40, 99]),
+            contents_at(&timeline, [9, 10, 19, 20, 30, 39, 40, 99]),
             ["-", "1", "1", "2", "-", "-", "4", "4"]
         );
         let acts: Vec<_> = timeline.entries().iter().map(|entry| (entry.act, entry.gap)).collect();
-        let all = [Act::Created, Act::Deleted, Act::Changed, Act::Created];
+        let all = [
+            ChangeKind::Created,
+            ChangeKind::Deleted,
+            ChangeKind::Changed,
+            ChangeKind::Created,
+        ];
         assert_eq!(acts, all.map(|act| (act, false)));
         assert_eq!(timeline.keys().collect::<Vec<_>>(), [&key()]);
-        assert_eq!(timeline.at(&Key::new("K", "b"), stamp(50)), Then::Absent);
+        assert_eq!(timeline.at(&Key::new("K", "b"), stamp(50)), ObjectState::Absent);
     }
 
     /// A node lacks a version if it trimmed it from its history, or was offline until the version was replaced.
     #[test]
     fn object_state_is_unknown_at_times_whose_version_is_missing() {
         let (host, mut replica) = (Host::new(1), Replica::default());
-        let [one, two, three] = [10, 20, 30].map(|at| wants(&host, &mut replica, at, Some(&at.to_string())));
-        let forgotten = Timeline::of([two.clone(), three.clone()]);
-        assert_eq!(told(&forgotten, [5, 15, 20, 30]), ["?", "?", "20", "30"]);
+        let [one, two, three] = [10, 20, 30].map(|at| write_version(&host, &mut replica, at, Some(&at.to_string())));
+        let forgotten = Timeline::new([two.clone(), three.clone()]);
+        assert_eq!(contents_at(&forgotten, [5, 15, 20, 30]), ["?", "?", "20", "30"]);
         let gaps = |timeline: &Timeline| timeline.entries().iter().map(|entry| entry.gap).collect::<Vec<_>>();
         assert_eq!(gaps(&forgotten), [false, true]);
-        let away = Timeline::of([one, three]);
-        assert_eq!(told(&away, [5, 10, 20, 30]), ["?", "?", "?", "30"]);
+        let away = Timeline::new([one, three]);
+        assert_eq!(contents_at(&away, [5, 10, 20, 30]), ["?", "?", "?", "30"]);
         assert_eq!(gaps(&away), [true, false]);
-        assert_eq!(told(&Timeline::of([two]), [20, 99]), ["20", "20"]);
+        assert_eq!(contents_at(&Timeline::new([two]), [20, 99]), ["20", "20"]);
     }
 
     /// A new object's first version lists earlier writes to other objects as seen, because peers may still store
@@ -225,7 +231,7 @@ mod tests {
     fn earlier_writes_to_other_objects_are_not_reported_as_missing_versions() {
         let (host, mut replica) = (Host::new(1), Replica::default());
         let writes = |replica: &mut Replica, name, millis, text| {
-            let made = host.wants(replica, &domain("red"), millis, vec![write(name, text)]);
+            let made = host.write_intents(replica, &domain("red"), millis, vec![write(name, text)]);
             match made.batch {
                 Batch::Intents(batch) => batch.versions()[0].clone(),
                 Batch::Facts(_) => unreachable!("expected an intent batch"),
@@ -237,26 +243,30 @@ mod tests {
         replica.set_floor(&domain("red"), VersionVector([(dot.writer, dot.counter)].into()));
         let one = writes(&mut replica, "a", 30, Some("1"));
         assert!(one.value().context.contains(dot), "the context includes the floor");
-        let timeline = Timeline::of([other, gone, one]);
-        assert_eq!(told(&timeline, [5, 25, 30]), ["-", "-", "1"]);
+        let timeline = Timeline::new([other, gone, one]);
+        assert_eq!(contents_at(&timeline, [5, 25, 30]), ["-", "-", "1"]);
         let newest = timeline.entries()[0];
-        assert_eq!((newest.act, newest.gap), (Act::Created, false));
+        assert_eq!((newest.act, newest.gap), (ChangeKind::Created, false));
     }
 
     #[test]
     fn timeline_shows_the_later_of_two_concurrent_writes() {
         let (one, two) = (Host::new(1), Host::new(2));
         let (mut here, mut there) = (Replica::default(), Replica::default());
-        let a = wants(&one, &mut here, 10, Some("a"));
-        let b = wants(&two, &mut there, 20, Some("b"));
+        let a = write_version(&one, &mut here, 10, Some("a"));
+        let b = write_version(&two, &mut there, 20, Some("b"));
         let batch = crate::record::batch::IntentBatch::new(domain("red"), vec![b.clone()]).unwrap();
         here.merge(&Batch::Intents(batch)).unwrap();
-        let c = wants(&one, &mut here, 30, Some("c"));
-        let timeline = Timeline::of([a.clone(), b.clone(), c.clone()]);
-        assert_eq!(told(&timeline, [5, 10, 20, 30]), ["-", "a", "b", "c"]);
+        let c = write_version(&one, &mut here, 30, Some("c"));
+        let timeline = Timeline::new([a.clone(), b.clone(), c.clone()]);
+        assert_eq!(contents_at(&timeline, [5, 10, 20, 30]), ["-", "a", "b", "c"]);
         let acts: Vec<_> = timeline.entries().iter().map(|entry| entry.act).collect();
-        assert_eq!(acts, [Act::Changed, Act::Created, Act::Created]);
-        let half = Timeline::of([b, c]);
-        assert_eq!(told(&half, [5, 20, 30]), ["?", "?", "c"], "a may have been visible");
+        assert_eq!(acts, [ChangeKind::Changed, ChangeKind::Created, ChangeKind::Created]);
+        let half = Timeline::new([b, c]);
+        assert_eq!(
+            contents_at(&half, [5, 20, 30]),
+            ["?", "?", "c"],
+            "a may have been visible"
+        );
     }
 }

@@ -24,7 +24,7 @@ pub const VERSION_BYTES_MAX: usize = 384 * 1024 * 1024;
 
 /// One sixteenth of a node's quota of object versions is reserved for deletions. Deleting an object that another node
 /// wrote also uses quota.
-const LEFT_FOR_DELETES: usize = 16;
+const DELETE_RESERVE_DIVISOR: usize = 16;
 
 /// The storage quotas of one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,38 +47,38 @@ impl Default for Limits {
 }
 
 impl Limits {
-    fn facts_fill(&self, usage: Usage) -> bool {
+    fn facts_full(&self, usage: Usage) -> bool {
         usage.facts >= self.facts || usage.fact_bytes >= self.fact_bytes
     }
 
-    fn versions_fill(&self, usage: Usage) -> bool {
+    fn versions_full(&self, usage: Usage) -> bool {
         usage.versions >= self.versions || usage.version_bytes >= self.version_bytes
     }
 }
 
 /// One node's object versions in the order in which they are evicted when it is over quota, oldest first. Maps a
 /// version's write counter and hash to its domain, object key and size.
-pub(super) type Queue = BTreeMap<(u64, Digest), (Scope, Key, usize)>;
+pub(super) type EvictionQueue = BTreeMap<(u64, Digest), (Scope, Key, usize)>;
 
 impl Replica {
     /// Replaces the default storage quotas, for tests.
     #[cfg(test)]
-    pub(crate) fn allowing(mut self, limits: Limits) -> Self {
+    pub(crate) fn with_limits(mut self, limits: Limits) -> Self {
         self.limits = limits;
         self
     }
 
     /// Whether `node` has enough quota left to write this many more object versions and bytes. Over its quota, peers
     /// would evict its oldest writes. Deletions are exempt from this check.
-    pub(crate) fn may_add(&self, node: NodeId, versions: usize, bytes: usize) -> bool {
+    pub(crate) fn quota_allows_versions(&self, node: NodeId, versions: usize, bytes: usize) -> bool {
         let usage = self.usage(node);
-        let share = |limit: usize| limit - limit / LEFT_FOR_DELETES;
+        let share = |limit: usize| limit - limit / DELETE_RESERVE_DIVISOR;
         usage.versions.saturating_add(versions) <= share(self.limits.versions)
             && usage.version_bytes.saturating_add(bytes) <= share(self.limits.version_bytes)
     }
 
     /// Whether `node` stays within its quota if its facts in `scope` are replaced by this many facts and bytes.
-    pub(crate) fn may_say(&self, node: NodeId, scope: &Scope, facts: usize, bytes: usize) -> bool {
+    pub(crate) fn quota_allows_facts(&self, node: NodeId, scope: &Scope, facts: usize, bytes: usize) -> bool {
         let usage = self.usage(node);
         let held = self.origin(scope, node);
         let (before, before_bytes) = held.map_or((0, 0), |held| (held.current.len(), held.bytes()));
@@ -88,29 +88,29 @@ impl Replica {
 
     /// Whether a received object version must be refused, because newer versions from the same node fill that node's
     /// quota.
-    pub(crate) fn is_crowded_out(&self, version: &Signed<Intent>) -> bool {
+    pub(crate) fn is_over_version_quota(&self, version: &Signed<Intent>) -> bool {
         let dot = version.value().dot;
-        let first = self.usages.queue(dot.writer).and_then(Queue::first_key_value);
-        self.limits.versions_fill(self.usage(dot.writer))
+        let first = self.usages.queue(dot.writer).and_then(EvictionQueue::first_key_value);
+        self.limits.versions_full(self.usage(dot.writer))
             && first.is_some_and(|(first, _)| (dot.counter, version.digest()) < *first)
     }
 
     /// Whether a node's facts for a domain must be refused, because its facts that are kept in preference already fill
     /// its quota. Those are the cluster-wide facts and those of domains whose names sort earlier.
-    pub(crate) fn has_no_room_for_facts(&self, node: NodeId, scope: &Scope) -> bool {
-        self.limits.facts_fill(self.usage(node)) && self.limits.facts_fill(self.facts_before(node, scope))
+    pub(crate) fn is_over_fact_quota(&self, node: NodeId, scope: &Scope) -> bool {
+        self.limits.facts_full(self.usage(node)) && self.limits.facts_full(self.facts_before(node, scope))
     }
 
     /// The nodes whose facts in `scope` must be refused because their storage quota is full.
-    pub(crate) fn without_room_in(&self, scope: &Scope) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn nodes_over_fact_quota(&self, scope: &Scope) -> impl Iterator<Item = NodeId> {
         let nodes = self.usages.nodes();
-        nodes.filter(move |node| self.has_no_room_for_facts(*node, scope))
+        nodes.filter(move |node| self.is_over_fact_quota(*node, scope))
     }
 
     /// Evicts the records of `node` that exceed its storage quota, and returns the changes to write to disk.
-    pub(crate) fn trim(&mut self, node: NodeId) -> Vec<Change> {
-        let mut gone = self.versions_beyond(node);
-        gone.extend(self.facts_beyond(node));
+    pub(crate) fn enforce_quota(&mut self, node: NodeId) -> Vec<Change> {
+        let mut gone = self.versions_over_quota(node);
+        gone.extend(self.facts_over_quota(node));
         gone.iter().for_each(|change| self.apply(change));
         gone
     }
@@ -120,16 +120,16 @@ impl Replica {
         self.usages.nodes().collect()
     }
 
-    fn versions_beyond(&mut self, writer: NodeId) -> Vec<Change> {
+    fn versions_over_quota(&mut self, writer: NodeId) -> Vec<Change> {
         let mut usage = self.usage(writer);
         let mut gone: BTreeMap<Scope, Vec<(Key, Digest)>> = BTreeMap::new();
-        if self.limits.versions_fill(usage) {
-            self.queue_up(writer);
+        if self.limits.versions_full(usage) {
+            self.build_eviction_queue(writer);
         }
         for (&(_, digest), (scope, key, bytes)) in self.usages.queue(writer).into_iter().flatten() {
             usage.versions = usage.versions.saturating_sub(1);
             usage.version_bytes = usage.version_bytes.saturating_sub(*bytes);
-            if !self.limits.versions_fill(usage) {
+            if !self.limits.versions_full(usage) {
                 break;
             }
             gone.entry(scope.clone()).or_default().push((key.clone(), digest));
@@ -145,14 +145,14 @@ impl Replica {
     }
 
     /// Lists a node's object versions in eviction order, unless that was done before. Called when it reaches its quota.
-    fn queue_up(&mut self, writer: NodeId) {
+    fn build_eviction_queue(&mut self, writer: NodeId) {
         if self.usages.queue(writer).is_none() {
             let versions = self
                 .scopes
                 .values()
                 .flat_map(|state| state.intents.values().flat_map(super::Siblings::versions));
             let own = versions.filter(|version| version.value().dot.writer == writer);
-            let queue = own.map(super::usage::queued).collect();
+            let queue = own.map(super::usage::queue_entry).collect();
             self.usages.open_queue(writer, queue);
         }
     }
@@ -170,14 +170,14 @@ impl Replica {
         before
     }
 
-    fn facts_beyond(&self, node: NodeId) -> Vec<Change> {
+    fn facts_over_quota(&self, node: NodeId) -> Vec<Change> {
         let (mut before, mut gone) = (Usage::default(), Vec::new());
-        if !self.limits.facts_fill(self.usage(node)) {
+        if !self.limits.facts_full(self.usage(node)) {
             return gone;
         }
         for (scope, state) in &self.scopes {
             let Some(held) = state.facts.get(&node) else { continue };
-            if self.limits.facts_fill(before) {
+            if self.limits.facts_full(before) {
                 gone.push(Change::Forgotten(scope.clone(), node));
             }
             before.facts += held.current.len();

@@ -29,17 +29,18 @@ mod tombstones;
 mod usage;
 pub mod writer;
 
-use self::changelog::Touched;
+use self::changelog::Changelog;
 pub use self::facts::FactChange;
-use self::facts::{Judgement, OriginFacts};
+use self::facts::{BatchVerdict, OriginFacts};
 pub(crate) use self::limits::Limits;
 pub use self::limits::{FACT_BYTES_MAX, FACTS_MAX, VERSION_BYTES_MAX, VERSIONS_MAX};
 pub use self::removals::{Removed, Replaced};
 use self::root::Sums;
 pub use self::siblings::{SIBLINGS_MAX, Siblings};
-pub use self::tombstones::Survey;
+pub use self::tombstones::TombstoneSummary;
 pub use self::usage::Usage;
 use self::usage::Usages;
+pub use crate::compat::replica::*;
 use crate::id::{NodeId, Scope};
 use crate::record::batch::{Batch, FactBatch, IntentBatch};
 use crate::record::keyring::Keyring;
@@ -132,7 +133,7 @@ pub struct Replica {
     /// The removed nodes, each with its cutoff: the highest write counter at which its writes are still valid.
     removed: BTreeMap<NodeId, u64>,
     /// The total number of changes applied to this replica.
-    moment: u64,
+    change_count: u64,
 }
 
 #[derive(Debug, Default)]
@@ -147,7 +148,7 @@ struct ScopeState {
     /// The number of stored versions that delete an object.
     tombstones: usize,
     sums: Sums,
-    touched: Touched,
+    changelog: Changelog,
 }
 
 /// Read-only access to the replica.
@@ -194,9 +195,9 @@ impl Replica {
 
     /// The fact that each node publishes under `key`, excluding withdrawn ones. The cost is linear in the number of
     /// nodes.
-    pub fn facts_about(&self, scope: &Scope, key: &Key) -> impl Iterator<Item = &Fact> {
-        let said = self.heads(scope).filter_map(|held| held.current.get(key));
-        said.map(Signed::value).filter(|fact| fact.body.is_some())
+    pub fn facts_with_key(&self, scope: &Scope, key: &Key) -> impl Iterator<Item = &Fact> {
+        let facts = self.heads(scope).filter_map(|held| held.current.get(key));
+        facts.map(Signed::value).filter(|fact| fact.body.is_some())
     }
 
     /// The node that most recently published or withdrew a fact under `key`. A withdrawal counts until it is
@@ -222,22 +223,22 @@ impl Replica {
     /// How many times an object or fact in `scope` has changed since this process started. Pass the number to
     /// [`Self::touched`] later to learn what changed in between.
     #[must_use]
-    pub fn moment(&self, scope: &Scope) -> u64 {
-        self.scopes.get(scope).map_or(0, |state| state.touched.moment())
+    pub fn changelog_position(&self, scope: &Scope) -> u64 {
+        self.scopes.get(scope).map_or(0, |state| state.changelog.position())
     }
 
     /// The total number of changes applied to this replica since this process started.
     #[must_use]
-    pub fn moment_of_all(&self) -> u64 {
-        self.moment
+    pub fn change_count(&self) -> u64 {
+        self.change_count
     }
 
     /// The keys of the objects and facts that changed since [`Self::moment`] returned `since`. `None` if the changelog
     /// does not reach back that far.
     #[must_use]
-    pub fn touched(&self, scope: &Scope, since: u64) -> Option<BTreeSet<Key>> {
+    pub fn changed_since(&self, scope: &Scope, since: u64) -> Option<BTreeSet<Key>> {
         match self.scopes.get(scope) {
-            Some(state) => state.touched.since(since),
+            Some(state) => state.changelog.since(since),
             None => (since == 0).then(BTreeSet::new),
         }
     }
@@ -341,7 +342,7 @@ impl Replica {
 /// Methods that change the replica.
 impl Replica {
     /// Adds a node's public key, so that its records can be verified.
-    pub fn learn(&mut self, public: &[u8; 32]) -> Option<NodeId> {
+    pub fn add_key(&mut self, public: &[u8; 32]) -> Option<NodeId> {
         self.keyring.insert(public)
     }
 
@@ -364,7 +365,7 @@ impl Replica {
 
     fn plan_facts(&self, batch: &FactBatch) -> Result<Merged, Gap> {
         let Head { scope, origin, .. } = batch.head().value();
-        if self.is_out(*origin) {
+        if self.is_removed(*origin) {
             return Ok(Merged {
                 change: None,
                 forked: None,
@@ -372,11 +373,11 @@ impl Replica {
             });
         }
         let held = self.origin(scope, *origin);
-        let forked = facts::forked(held, batch);
+        let forked = facts::is_fork(held, batch);
         let change = match facts::judge(held, batch) {
-            Judgement::Stale => None,
-            Judgement::Applies(change) => Some(Change::Facts(change)),
-            Judgement::Gap => {
+            BatchVerdict::Stale => None,
+            BatchVerdict::Applies(change) => Some(Change::Facts(change)),
+            BatchVerdict::Gap => {
                 return Err(Gap {
                     origin: *origin,
                     forked,
@@ -395,7 +396,7 @@ impl Replica {
         let counts = batch
             .versions()
             .iter()
-            .filter(|version| !self.is_void(version.value().dot));
+            .filter(|version| !self.is_invalidated(version.value().dot));
         for version in counts {
             by_key.entry(&version.value().key).or_default().push(version);
         }
@@ -431,22 +432,22 @@ impl Replica {
 
     fn apply_facts(&mut self, change: &FactChange) {
         let Head { scope, origin, .. } = change.head.value();
-        self.moment += 1;
+        self.change_count += 1;
         let state = self.scopes.entry(scope.clone()).or_default();
         let held = state.facts.remove(origin);
         state
             .sums
             .replace_head(held.as_ref().map(|held| held.head.digest()), change.head.digest());
         let put = change.put.iter().map(|fact| &fact.value().key);
-        state.touched.note(put.chain(&change.removed));
+        state.changelog.record(put.chain(&change.removed));
         let before = held.as_ref().map(|held| (held.current.len(), held.bytes()));
-        let after = OriginFacts::change(held, change);
+        let after = OriginFacts::apply(held, change);
         self.usages.replace_facts(*origin, before, &after);
         state.facts.insert(*origin, after);
     }
 
     fn apply_intents(&mut self, change: &IntentChange) {
-        self.moment += 1;
+        self.change_count += 1;
         let state = self.scopes.entry(change.scope.clone()).or_default();
         let mut by_key: BTreeMap<&Key, Vec<&Signed<Intent>>> = BTreeMap::new();
         for version in &change.put {
@@ -458,7 +459,7 @@ impl Replica {
         for (key, _) in &change.removed {
             by_key.entry(key).or_default();
         }
-        state.touched.note(by_key.keys().copied());
+        state.changelog.record(by_key.keys().copied());
         let removed: BTreeSet<(&Key, Digest)> = change.removed.iter().map(|(key, digest)| (key, *digest)).collect();
         for (key, added) in by_key {
             let held = state.intents.remove(key);
@@ -467,10 +468,10 @@ impl Replica {
                 .iter()
                 .flat_map(Siblings::versions)
                 .filter(|version| !goes(version));
-            let after = Siblings::of(kept.chain(added).cloned().collect());
+            let after = Siblings::new(kept.chain(added).cloned().collect());
             state.sums.replace_object(held.as_ref(), after.as_ref());
             for version in held.iter().flat_map(Siblings::versions) {
-                self.usages.take(version);
+                self.usages.remove(version);
             }
             for version in after.iter().flat_map(Siblings::versions) {
                 self.usages.add(version);

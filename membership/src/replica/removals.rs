@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Change, IntentChange, Replica};
-use crate::consensus::decree::Removal;
+use crate::consensus::config_change::Removal;
 use crate::id::{NodeId, Scope};
 use crate::record::batch::IntentBatch;
 use crate::record::hlc::Stamp;
@@ -24,7 +24,7 @@ pub struct Replaced {
 }
 
 impl Replaced {
-    fn is_by(&self, other: &Intent) -> bool {
+    fn was_replaced_by(&self, other: &Intent) -> bool {
         self.at == other.stamp && other.dominates(self.version.value())
     }
 }
@@ -43,14 +43,14 @@ pub struct Removed {
 impl Replica {
     /// Whether `node` was removed from the cluster.
     #[must_use]
-    pub fn is_out(&self, node: NodeId) -> bool {
+    pub fn is_removed(&self, node: NodeId) -> bool {
         self.removed.contains_key(&node)
     }
 
     /// Whether the write with the ID `dot` is invalid: its writer was removed from the cluster, and its counter is
     /// above the last one that the removal accepts.
     #[must_use]
-    pub fn is_void(&self, dot: Dot) -> bool {
+    pub fn is_invalidated(&self, dot: Dot) -> bool {
         self.removed.get(&dot.writer).is_some_and(|cut| dot.counter > *cut)
     }
 
@@ -62,7 +62,7 @@ impl Replica {
     }
 
     /// The highest write counter among the stored object versions that the node `writer` wrote.
-    pub(crate) fn highest_held(&self, writer: NodeId) -> u64 {
+    pub(crate) fn highest_stored_counter(&self, writer: NodeId) -> u64 {
         let held = self.scopes.values().flat_map(|state| state.intents.values());
         let dots = held.flat_map(super::Siblings::all).map(|version| version.dot);
         let counters = dots.filter(|dot| dot.writer == writer).map(|dot| dot.counter);
@@ -71,8 +71,8 @@ impl Replica {
 
     /// The stored object versions that would become invalid if a node were removed. Empty if it is already removed.
     #[must_use]
-    pub fn void_after(&self, removal: &Removal) -> Vec<Signed<Intent>> {
-        if self.is_out(removal.node) {
+    pub fn invalidated_by(&self, removal: &Removal) -> Vec<Signed<Intent>> {
+        if self.is_removed(removal.node) {
             return Vec::new();
         }
         let beyond = |version: &Intent| version.dot.writer == removal.node && version.dot.counter > removal.cut;
@@ -86,7 +86,7 @@ impl Replica {
     /// Applies a node's removal from the cluster: drops its facts, and its object writes with a counter above
     /// `removal.cut`. Later merges refuse both.
     ///
-    /// `past` holds the earlier versions of the objects that [`Self::void_after`] returns. Such a version is restored
+    /// `past` holds the earlier versions of the objects that [`Self::invalidated_by`] returns. Such a version is restored
     /// if only dropped writes had replaced it. The node's public key is kept to verify its remaining writes. Removing a
     /// node again changes nothing.
     pub fn remove(&mut self, removal: &Removal, past: &[Replaced]) -> Removed {
@@ -99,14 +99,16 @@ impl Replica {
         let scopes: Vec<Scope> = self.scopes.keys().cloned().collect();
         for scope in scopes {
             let facts = self.forget_facts(&scope, removal.node);
-            let void = self.void_in(&scope);
-            if facts || !void.is_empty() {
+            let invalidated = self.invalidated_in(&scope);
+            if facts || !invalidated.is_empty() {
                 removed.scopes.push(scope.clone());
             }
-            if !void.is_empty() {
-                removed.changes.extend(self.uncover(&scope, &void, past));
+            if !invalidated.is_empty() {
+                removed
+                    .changes
+                    .extend(self.restore_replaced(&scope, &invalidated, past));
             }
-            removed.void.extend(void);
+            removed.void.extend(invalidated);
             if let Some(state) = self.scopes.get_mut(&scope) {
                 clamp(&mut state.seen, &self.removed);
             }
@@ -116,8 +118,8 @@ impl Replica {
 
     /// Drops a removed node's invalid object versions, `void`, and restores the earlier versions that only they had
     /// replaced.
-    fn uncover(&mut self, scope: &Scope, void: &[Signed<Intent>], past: &[Replaced]) -> Vec<Change> {
-        let removed = void
+    fn restore_replaced(&mut self, scope: &Scope, invalidated: &[Signed<Intent>], past: &[Replaced]) -> Vec<Change> {
+        let removed = invalidated
             .iter()
             .map(|version| (version.value().key.clone(), version.digest()));
         let dropped = Change::Intents(IntentChange {
@@ -126,7 +128,7 @@ impl Replica {
             removed: removed.collect(),
         });
         self.apply(&dropped);
-        let covered = self.covered_by(scope, void, past);
+        let covered = self.replaced_only_by(scope, invalidated, past);
         // The past versions need no signature check: they were verified when they first arrived.
         let back = IntentBatch::new(scope.clone(), covered).ok();
         let back = back.and_then(|batch| self.plan_intents(&batch).change);
@@ -136,17 +138,22 @@ impl Replica {
 
     /// The past object versions to restore: those that the invalid versions in `void` replaced, directly or indirectly,
     /// and that no valid version has replaced.
-    fn covered_by(&self, scope: &Scope, void: &[Signed<Intent>], past: &[Replaced]) -> Vec<Signed<Intent>> {
+    fn replaced_only_by(
+        &self,
+        scope: &Scope,
+        invalidated: &[Signed<Intent>],
+        past: &[Replaced],
+    ) -> Vec<Signed<Intent>> {
         let mut by_key: BTreeMap<&Key, Vec<&Replaced>> = BTreeMap::new();
         for replaced in past.iter().filter(|replaced| replaced.version.value().scope == *scope) {
             by_key.entry(&replaced.version.value().key).or_default().push(replaced);
         }
         let (mut known, mut back): (BTreeSet<Digest>, _) = (BTreeSet::new(), Vec::new());
-        let mut covering: Vec<&Signed<Intent>> = void.iter().collect();
+        let mut covering: Vec<&Signed<Intent>> = invalidated.iter().collect();
         while let Some(by) = covering.pop() {
             let of = by_key.get(&by.value().key).map(Vec::as_slice).unwrap_or_default();
-            let counts = |version: &Intent| !self.is_void(version.dot);
-            for Replaced { version, .. } in of.iter().filter(|replaced| replaced.is_by(by.value())) {
+            let counts = |version: &Intent| !self.is_invalidated(version.dot);
+            for Replaced { version, .. } in of.iter().filter(|replaced| replaced.was_replaced_by(by.value())) {
                 let replaces = |other: &&Replaced| {
                     let other = other.version.value();
                     counts(other) && other.dominates(version.value())
@@ -156,7 +163,8 @@ impl Replica {
                 }
                 if !counts(version.value()) {
                     covering.push(version);
-                } else if !self.is_dead(scope, version.value()) && !of.iter().copied().any(|other| replaces(&other)) {
+                } else if !self.is_obsolete(scope, version.value()) && !of.iter().copied().any(|other| replaces(&other))
+                {
                     back.push(version.clone());
                 }
             }
@@ -173,21 +181,21 @@ impl Replica {
         };
         self.usages.forget_facts(node, &held);
         state.sums.replace_head(Some(held.head.digest()), Default::default());
-        state.touched.note(held.current.keys());
-        self.moment += 1;
+        state.changelog.record(held.current.keys());
+        self.change_count += 1;
         true
     }
 
-    fn void_in(&self, scope: &Scope) -> Vec<Signed<Intent>> {
+    fn invalidated_in(&self, scope: &Scope) -> Vec<Signed<Intent>> {
         let held = self.intents(scope).flat_map(|(_, siblings)| siblings.versions());
-        held.filter(|version| self.is_void(version.value().dot))
+        held.filter(|version| self.is_invalidated(version.value().dot))
             .cloned()
             .collect()
     }
 
     /// Lowers each removed node's counter in `seen` to that of its last valid write, so that nothing waits for a write
     /// that will be refused.
-    pub(crate) fn without_void(&self, mut seen: VersionVector) -> VersionVector {
+    pub(crate) fn clamp_to_cutoffs(&self, mut seen: VersionVector) -> VersionVector {
         clamp(&mut seen, &self.removed);
         seen
     }
@@ -225,30 +233,30 @@ mod tests {
         let scope = domain("red");
         let mut replica = Replica::default();
         let mut made = vec![
-            stays.says(&mut replica, &scope, 1, vec![write("port", Some("here"))]),
-            out.says(&mut replica, &scope, 1, vec![write("port", Some("there"))]),
-            stays.wants(
+            stays.write_facts(&mut replica, &scope, 1, vec![write("port", Some("here"))]),
+            out.write_facts(&mut replica, &scope, 1, vec![write("port", Some("there"))]),
+            stays.write_intents(
                 &mut replica,
                 &scope,
                 5,
                 vec![write("a", Some("first")), write("b", Some("first"))],
             ),
-            out.wants(&mut replica, &scope, 20, vec![write("a", Some("early"))]),
-            out.wants(
+            out.write_intents(&mut replica, &scope, 20, vec![write("a", Some("early"))]),
+            out.write_intents(
                 &mut replica,
                 &scope,
                 90,
                 vec![write("b", Some("void")), write("c", Some("void"))],
             ),
         ];
-        made.push(out.says(&mut replica, &scope, 95, vec![write("port", None)]));
-        made.push(stays.wants(&mut replica, &scope, 99, vec![write("b", Some("over it"))]));
+        made.push(out.write_facts(&mut replica, &scope, 95, vec![write("port", None)]));
+        made.push(stays.write_intents(&mut replica, &scope, 99, vec![write("b", Some("over it"))]));
         made.into_iter().map(|made| made.batch).collect()
     }
 
     fn shown(replica: &Replica, name: &str) -> Option<String> {
         let siblings = replica.intent(&domain("red"), &Key::new("K", name))?;
-        let body = siblings.shown().body.clone()?;
+        let body = siblings.visible().body.clone()?;
         Some(String::from_utf8(body.bytes.to_vec()).unwrap())
     }
 
@@ -281,7 +289,7 @@ mod tests {
             "writes below the cutoff stay"
         );
         assert_eq!((shown(&replica, "b"), shown(&replica, "c")), (None, None));
-        assert!(replica.is_out(out.id()) && replica.keyring().key(out.id()).is_some());
+        assert!(replica.is_removed(out.id()) && replica.keyring().key(out.id()).is_some());
         assert_eq!(
             replica.highest_counter(out.id()),
             50,
@@ -301,8 +309,8 @@ mod tests {
     #[test]
     fn domain_written_only_by_a_removed_node_does_not_affect_replica_hashes() {
         let (out, mut heard, mut spared) = (Host::new(1), Replica::default(), Replica::default());
-        out.says(&mut heard, &domain("own"), 1, vec![write("a", Some("1"))]);
-        out.wants(&mut heard, &domain("own"), 90, vec![write("a", Some("void"))]);
+        out.write_facts(&mut heard, &domain("own"), 1, vec![write("a", Some("1"))]);
+        out.write_intents(&mut heard, &domain("own"), 90, vec![write("a", Some("void"))]);
         for replica in [&mut heard, &mut spared] {
             replica.remove(&removal(&out, 50), &[]);
         }

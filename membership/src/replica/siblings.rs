@@ -16,17 +16,17 @@ pub const SIBLINGS_MAX: usize = 8;
 
 /// How often a merge may recompute an object's current versions after evicting those over [`SIBLINGS_MAX`]. Once is
 /// enough, unless several nodes exceed that limit with forged versions that supersede each other in a cycle.
-const ROUNDS: usize = 8;
+const EVICTION_ROUNDS_MAX: usize = 8;
 
 /// The write counter and hash of an object version, which order the versions of one node from oldest to newest.
-type Place = (u64, Digest);
+type WriteOrder = (u64, Digest);
 
 /// The current versions of one object: normally one, several after concurrent writes, and never none.
 ///
 /// To save memory, the only derived value cached is the key's hash bucket, which is read for all objects at once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Siblings {
-    shown: Signed<Intent>,
+    visible: Signed<Intent>,
     /// The versions that are concurrent with the visible one (`shown`), newest first by timestamp.
     others: Box<[Signed<Intent>]>,
     bucket: u8,
@@ -45,8 +45,8 @@ impl Siblings {
     /// The version of the object that readers see: the one with the latest timestamp, or on a tie the highest writer
     /// ID.
     #[must_use]
-    pub fn shown(&self) -> &Intent {
-        self.shown.value()
+    pub fn visible(&self) -> &Intent {
+        self.visible.value()
     }
 
     /// All concurrent versions of the object, the visible one first.
@@ -56,7 +56,7 @@ impl Siblings {
 
     /// All concurrent versions of the object with their signatures, the visible one first.
     pub fn versions(&self) -> impl Iterator<Item = &Signed<Intent>> {
-        std::iter::once(&self.shown).chain(&self.others)
+        std::iter::once(&self.visible).chain(&self.others)
     }
 
     /// How many of the object's concurrent versions are deletions.
@@ -79,7 +79,7 @@ impl Siblings {
 
     /// The hash of the object's key.
     pub(crate) fn key_digest(&self) -> Digest {
-        key_digest(&self.shown().key)
+        key_digest(&self.visible().key)
     }
 
     /// The first byte of the key's hash. It assigns the object to one of the 256 buckets in which replicas are
@@ -89,13 +89,13 @@ impl Siblings {
     }
 
     /// Builds the set from versions of one object, none of which may supersede another. `None` if `versions` is empty.
-    pub(crate) fn of(mut versions: Vec<Signed<Intent>>) -> Option<Self> {
+    pub(crate) fn new(mut versions: Vec<Signed<Intent>>) -> Option<Self> {
         versions.sort_unstable_by(|a, b| rank(b).cmp(&rank(a)));
         let mut versions = versions.into_iter();
         let shown = versions.next()?;
         Some(Self {
             bucket: key_digest(&shown.value().key).0[0],
-            shown,
+            visible: shown,
             others: versions.collect(),
         })
     }
@@ -111,18 +111,18 @@ pub(crate) fn join<'a>(held: Option<&Siblings>, incoming: impl Iterator<Item = &
     let mut counting: Vec<_> = held.iter().chain(&fresh).copied().collect();
     let mut crowded = BTreeSet::new();
     let mut kept = maximal(&counting);
-    for _ in 0..ROUNDS {
-        let last = last_kept(&kept);
+    for _ in 0..EVICTION_ROUNDS_MAX {
+        let last = oldest_kept(&kept);
         if last.is_empty() {
             break;
         }
         // Evict the versions over the limit. The same node's versions that they superseded are older, so they go too.
-        counting.retain(|version| stays(&last, version));
+        counting.retain(|version| is_within_limit(&last, version));
         crowded.extend(last.into_keys());
         kept = maximal(&counting);
     }
-    let last = last_kept(&kept);
-    kept.retain(|version| stays(&last, version));
+    let last = oldest_kept(&kept);
+    kept.retain(|version| is_within_limit(&last, version));
     let kept: BTreeSet<Digest> = kept.iter().map(|version| version.digest()).collect();
     let stays = |version: &&&Signed<Intent>| kept.contains(&version.digest());
     SiblingsChange {
@@ -147,13 +147,13 @@ fn maximal<'a>(versions: &[&'a Signed<Intent>]) -> Vec<&'a Signed<Intent>> {
 }
 
 /// For each node that wrote more than [`SIBLINGS_MAX`] of `versions`, the counter and hash of the oldest one to keep.
-fn last_kept(versions: &[&Signed<Intent>]) -> BTreeMap<NodeId, Place> {
-    let mut by_writer: BTreeMap<NodeId, Vec<Place>> = BTreeMap::new();
+fn oldest_kept(versions: &[&Signed<Intent>]) -> BTreeMap<NodeId, WriteOrder> {
+    let mut by_writer: BTreeMap<NodeId, Vec<WriteOrder>> = BTreeMap::new();
     for version in versions {
         let of = by_writer.entry(version.value().dot.writer).or_default();
-        of.push(place(version));
+        of.push(write_order(version));
     }
-    let last = |(writer, mut places): (NodeId, Vec<Place>)| {
+    let last = |(writer, mut places): (NodeId, Vec<WriteOrder>)| {
         places.sort_unstable_by(|a, b| b.cmp(a));
         let more = places.len() > SIBLINGS_MAX;
         Some((writer, *places.get(SIBLINGS_MAX - 1).filter(|_| more)?))
@@ -161,13 +161,13 @@ fn last_kept(versions: &[&Signed<Intent>]) -> BTreeMap<NodeId, Place> {
     by_writer.into_iter().filter_map(last).collect()
 }
 
-fn stays(last: &BTreeMap<NodeId, Place>, version: &Signed<Intent>) -> bool {
+fn is_within_limit(last: &BTreeMap<NodeId, WriteOrder>, version: &Signed<Intent>) -> bool {
     last.get(&version.value().dot.writer)
-        .is_none_or(|last| place(version) >= *last)
+        .is_none_or(|last| write_order(version) >= *last)
 }
 
 /// The sort key that orders the object versions written by one node, oldest first.
-fn place(version: &Signed<Intent>) -> Place {
+fn write_order(version: &Signed<Intent>) -> WriteOrder {
     (version.value().dot.counter, version.digest())
 }
 

@@ -20,13 +20,13 @@ const CASES: u32 = 256;
 #[derive(Debug, Clone)]
 enum Step {
     /// The host publishes or withdraws facts.
-    Say(u8, Vec<(u8, bool)>),
+    WriteFacts(u8, Vec<(u8, bool)>),
     /// The host writes or deletes objects.
-    Want(u8, Vec<(u8, bool)>),
+    WriteIntents(u8, Vec<(u8, bool)>),
     /// The first host merges the second host's whole replica.
-    Take(u8, u8),
+    MergeFrom(u8, u8),
     /// The host rolls back to before it last published facts, as if its disk were restored.
-    Forget(u8),
+    RestoreDisk(u8),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -34,10 +34,10 @@ fn step() -> impl Strategy<Value = Step> {
     let writes =
         || proptest::collection::btree_map(0u8..4, any::<bool>(), 1..4).prop_map(|map| map.into_iter().collect());
     prop_oneof![
-        4 => (host(), writes()).prop_map(|(host, writes)| Step::Say(host, writes)),
-        4 => (host(), writes()).prop_map(|(host, writes)| Step::Want(host, writes)),
-        3 => (host(), host()).prop_map(|(to, from)| Step::Take(to, from)),
-        1 => host().prop_map(Step::Forget),
+        4 => (host(), writes()).prop_map(|(host, writes)| Step::WriteFacts(host, writes)),
+        4 => (host(), writes()).prop_map(|(host, writes)| Step::WriteIntents(host, writes)),
+        3 => (host(), host()).prop_map(|(to, from)| Step::MergeFrom(to, from)),
+        1 => host().prop_map(Step::RestoreDisk),
     ]
 }
 
@@ -77,29 +77,29 @@ fn play(count: u8, steps: &[Step]) -> (Vec<Batch>, Vec<Vec<Batch>>) {
     for (number, step) in steps.iter().enumerate() {
         let at = number as u64 + 1;
         match step {
-            Step::Say(host, names) => {
+            Step::WriteFacts(host, names) => {
                 let index = index_of(*host);
                 before[index] = everything(&replicas[index]);
                 written.push(
                     hosts[index]
-                        .says(&mut replicas[index], &scope, at, writes(names, number))
+                        .write_facts(&mut replicas[index], &scope, at, writes(names, number))
                         .batch,
                 );
             }
-            Step::Want(host, names) => {
+            Step::WriteIntents(host, names) => {
                 let index = index_of(*host);
                 written.push(
                     hosts[index]
-                        .wants(&mut replicas[index], &scope, at, writes(names, number))
+                        .write_intents(&mut replicas[index], &scope, at, writes(names, number))
                         .batch,
                 );
             }
-            Step::Take(to, from) => {
+            Step::MergeFrom(to, from) => {
                 for batch in everything(&replicas[index_of(*from)]) {
                     replicas[index_of(*to)].merge(&batch).unwrap();
                 }
             }
-            Step::Forget(host) => {
+            Step::RestoreDisk(host) => {
                 let index = index_of(*host);
                 replicas[index] = Replica::default();
                 for batch in &before[index] {
@@ -152,7 +152,7 @@ proptest! {
     ) {
         // Skip disk restores. After one, replicas converge only by exchanging whole states, which the previous test
         // covers.
-        let steps: Vec<_> = steps.into_iter().filter(|step| !matches!(step, Step::Forget(_))).collect();
+        let steps: Vec<_> = steps.into_iter().filter(|step| !matches!(step, Step::RestoreDisk(_))).collect();
         let (written, _) = play(hosts, &steps);
         let roots = order.map(|seed| {
             let mut shuffled: Vec<_> = written.iter().enumerate().collect();
@@ -178,21 +178,21 @@ proptest! {
 fn fact_batch_is_merged_only_if_no_current_fact_is_missing() {
     let (host, scope) = (Host::new(1), domain("red"));
     let mut origin = Replica::default();
-    let first = host.says(
+    let first = host.write_facts(
         &mut origin,
         &scope,
         1,
         vec![write("a", Some("1")), write("b", Some("1"))],
     );
-    host.says(&mut origin, &scope, 2, vec![write("a", Some("2"))]);
-    let third = host.says(&mut origin, &scope, 3, vec![write("a", Some("3"))]);
+    host.write_facts(&mut origin, &scope, 2, vec![write("a", Some("2"))]);
+    let third = host.write_facts(&mut origin, &scope, 3, vec![write("a", Some("3"))]);
     let mut other = merge_all([&first.batch]);
     assert_eq!(
         other.merge(&third.batch).map(|merged| merged.change.is_some()),
         Ok(true),
         "the skipped batch is superseded"
     );
-    let fourth = host.says(&mut origin, &scope, 4, vec![write("b", Some("4"))]);
+    let fourth = host.write_facts(&mut origin, &scope, 4, vec![write("b", Some("4"))]);
     let mut empty = Replica::default();
     assert_eq!(
         empty.merge(&fourth.batch),
@@ -220,12 +220,12 @@ fn markers_of_withdrawn_facts_are_eventually_dropped() {
     let mut late = Replica::default();
     for number in 0..100 {
         let name = format!("n{number}");
-        let made = host.says(&mut origin, &scope, number, vec![write(&name, Some("x"))]);
+        let made = host.write_facts(&mut origin, &scope, number, vec![write(&name, Some("x"))]);
         follower.merge(&made.batch).unwrap();
         if number == 0 {
             late.merge(&made.batch).unwrap();
         }
-        let made = host.says(&mut origin, &scope, number, vec![write(&name, None)]);
+        let made = host.write_facts(&mut origin, &scope, number, vec![write(&name, None)]);
         follower.merge(&made.batch).unwrap();
     }
     let head = origin.head(&scope, host.id()).unwrap().clone();
@@ -251,10 +251,10 @@ fn markers_of_withdrawn_facts_are_eventually_dropped() {
 fn replicas_with_contradicting_facts_of_one_node_converge_on_one_copy() {
     let (host, scope) = (Host::new(1), domain("red"));
     let mut one = Replica::default();
-    host.says(&mut one, &scope, 1, vec![write("a", Some("1"))]);
+    host.write_facts(&mut one, &scope, 1, vec![write("a", Some("1"))]);
     let mut two = merge_all(&everything(&one));
-    host.says(&mut one, &scope, 2, vec![write("a", Some("left"))]);
-    host.says(&mut two, &scope, 2, vec![write("a", Some("right"))]);
+    host.write_facts(&mut one, &scope, 2, vec![write("a", Some("left"))]);
+    host.write_facts(&mut two, &scope, 2, vec![write("a", Some("right"))]);
     let states = [everything(&one), everything(&two)];
     let mut forked = Vec::new();
     for (replica, state) in [(&mut one, &states[1]), (&mut two, &states[0])] {
@@ -271,7 +271,7 @@ fn replicas_with_contradicting_facts_of_one_node_converge_on_one_copy() {
         &states[0]
     };
     let mut loser = merge_all(lost);
-    let next = host.says(&mut loser, &scope, 3, vec![write("b", Some("3"))]);
+    let next = host.write_facts(&mut loser, &scope, 3, vec![write("b", Some("3"))]);
     assert_eq!(
         one.merge(&next.batch),
         Err(Gap {
@@ -285,18 +285,18 @@ fn replicas_with_contradicting_facts_of_one_node_converge_on_one_copy() {
 fn recovery_after_disk_restore_does_not_revive_facts_whose_withdrawal_was_garbage_collected() {
     let (host, scope) = (Host::new(1), domain("red"));
     let mut before = Replica::default();
-    host.says(
+    host.write_facts(
         &mut before,
         &scope,
         1,
         vec![write("kept", Some("1")), write("gone", Some("1"))],
     );
     let mut peers = merge_all(&everything(&before));
-    host.says(&mut peers, &scope, 2, vec![write("gone", None)]);
+    host.write_facts(&mut peers, &scope, 2, vec![write("gone", None)]);
     let many = |body| (0..200).map(|n| write(&format!("many-{n}"), body)).collect::<Vec<_>>();
-    host.says(&mut peers, &scope, 3, many(Some("1")));
-    host.says(&mut peers, &scope, 4, many(None));
-    host.says(&mut before, &scope, 9, vec![write("beside", Some("9"))]);
+    host.write_facts(&mut peers, &scope, 3, many(Some("1")));
+    host.write_facts(&mut peers, &scope, 4, many(None));
+    host.write_facts(&mut before, &scope, 9, vec![write("beside", Some("9"))]);
     let all = everything(&peers);
     let Some(Batch::Facts(theirs)) = all.first() else {
         unreachable!()
@@ -316,14 +316,14 @@ fn recovery_after_disk_restore_does_not_revive_facts_whose_withdrawal_was_garbag
 fn withdrawn_fact_stays_withdrawn_after_two_disk_restores() {
     let (host, scope) = (Host::new(1), domain("red"));
     let mut first = Replica::default();
-    host.says(
+    host.write_facts(
         &mut first,
         &scope,
         1,
         vec![write("kept", Some("1")), write("gone", Some("1"))],
     );
     let (mut peers, mut second) = (merge_all(&everything(&first)), merge_all(&everything(&first)));
-    host.says(&mut peers, &scope, 2, vec![write("gone", None)]);
+    host.write_facts(&mut peers, &scope, 2, vec![write("gone", None)]);
     for old in [&mut first, &mut second] {
         let all = everything(&peers);
         let Some(Batch::Facts(theirs)) = all.first() else {
@@ -342,16 +342,16 @@ fn withdrawn_fact_stays_withdrawn_after_two_disk_restores() {
 fn recovery_after_disk_restore_keeps_the_newest_fact_per_key_from_disk_and_peers() {
     let (host, scope) = (Host::new(1), domain("red"));
     let mut before = Replica::default();
-    host.says(
+    host.write_facts(
         &mut before,
         &scope,
         1,
         vec![write("a", Some("1")), write("b", Some("1")), write("gone", Some("1"))],
     );
     let mut peers = merge_all(&everything(&before));
-    host.says(&mut peers, &scope, 5, vec![write("a", Some("5")), write("gone", None)]);
-    host.says(&mut peers, &scope, 6, vec![write("c", Some("6"))]);
-    host.says(&mut before, &scope, 7, vec![write("b", Some("7"))]);
+    host.write_facts(&mut peers, &scope, 5, vec![write("a", Some("5")), write("gone", None)]);
+    host.write_facts(&mut peers, &scope, 6, vec![write("c", Some("6"))]);
+    host.write_facts(&mut before, &scope, 7, vec![write("b", Some("7"))]);
     let all = everything(&peers);
     let Some(Batch::Facts(theirs)) = all.first() else {
         unreachable!()
@@ -385,14 +385,14 @@ fn recovery_after_disk_restore_keeps_the_newest_fact_per_key_from_disk_and_peers
 fn write_that_saw_all_concurrent_versions_replaces_them() {
     let (a, b, scope) = (Host::new(1), Host::new(2), domain("red"));
     let (mut left, mut right) = (Replica::default(), Replica::default());
-    let one = a.wants(&mut left, &scope, 10, vec![write("x", Some("a"))]);
-    let two = b.wants(&mut right, &scope, 11, vec![write("x", Some("b"))]);
+    let one = a.write_intents(&mut left, &scope, 10, vec![write("x", Some("a"))]);
+    let two = b.write_intents(&mut right, &scope, 11, vec![write("x", Some("b"))]);
     left.merge(&two.batch).unwrap();
     let key = &one.dots[0].0;
     let siblings = left.intent(&scope, key).unwrap();
     assert_eq!(siblings.all().count(), 2);
-    assert_eq!(siblings.shown().stamp, stamp(11));
-    let three = a.wants(&mut left, &scope, 9, vec![write("x", None)]);
+    assert_eq!(siblings.visible().stamp, stamp(11));
+    let three = a.write_intents(&mut left, &scope, 9, vec![write("x", None)]);
     assert_eq!(
         left.intent(&scope, key).unwrap().all().count(),
         1,

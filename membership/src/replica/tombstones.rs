@@ -10,7 +10,7 @@ use crate::record::{Digest, Dot, Intent, VersionVector};
 
 /// A summary of the stored tombstones (object deletions) of one domain, or of the cluster-wide data.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Survey {
+pub struct TombstoneSummary {
     /// For each node, the write counter up to which all members must confirm its writes before the tombstones can be
     /// garbage-collected. Ignores deletions that conflict with a concurrent update.
     pub wanted: VersionVector,
@@ -23,17 +23,17 @@ pub struct Survey {
     pub bytes: usize,
 }
 
-impl Survey {
+impl TombstoneSummary {
     /// Whether a deletion by `writer`, with a write counter up to `upto`, still conflicts with a concurrent update.
     #[must_use]
-    pub fn is_open(&self, writer: NodeId, upto: u64) -> bool {
+    pub fn has_conflict(&self, writer: NodeId, upto: u64) -> bool {
         self.open.get(&writer).is_some_and(|first| *first <= upto)
     }
 
     /// Lowers the write counter `upto` to just before the first deletion by `writer` that still conflicts with a
     /// concurrent update.
     #[must_use]
-    pub fn settled(&self, writer: NodeId, upto: u64) -> u64 {
+    pub fn cap_below_conflict(&self, writer: NodeId, upto: u64) -> u64 {
         let first = self.open.get(&writer).copied().unwrap_or(u64::MAX);
         upto.min(first.saturating_sub(1))
     }
@@ -55,8 +55,8 @@ impl Replica {
     /// Counts the tombstones (object deletions), and finds the writes that all members must confirm before the
     /// tombstones can be garbage-collected.
     #[must_use]
-    pub fn survey(&self, scope: &Scope) -> Survey {
-        let mut survey = Survey::default();
+    pub fn tombstone_summary(&self, scope: &Scope) -> TombstoneSummary {
+        let mut survey = TombstoneSummary::default();
         if self.tombstones(scope) == 0 {
             return survey;
         }
@@ -81,7 +81,7 @@ impl Replica {
     /// For each (node, write counter) in `asked`, a checksum of the stored object versions that the node wrote up to
     /// that counter. Each request comes with the counters that all members have confirmed; deletions that these allow
     /// to be garbage-collected are left out.
-    pub(crate) fn sums_of<'a>(
+    pub(crate) fn statement_sums<'a>(
         &self,
         scope: &Scope,
         asked: impl Iterator<Item = ((NodeId, u64), &'a VersionVector)>,
@@ -120,7 +120,7 @@ impl Replica {
     }
 
     /// Records that this replica lacks none of each node's object writes up to that node's counter in `seen`.
-    pub(crate) fn note_seen(&mut self, scope: &Scope, seen: &VersionVector) {
+    pub(crate) fn mark_seen(&mut self, scope: &Scope, seen: &VersionVector) {
         if let Some(state) = self.scopes.get_mut(scope) {
             state.seen.join(seen);
         }
@@ -128,7 +128,7 @@ impl Replica {
 
     /// Whether an object version that is not stored here is obsolete. It is if all members have confirmed its writer's
     /// writes up to it, because it must then have been superseded or garbage-collected.
-    pub(crate) fn is_dead(&self, scope: &Scope, version: &Intent) -> bool {
+    pub(crate) fn is_obsolete(&self, scope: &Scope, version: &Intent) -> bool {
         self.floor(scope).is_some_and(|floor| floor.contains(version.dot))
     }
 
@@ -138,11 +138,11 @@ impl Replica {
             return None;
         }
         let floor = self.floor(scope)?;
-        self.without(scope, |version| is_covered(version.value(), floor))
+        self.plan_removal(scope, |version| is_covered(version.value(), floor))
     }
 
     /// The change that removes every object version for which `goes` returns true. `None` if there are none.
-    pub(crate) fn without(&self, scope: &Scope, goes: impl Fn(&Signed<Intent>) -> bool) -> Option<IntentChange> {
+    pub(crate) fn plan_removal(&self, scope: &Scope, goes: impl Fn(&Signed<Intent>) -> bool) -> Option<IntentChange> {
         let versions = self
             .intents(scope)
             .flat_map(|(key, siblings)| siblings.versions().map(move |version| (key, version)));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Replica;
 use super::facts::OriginFacts;
-use super::limits::Queue;
+use super::limits::EvictionQueue;
 use crate::id::{NodeId, Scope};
 use crate::record::signed::Signed;
 use crate::record::{Digest, Intent, Key};
@@ -25,13 +25,13 @@ pub struct Usage {
 /// The storage usage of every node that has written a record.
 #[derive(Debug, Default)]
 pub(super) struct Usages {
-    of: BTreeMap<NodeId, Usage>,
+    by_node: BTreeMap<NodeId, Usage>,
     /// For each node that has reached its storage quota, its object versions in the order in which they are evicted.
-    queues: BTreeMap<NodeId, Queue>,
+    queues: BTreeMap<NodeId, EvictionQueue>,
 }
 
 /// The sort key and value under which an object version is listed in its writer's eviction queue.
-pub(super) fn queued(version: &Signed<Intent>) -> ((u64, Digest), (Scope, Key, usize)) {
+pub(super) fn queue_entry(version: &Signed<Intent>) -> ((u64, Digest), (Scope, Key, usize)) {
     let Intent { dot, scope, key, .. } = version.value();
     let what = (scope.clone(), key.clone(), version.raw().len());
     ((dot.counter, version.digest()), what)
@@ -39,47 +39,47 @@ pub(super) fn queued(version: &Signed<Intent>) -> ((u64, Digest), (Scope, Key, u
 
 impl Usages {
     pub(super) fn of(&self, node: NodeId) -> Usage {
-        self.of.get(&node).copied().unwrap_or_default()
+        self.by_node.get(&node).copied().unwrap_or_default()
     }
 
     pub(super) fn nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.of.keys().copied()
+        self.by_node.keys().copied()
     }
 
-    pub(super) fn queue(&self, writer: NodeId) -> Option<&Queue> {
+    pub(super) fn queue(&self, writer: NodeId) -> Option<&EvictionQueue> {
         self.queues.get(&writer)
     }
 
-    pub(super) fn open_queue(&mut self, writer: NodeId, queue: Queue) {
+    pub(super) fn open_queue(&mut self, writer: NodeId, queue: EvictionQueue) {
         self.queues.insert(writer, queue);
     }
 
     pub(super) fn replace_facts(&mut self, origin: NodeId, before: Option<(usize, usize)>, after: &OriginFacts) {
         let (facts, bytes) = before.unwrap_or_default();
-        let usage = self.of.entry(origin).or_default();
+        let usage = self.by_node.entry(origin).or_default();
         usage.facts = (usage.facts + after.current.len()).saturating_sub(facts);
         usage.fact_bytes = (usage.fact_bytes + after.bytes()).saturating_sub(bytes);
     }
 
     pub(super) fn forget_facts(&mut self, origin: NodeId, held: &OriginFacts) {
-        let usage = self.of.entry(origin).or_default();
+        let usage = self.by_node.entry(origin).or_default();
         usage.facts = usage.facts.saturating_sub(held.current.len());
         usage.fact_bytes = usage.fact_bytes.saturating_sub(held.bytes());
     }
 
     pub(super) fn add(&mut self, version: &Signed<Intent>) {
         let writer = version.value().dot.writer;
-        let usage = self.of.entry(writer).or_default();
+        let usage = self.by_node.entry(writer).or_default();
         usage.versions += 1;
         usage.version_bytes += version.raw().len();
         if let Some(queue) = self.queues.get_mut(&writer) {
-            queue.extend([queued(version)]);
+            queue.extend([queue_entry(version)]);
         }
     }
 
-    pub(super) fn take(&mut self, version: &Signed<Intent>) {
+    pub(super) fn remove(&mut self, version: &Signed<Intent>) {
         let writer = version.value().dot.writer;
-        let usage = self.of.entry(writer).or_default();
+        let usage = self.by_node.entry(writer).or_default();
         usage.versions = usage.versions.saturating_sub(1);
         usage.version_bytes = usage.version_bytes.saturating_sub(version.raw().len());
         if let Some(queue) = self.queues.get_mut(&writer) {
@@ -94,7 +94,7 @@ impl Usages {
 impl Replica {
     /// The total size of all stored records, including signatures.
     pub(crate) fn bytes(&self) -> usize {
-        let usages = self.usages.of.values();
+        let usages = self.usages.by_node.values();
         usages.map(|usage| usage.fact_bytes + usage.version_bytes).sum()
     }
 

@@ -9,48 +9,48 @@ use super::shared::state::State;
 use super::{Alarm, Liveness, Member};
 use crate::id::NodeId;
 use crate::liveness::gossip::Gossip;
-use crate::liveness::health::Doubt;
+use crate::liveness::health::UnreliableView;
 use crate::mesh::Mesh;
 use crate::{pki, wallclock};
 
 /// How long an event is shown.
-const SHOWN: Duration = Duration::from_secs(600);
+const EVENT_TTL: Duration = Duration::from_secs(600);
 /// Maximum number of stored events, in total and per alarm name, so that a flood of one kind cannot hide the others.
 const EVENTS_MAX: usize = 64;
-const SAME_MAX: usize = 8;
+const EVENTS_PER_NAME_MAX: usize = 8;
 
 /// Remaining validity of the ten-year root certificate below which `ca-expiring` is raised.
 const ROOT_EXPIRES_SOON: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// Maximum number of nodes listed in the `ca-rotating` alarm.
-const PENDING_NAMED: usize = 5;
+const PENDING_LISTED_MAX: usize = 5;
 
 /// Number of uncollected tombstones that raises an alarm. Fewer suffice if a dead member blocks their collection.
-const TOMBSTONES_MANY: usize = 1_000;
+const TOMBSTONE_ALARM_THRESHOLD: usize = 1_000;
 
 /// Returns the current conditions and the recent events.
 pub(super) fn all(state: &State, mesh: &Mesh, gossip: &Gossip) -> Vec<Alarm> {
     let now = wallclock::monotonic();
-    let mut alarms = state.events().shown(now);
+    let mut alarms = state.events().active(now);
     let conditions = [
         removed(state),
         certificate(state),
         root(state),
         rotation(state),
         wire(state),
-        filling(state),
+        nearly_full(state),
         health(state, now),
         state
-            .clock_off()
+            .clock_skew()
             .map(|off| alarm("clock-off", format!("{off}; until then it takes no changes"))),
         anchors(state, mesh, gossip),
         gossip_ended(gossip),
     ];
     alarms.extend(conditions.into_iter().flatten());
-    if !state.is_out() {
+    if !state.is_removed() {
         alarms.extend(tombstones(state));
     }
     for (reason, words, age) in mesh.refusals() {
-        let words = format!("{} ago, {reason}: {words}", for_people(age));
+        let words = format!("{} ago, {reason}: {words}", format_duration(age));
         alarms.push(alarm("peer-refused", words));
     }
     for (node, offence) in gossip.offences() {
@@ -76,21 +76,21 @@ fn alarm(name: &str, message: String) -> Alarm {
 fn removed(state: &State) -> Option<Alarm> {
     let why = "this node was removed from the cluster: peers reject it, and its workloads cannot reach other hosts. Stop it \
      and run `fabric-node reset`; it can join again with a token";
-    state.is_out().then(|| alarm("node-removed", why.to_owned()))
+    state.is_removed().then(|| alarm("node-removed", why.to_owned()))
 }
 
 fn certificate(state: &State) -> Option<Alarm> {
-    let (held, now) = (renewal::held(state), wallclock::since_epoch());
-    let why = state.unrenewed().unwrap_or_else(|| "no anchor answered".to_owned());
+    let (held, now) = (renewal::current_certificate(state), wallclock::since_epoch());
+    let why = state.renewal_error().unwrap_or_else(|| "no anchor answered".to_owned());
     let then =
         "renewal will be retried; check that an anchor is reachable and holds the CA key (`fabricctl anchor list`)";
-    if held.is_over(now) {
+    if held.is_expired(now) {
         let words =
             format!("this node's certificate has expired and peers refuse it; it was not renewed: {why}; {then}");
         return Some(alarm("certificate-expired", words));
     }
     held.is_expiring(now).then(|| {
-        let left = for_people(held.left(now));
+        let left = format_duration(held.remaining(now));
         let words = format!("this node's certificate expires in {left} and was not renewed: {why}; {then}");
         alarm("certificate-expiring", words)
     })
@@ -98,20 +98,20 @@ fn certificate(state: &State) -> Option<Alarm> {
 
 /// Warns early that the issuing root expires, because an operator has to replace it.
 fn root(state: &State) -> Option<Alarm> {
-    let roots = state.roster().standing().roots().to_vec();
+    let roots = state.roster().config().roots().to_vec();
     let (_, not_after) = pki::root_validity(roots.last()?).ok()?;
     let left = not_after.saturating_sub(wallclock::since_epoch());
     (left < ROOT_EXPIRES_SOON).then(|| {
         let words = format!(
             "the cluster's CA certificate expires in {}: replace it with `fabricctl ca rotate`",
-            for_people(left)
+            format_duration(left)
         );
         alarm("ca-expiring", words)
     })
 }
 
 fn rotation(state: &State) -> Option<Alarm> {
-    if state.roster().standing().roots().len() < 2 {
+    if state.roster().config().roots().len() < 2 {
         return None;
     }
     let ca = certificates::ca(state);
@@ -125,10 +125,14 @@ fn rotation(state: &State) -> Option<Alarm> {
         pending => {
             let named: Vec<String> = pending
                 .iter()
-                .take(PENDING_NAMED)
-                .map(|node| called(state, *node))
+                .take(PENDING_LISTED_MAX)
+                .map(|node| display_name(state, *node))
                 .collect();
-            let more = if pending.len() > PENDING_NAMED { ", …" } else { "" };
+            let more = if pending.len() > PENDING_LISTED_MAX {
+                ", …"
+            } else {
+                ""
+            };
             format!(
                 "{all} have certificates from the new root, {}{more} not yet: start those that are stopped; \
                  `fabricctl ca show`",
@@ -140,7 +144,7 @@ fn rotation(state: &State) -> Option<Alarm> {
 }
 
 /// The node's name, or its ID if the name is unknown.
-fn called(state: &State, node: NodeId) -> String {
+fn display_name(state: &State, node: NodeId) -> String {
     let roster = state.roster();
     roster
         .record(node)
@@ -148,7 +152,7 @@ fn called(state: &State, node: NodeId) -> String {
 }
 
 /// Formats a duration in a single unit, from seconds to days.
-fn for_people(time: Duration) -> String {
+fn format_duration(time: Duration) -> String {
     match time.as_secs() {
         seconds @ 0..120 => format!("{seconds} s"),
         seconds @ 120..7_200 => format!("{} minutes", seconds / 60),
@@ -158,7 +162,7 @@ fn for_people(time: Duration) -> String {
 }
 
 fn wire(state: &State) -> Option<Alarm> {
-    let agreed = state.roster().standing().wire();
+    let agreed = state.roster().config().wire();
     (agreed > state.wire.max()).then(|| {
         let words = format!(
             "the cluster uses wire version {agreed}, but this node supports only {}: peers reject it, and it forwards with \
@@ -169,8 +173,8 @@ fn wire(state: &State) -> Option<Alarm> {
     })
 }
 
-fn filling(state: &State) -> Option<Alarm> {
-    capacity::filling(state.roster().len()).map(|words| alarm("cell-filling", words))
+fn nearly_full(state: &State) -> Option<Alarm> {
+    capacity::alarm_message(state.roster().len()).map(|words| alarm("cell-filling", words))
 }
 
 fn tombstones(state: &State) -> Option<Alarm> {
@@ -179,7 +183,7 @@ fn tombstones(state: &State) -> Option<Alarm> {
     let awaited = members.iter().filter(|member| held.waiting_for.contains(&member.id));
     let awaited: Vec<_> = awaited.collect();
     let is_gone = |member: &&Member| member.liveness == Liveness::Dead;
-    let lasts = held.count >= TOMBSTONES_MANY || awaited.iter().any(is_gone);
+    let lasts = held.count >= TOMBSTONE_ALARM_THRESHOLD || awaited.iter().any(is_gone);
     (held.count > 0 && lasts && !awaited.is_empty()).then(|| {
         let names: Vec<&str> = awaited.iter().map(|member| member.record.name.as_str()).collect();
         let words = format!(
@@ -195,13 +199,16 @@ fn tombstones(state: &State) -> Option<Alarm> {
 
 fn health(state: &State, now: Instant) -> Option<Alarm> {
     let until = "it does not act on peer liveness until its timers have been on time for 10 s";
-    let doubt = state.health().doubt(now)?;
-    Some(match doubt {
-        Doubt::Late => alarm(
+    let reason = state.health().doubt(now)?;
+    Some(match reason {
+        UnreliableView::Late => alarm(
             "ticks-late",
             format!("this node's timers fired late: it was paused or is short of CPU; {until}"),
         ),
-        Doubt::MassDeath { died, knew } => alarm(
+        UnreliableView::MassDeath {
+            died,
+            live_before: knew,
+        } => alarm(
             "mass-death",
             format!(
                 "{died} of {knew} peers were lost at once: this node may be the one that is cut off, look at its underlay; \
@@ -213,21 +220,21 @@ fn health(state: &State, now: Instant) -> Option<Alarm> {
 
 /// Raises an alarm if this node cannot reach a quorum of the anchors.
 fn anchors(state: &State, mesh: &Mesh, gossip: &Gossip) -> Option<Alarm> {
-    if state.is_out() {
+    if state.is_removed() {
         return None;
     }
     let (live, roster) = (gossip.live(), state.roster());
-    let (standing, live) = (roster.standing(), live.borrow());
+    let (config, live) = (roster.config(), live.borrow());
     // A node that has just started is connected before gossip reports it as live.
-    let is_here = |node| node == state.own() || mesh.has(node) || live.contains(&node);
-    let lost: Vec<_> = standing
-        .seats()
+    let is_here = |node| node == state.id() || mesh.is_connected(node) || live.contains(&node);
+    let lost: Vec<_> = config
+        .anchors()
         .iter()
-        .map(|seat| seat.node)
+        .map(|anchor| anchor.node)
         .filter(|node| !is_here(*node))
         .collect();
-    let all = standing.seats().len();
-    (all - lost.len() < standing.majority()).then(|| {
+    let all = config.anchors().len();
+    (all - lost.len() < config.majority()).then(|| {
         let named: Vec<String> = lost.iter().map(ToString::to_string).collect();
         let words = format!(
             "{} of {all} anchors cannot be reached from here ({}): until a majority can, no node joins or is \
@@ -256,19 +263,19 @@ pub(crate) struct Events {
 
 impl Events {
     /// Records an event; a repeat only refreshes its time. Returns whether the event was added.
-    pub(super) fn note(&mut self, name: &str, message: String, now: Instant) -> bool {
-        self.last.retain(|_, at| now.duration_since(*at) < SHOWN);
+    pub(super) fn record(&mut self, name: &str, message: String, now: Instant) -> bool {
+        self.last.retain(|_, at| now.duration_since(*at) < EVENT_TTL);
         let key = (name.to_owned(), message);
         let same = self.last.keys().filter(|(of, _)| of == name).count();
-        if (self.last.len() >= EVENTS_MAX || same >= SAME_MAX) && !self.last.contains_key(&key) {
+        if (self.last.len() >= EVENTS_MAX || same >= EVENTS_PER_NAME_MAX) && !self.last.contains_key(&key) {
             return false;
         }
         self.last.insert(key, now).is_none()
     }
 
     /// The events that have not expired.
-    pub(super) fn shown(&self, now: Instant) -> Vec<Alarm> {
-        let fresh = self.last.iter().filter(|(_, at)| now.duration_since(**at) < SHOWN);
+    pub(super) fn active(&self, now: Instant) -> Vec<Alarm> {
+        let fresh = self.last.iter().filter(|(_, at)| now.duration_since(**at) < EVENT_TTL);
         fresh
             .map(|((name, message), _)| Alarm {
                 name: name.clone(),
@@ -286,22 +293,22 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "the test needs a base time")]
     fn events_are_deduplicated_bounded_and_expire() {
         let (now, mut events) = (Instant::now(), Events::default());
-        assert!(events.note("store-failed", "full".to_owned(), now));
-        assert!(!events.note("store-failed", "full".to_owned(), now + SHOWN / 2));
-        assert_eq!(events.shown(now + SHOWN).len(), 1);
-        assert_eq!(events.shown(now + 2 * SHOWN), []);
-        let later = now + SHOWN / 2;
+        assert!(events.record("store-failed", "full".to_owned(), now));
+        assert!(!events.record("store-failed", "full".to_owned(), now + EVENT_TTL / 2));
+        assert_eq!(events.active(now + EVENT_TTL).len(), 1);
+        assert_eq!(events.active(now + 2 * EVENT_TTL), []);
+        let later = now + EVENT_TTL / 2;
         for n in 0..1_000 {
-            events.note("bad-frame", n.to_string(), later);
+            events.record("bad-frame", n.to_string(), later);
         }
-        assert_eq!(events.shown(later).len(), 1 + SAME_MAX);
+        assert_eq!(events.active(later).len(), 1 + EVENTS_PER_NAME_MAX);
         assert!(
-            events.note("origin-forked", String::new(), later),
+            events.record("origin-forked", String::new(), later),
             "a flood of one kind does not hide other alarms"
         );
         for n in 0..1_000 {
-            events.note(&n.to_string(), String::new(), later);
+            events.record(&n.to_string(), String::new(), later);
         }
-        assert_eq!(events.shown(later).len(), EVENTS_MAX);
+        assert_eq!(events.active(later).len(), EVENTS_MAX);
     }
 }

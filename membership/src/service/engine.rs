@@ -15,7 +15,7 @@ use super::records::{clocks, releasing, writing};
 use super::shared::state::{Command, State};
 use crate::counter::Counter;
 use crate::id::Scope;
-use crate::liveness::Watch;
+use crate::liveness::LivenessTracker;
 use crate::liveness::gossip::Gossip;
 use crate::mesh::{self, Mesh};
 use crate::record::batch::Batch;
@@ -31,7 +31,7 @@ pub(super) struct Engine {
     state: Arc<State>,
     mesh: Mesh,
     gossip: Gossip,
-    watch: Watch,
+    watch: LivenessTracker,
     started: Instant,
     /// Tasks that republish this node's own facts after peers returned them.
     reclaims: TaskTracker,
@@ -50,7 +50,7 @@ impl Engine {
             state,
             mesh,
             gossip,
-            watch: Watch::default(),
+            watch: LivenessTracker::default(),
             started,
             reclaims: TaskTracker::new(),
             confirms: TaskTracker::new(),
@@ -74,9 +74,9 @@ impl Engine {
                 _ = ticks.tick() => self.tick().await,
                 Ok(()) = live.changed() => {
                     let live = live.borrow_and_update().clone();
-                    self.watch.gossip(live, wallclock::monotonic());
-                    self.weigh();
-                    self.look();
+                    self.watch.set_gossip_live(live, wallclock::monotonic());
+                    self.check_isolation();
+                    self.update_liveness();
                 }
                 Some(command) = commands.recv() => self.command(command).await,
                 Some(event) = events.recv() => self.mesh_event(event).await,
@@ -85,38 +85,38 @@ impl Engine {
     }
 
     async fn tick(&mut self) {
-        if self.state.health().beat(wallclock::monotonic()) {
+        if self.state.health().tick(wallclock::monotonic()) {
             self.state.counters.add(Counter::TicksLate);
         }
         self.handle(Event::Tick).await;
-        self.note_differences();
-        self.look();
+        self.report_divergence();
+        self.update_liveness();
         self.flush().await;
     }
 
-    fn note_differences(&self) {
+    fn report_divergence(&self) {
         let differing: Vec<Scope> = self.state.core().differing().cloned().collect();
         for scope in differing {
             let message = format!(
                 "replicas of scope {scope} still differ after a full sync: a node's disk was restored from an old \
                  copy, or a member forges records; comparing them record by record"
             );
-            self.state.note("replicas-differ", message);
+            self.state.raise_alarm("replicas-differ", message);
         }
     }
 
     async fn command(&mut self, command: Command) {
         match command {
-            Command::Local(batches, done) => self.local(batches, done).await,
-            Command::Look => self.refresh_members().await,
+            Command::Local(batches, done) => self.merge_local(batches, done).await,
+            Command::RefreshMembers => self.refresh_members().await,
         }
     }
 
-    async fn local(&mut self, batches: Vec<Batch>, done: oneshot::Sender<()>) {
+    async fn merge_local(&mut self, batches: Vec<Batch>, done: oneshot::Sender<()>) {
         for batch in batches {
-            self.take(Event::LocalBatch(batch)).await;
+            self.process(Event::LocalBatch(batch)).await;
         }
-        self.tell_readers().await;
+        self.notify_readers().await;
         // The peer may be stopping.
         let _gone = done.send(());
     }
@@ -124,32 +124,32 @@ impl Engine {
     async fn mesh_event(&mut self, event: mesh::Event) {
         match event {
             // Ignore stale events: the connection state has changed again, and another event follows.
-            mesh::Event::Up(peer, _) if !self.mesh.has(peer) => {}
-            mesh::Event::Down(peer) if self.mesh.has(peer) => {}
+            mesh::Event::Up(peer, _) if !self.mesh.is_connected(peer) => {}
+            mesh::Event::Down(peer) if self.mesh.is_connected(peer) => {}
             mesh::Event::Up(peer, wire) => {
-                self.state.core().speaks(peer, wire);
+                self.state.core().set_peer_version(peer, wire);
                 self.watch.connected(peer);
                 self.gossip.connected(peer);
                 self.handle(Event::PeerUp(peer)).await;
-                self.look();
+                self.update_liveness();
             }
             mesh::Event::Down(peer) => {
                 self.watch.disconnected(peer);
                 self.gossip.disconnected(peer);
                 self.handle(Event::PeerDown(peer)).await;
-                self.look();
+                self.update_liveness();
             }
             mesh::Event::Frame(peer, frame) => self.handle(Event::Frame(peer, frame)).await,
         }
     }
 
     async fn handle(&mut self, event: Event) {
-        self.take(event).await;
-        self.tell_readers().await;
+        self.process(event).await;
+        self.notify_readers().await;
     }
 
     /// Notifies readers once per changed scope. The channel has room for all scopes of one group commit.
-    async fn tell_readers(&mut self) {
+    async fn notify_readers(&mut self) {
         let changed = std::mem::take(&mut self.changed);
         if changed.contains(&Scope::System) {
             self.refresh_members().await;
@@ -160,13 +160,13 @@ impl Engine {
         }
     }
 
-    async fn take(&mut self, event: Event) {
+    async fn process(&mut self, event: Event) {
         let effects = self.state.core().handle(event, self.now(), &mut rand::rng());
         for effect in effects {
-            self.obey(effect).await;
+            self.apply(effect).await;
         }
-        if !self.state.is_settled() && self.reclaims.is_empty() && self.state.core().has_met() {
-            self.state.settle();
+        if !self.state.is_initial_sync_done() && self.reclaims.is_empty() && self.state.core().is_initial_sync_done() {
+            self.state.finish_initial_sync();
         }
     }
 
@@ -174,7 +174,7 @@ impl Engine {
         wallclock::monotonic().duration_since(self.started)
     }
 
-    async fn obey(&mut self, effect: Effect) {
+    async fn apply(&mut self, effect: Effect) {
         match effect {
             Effect::Send { to, frame } => {
                 // Anti-entropy repair makes up for dropped frames.
@@ -182,7 +182,7 @@ impl Engine {
             }
             Effect::Persist(change) => {
                 self.unflushed.get_or_insert(0);
-                clocks::look_at_stamps(&self.state, &change);
+                clocks::report_future_stamps(&self.state, &change);
                 // Fails only during shutdown.
                 let _closed = self.state.disk.commit_later(change).await;
             }
@@ -190,8 +190,8 @@ impl Engine {
             Effect::Reclaim(theirs) => {
                 let state = self.state.clone();
                 self.reclaims.spawn(async move {
-                    if let Err(error) = releasing::doubt(&state).await {
-                        state.note("store-failed", error.to_string());
+                    if let Err(error) = releasing::discard_proofs(&state).await {
+                        state.raise_alarm("store-failed", error.to_string());
                     }
                     writing::reclaim(&state, theirs).await
                 });
@@ -201,8 +201,8 @@ impl Engine {
                 self.confirms
                     .spawn(async move { writing::confirm(&state, scope, body).await });
             }
-            Effect::Alarm(trouble) => self.state.note(trouble.name(), trouble.to_string()),
-            Effect::Void(version) => removal::keep_void(&self.state, version),
+            Effect::Alarm(alarm) => self.state.raise_alarm(alarm.name(), alarm.to_string()),
+            Effect::Void(version) => removal::store_invalidated(&self.state, version),
             Effect::Count(name, n) => self.state.count(name, n),
         }
     }
@@ -212,43 +212,43 @@ impl Engine {
             let core = self.state.core();
             self.state.roster().refresh(core.replica())
         };
-        reconfigure::note(&self.state, refreshed.decrees);
+        reconfigure::report_fork(&self.state, refreshed.config);
         for scope in removal::apply(&self.state, self.now()).await {
             // There may be no subscribers.
             let _unheard = self.state.changes.send(scope);
         }
-        self.mesh.banish(self.state.roster().banished());
-        renewal::follow(&self.state, &self.mesh);
-        let agreed = self.state.roster().standing().wire();
-        self.state.core().agree(agreed);
-        self.mesh.agree(agreed);
+        self.mesh.set_removed(self.state.roster().removed_nodes());
+        renewal::apply_roots(&self.state, &self.mesh);
+        let agreed = self.state.roster().config().wire();
+        self.state.core().set_cluster_version(agreed);
+        self.mesh.set_cluster_version(agreed);
         let (others, addresses) = {
             let roster = self.state.roster();
             (roster.others(), roster.addresses())
         };
-        self.watch.members(&others, wallclock::monotonic());
-        self.weigh();
-        self.gossip.members(others);
-        self.mesh.members(addresses);
-        if refreshed.members || refreshed.decrees.changed {
+        self.watch.set_members(&others, wallclock::monotonic());
+        self.check_isolation();
+        self.gossip.set_members(others);
+        self.mesh.set_members(addresses);
+        if refreshed.members || refreshed.config.changed {
             self.state.members_changed();
         }
-        self.look();
+        self.update_liveness();
     }
 
     /// Updates the health check that distinguishes failed peers from this node being partitioned.
-    fn weigh(&self) {
-        let heard = self.watch.heard();
+    fn check_isolation(&self) {
+        let live = self.watch.gossip_live();
         self.state
             .health()
-            .hears(heard, |id| self.watch.has(id), wallclock::monotonic());
+            .set_live(live, |id| self.watch.is_member(id), wallclock::monotonic());
     }
 
     /// Publishes the members' liveness and whether it is reliable, if either changed.
-    fn look(&self) {
+    fn update_liveness(&self) {
         let now = wallclock::monotonic();
         let (liveness, certain) = (self.watch.all(now), self.state.may_act_on_liveness());
-        if self.state.roster().looks(liveness, certain) {
+        if self.state.roster().set_liveness(liveness, certain) {
             self.state.members_changed();
         }
     }
@@ -258,7 +258,7 @@ impl Engine {
             Some(FLUSH_TICKS) => {
                 let flushed = tokio::time::timeout(Duration::from_secs(5), self.state.disk.run(|store| store.flush()));
                 if let Ok(Err(error)) = flushed.await {
-                    self.state.note("store-failed", error.to_string());
+                    self.state.raise_alarm("store-failed", error.to_string());
                 }
                 None
             }

@@ -6,19 +6,19 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use quinn::Connection;
 
-use super::ca::enrollment::Desk;
+use super::ca::enrollment::EnrollmentService;
 use super::rpc;
 use super::shared::state::State;
 use crate::counter::Counter;
 use crate::id::NodeId;
-use crate::join::{self, Registrar, Served};
+use crate::join::{self, Enrollment, Served};
 use crate::mesh::{Class, Handlers, Mesh, WeakMesh};
 
 /// Late-bound state for the handlers. The mesh accepts requests as soon as it starts, before the state exists.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Slot(Arc<OnceLock<(Weak<State>, WeakMesh)>>);
+pub(super) struct HandlerSlot(Arc<OnceLock<(Weak<State>, WeakMesh)>>);
 
-impl Slot {
+impl HandlerSlot {
     pub(super) fn fill(&self, state: &Arc<State>, mesh: &Mesh) {
         // There is only one caller, so the slot is still empty.
         let _filled = self.0.set((Arc::downgrade(state), mesh.downgrade()));
@@ -51,11 +51,11 @@ impl Slot {
         };
         Box::pin(async move {
             let from = connection.remote_address();
-            let desk: Arc<dyn Registrar> = Arc::new(Desk {
+            let enrollment_service: Arc<dyn Enrollment> = Arc::new(EnrollmentService {
                 state,
                 mesh: mesh.clone(),
             });
-            match join::serve(&connection, &desk).await {
+            match join::serve(&connection, &enrollment_service).await {
                 Ok(Served::Joined(node)) => tracing::info!(%node, %from, "a node joined"),
                 Ok(Served::Renewed(node)) => {
                     tracing::info!(%node, %from, "renewed the certificate of a member that the mesh had rejected");

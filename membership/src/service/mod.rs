@@ -36,19 +36,20 @@ pub use self::ca::rotation::RotateError;
 pub use self::ca::users::{UserCertificate, UserError};
 use self::ca::{enrollment, users};
 pub use self::cluster::anchors::{Anchor, AnchorList};
-pub use self::cluster::reconfigure::DecreeError;
-pub use self::cluster::removal::Void;
+pub use self::cluster::reconfigure::ConfigChangeError;
+pub use self::cluster::removal::InvalidatedWrite;
 pub use self::cluster::upgrade::{Upgrade, UpgradeNode};
-pub use self::offline::{Hold, forget, hold, node_of};
+pub use self::offline::{DataDirLock, delete_node, lock_data_dir, node_of};
 pub use self::records::history::HistoryError;
-pub use self::records::replicas::Keepers;
-pub use self::records::writing::Saw;
+pub use self::records::replicas::ReplicaPeers;
+pub use self::records::writing::ExpectedVersions;
 use self::records::{claiming, writing};
 pub use self::restore::Restored;
 #[cfg(test)]
 pub(crate) use self::setup::init as set_up;
 pub use self::setup::{Outcome, SetupError};
 use self::shared::state::{self, State};
+pub use crate::compat::service::*;
 use crate::consensus::claim::{Claim, ClaimError};
 use crate::id::{Label, NodeId, Scope};
 pub use crate::liveness::Liveness;
@@ -72,12 +73,12 @@ pub struct Config {
     pub listen: SocketAddr,
     /// Addresses at which peers reach this node. Defaults to `listen` if empty.
     pub advertise: Vec<SocketAddr>,
-    /// Lifetime of the node certificates that this node issues as an anchor: [`pki::LEAF_LIFE`], except in renewal
+    /// Lifetime of the node certificates that this node issues as an anchor: [`pki::LEAF_LIFETIME`], except in renewal
     /// tests.
     ///
-    /// [`pki::LEAF_LIFE`]: crate::pki::LEAF_LIFE
+    /// [`pki::LEAF_LIFETIME`]: crate::pki::LEAF_LIFE
     pub certificate_life: Duration,
-    /// The wire versions to offer: [`Versions::OWN`], or fewer during a cluster upgrade.
+    /// The wire versions to offer: [`Versions::SUPPORTED`], or fewer during a cluster upgrade.
     pub wire: Versions,
     /// Whether this node accepts object writes.
     pub intent: bool,
@@ -200,7 +201,7 @@ struct Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         self.state.stop.cancel();
-        self.mesh.abandon();
+        self.mesh.close_now();
     }
 }
 
@@ -215,7 +216,7 @@ impl Membership {
     /// This node's ID.
     #[must_use]
     pub fn id(&self) -> NodeId {
-        self.0.state.own()
+        self.0.state.id()
     }
 
     /// This node's view of the cluster configuration.
@@ -234,7 +235,7 @@ impl Membership {
     /// Replaces the address hints. Up to four hints per member are tried when it does not answer at its published
     /// addresses. Hints need not be trusted: the responder must authenticate as that member, and no record changes.
     pub fn hint(&self, hints: BTreeMap<NodeId, Vec<SocketAddr>>) {
-        self.0.mesh.hint(hints);
+        self.0.mesh.set_hints(hints);
     }
 
     /// Notifies when `members` (except for round-trip times) or [`Membership::may_act_on_liveness`] changes.
@@ -305,7 +306,7 @@ impl Membership {
 
     /// Adds acknowledgements from more anchors to one of this node's claims. Returns it unchanged if there are none.
     pub async fn witness_again(&self, claim: Claim) -> Claim {
-        claiming::firmer(&self.0.state, &self.0.mesh, claim).await
+        claiming::collect_acknowledgements(&self.0.state, &self.0.mesh, claim).await
     }
 
     /// Sends an RPC to a node, possibly this one. Both sides limit the size to 1 MiB, and the time to `timeout` or at
@@ -355,7 +356,7 @@ impl Membership {
     /// Named counters, for `status` and metrics: refused connections by reason, records merged, rejected, …
     #[must_use]
     pub fn counters(&self) -> Vec<(&'static str, u64)> {
-        self.0.state.counted()
+        self.0.state.all_counters()
     }
 
     /// Tombstone statistics, and the members that block their collection.
@@ -382,13 +383,13 @@ impl Membership {
             }
             inner.state.disk.close().await;
         };
-        if tokio::time::timeout(SHUTDOWN, all).await.is_err() {
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, all).await.is_err() {
             tracing::warn!("shutdown timed out; the data on disk is consistent");
         }
     }
 }
 
-const SHUTDOWN: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Failure to start a node.
 #[derive(Debug, thiserror::Error)]

@@ -4,12 +4,12 @@ use std::path::Path;
 
 use super::StartError;
 use crate::id::NodeId;
-use crate::store::data_dir::Home;
+use crate::store::data_dir::DataDir;
 use crate::store::{Store, StoreError};
 
 /// The ID of the node that owns a data directory. Needs neither its key nor its store.
 pub fn node_of(data: &Path) -> Result<NodeId, StartError> {
-    let manifest = Home::at(data).manifest()?;
+    let manifest = DataDir::at(data).manifest()?;
     manifest
         .map(|manifest| manifest.node)
         .ok_or_else(|| StartError::NoNode(data.to_owned()))
@@ -17,28 +17,28 @@ pub fn node_of(data: &Path) -> Result<NodeId, StartError> {
 
 /// A lock that prevents a daemon from starting in a data directory.
 #[derive(Debug)]
-pub struct Hold(#[expect(dead_code, reason = "dropping it releases the lock")] Option<Store>);
+pub struct DataDirLock(#[expect(dead_code, reason = "dropping it releases the lock")] Option<Store>);
 
 /// Locks a data directory, failing if a daemon runs in it. Does not create a missing store. A store that cannot be
 /// opened counts as unused.
-pub fn hold(data: &Path) -> Result<Hold, StartError> {
-    let path = Home::at(data).store();
+pub fn lock_data_dir(data: &Path) -> Result<DataDirLock, StartError> {
+    let path = DataDir::at(data).store();
     if !path.exists() {
-        return Ok(Hold(None));
+        return Ok(DataDirLock(None));
     }
-    match Store::hold(&path) {
-        Ok(store) => Ok(Hold(Some(store))),
+    match Store::open_existing(&path) {
+        Ok(store) => Ok(DataDirLock(Some(store))),
         Err(StoreError::InUse(_)) => Err(StartError::InUse(data.to_owned())),
         Err(error) => {
             tracing::warn!("the store could not be opened: {error}");
-            Ok(Hold(None))
+            Ok(DataDirLock(None))
         }
     }
 }
 
 /// Deletes the node's key, certificate and store from a locked data directory.
-pub fn forget(data: &Path, hold: Hold) -> Result<(), StartError> {
+pub fn delete_node(data: &Path, hold: DataDirLock) -> Result<(), StartError> {
     // Linux can unlink open files, but closing first keeps the store consistent until it is deleted.
     drop(hold);
-    Ok(Home::at(data).forget()?)
+    Ok(DataDir::at(data).delete_node()?)
 }

@@ -44,7 +44,7 @@ pub(super) fn write(path: &Path, key: &NodeKey, objects: Vec<Restored>) -> Resul
 
 fn fill(path: &Path, key: &NodeKey, objects: Vec<Restored>) -> Result<(), SetupError> {
     let store = Store::open(path)?;
-    store.give_to(key.id())?;
+    store.set_owner(key.id())?;
     let mut counters: BTreeMap<Scope, u64> = BTreeMap::new();
     let mut changes: BTreeMap<Scope, Vec<Signed<Intent>>> = BTreeMap::new();
     for object in objects {

@@ -12,8 +12,8 @@ use super::ca::{authority, enrollment};
 use super::cluster::{handover, maintenance, reconfigure, removal, upgrade};
 use super::records::{clocks, replicas, writing};
 use super::shared::state::State;
-use crate::consensus::claim::{Acknowledgement, Granted, HELD_MAX, KEY_MAX};
-use crate::consensus::decree;
+use crate::consensus::claim::{Acknowledgement, GrantOutcome, HELD_MAX, KEY_MAX};
+use crate::consensus::config_change;
 use crate::id::{Label, NodeId, Scope};
 use crate::mesh::{Class, Mesh};
 use crate::record::Digest;
@@ -22,7 +22,7 @@ use crate::store::Store;
 /// Timeout for an RPC to an anchor.
 pub(super) const ANCHOR_DEADLINE: Duration = Duration::from_secs(5);
 /// Error from an anchor that has not completed its claim ledger handover.
-pub(super) const NOT_SEATED: &str = "this anchor is still taking over the claims of the others; try again";
+pub(super) const HANDOVER_PENDING: &str = "this anchor is still taking over the claims of the others; try again";
 
 /// An internal RPC. Add variants only at the end, to stay compatible with earlier releases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ pub(crate) enum Request {
         key: String,
     },
     /// Between anchors: a Paxos message for a configuration change.
-    Decree(decree::Request),
+    Decree(config_change::Request),
     /// Between anchors: asks whether a node may join under this name.
     Admit {
         /// The joining node.
@@ -104,11 +104,11 @@ pub(crate) enum Claimed {
 
 /// Sends an RPC with the default timeout and decodes the reply.
 pub(super) async fn ask<T: DeserializeOwned>(mesh: &Mesh, node: NodeId, request: &Request) -> Result<T, String> {
-    ask_for(mesh, node, request, ANCHOR_DEADLINE).await
+    ask_with_timeout(mesh, node, request, ANCHOR_DEADLINE).await
 }
 
 /// Sends an RPC with the given timeout and decodes the reply.
-pub(super) async fn ask_for<T: DeserializeOwned>(
+pub(super) async fn ask_with_timeout<T: DeserializeOwned>(
     mesh: &Mesh,
     node: NodeId,
     request: &Request,
@@ -130,46 +130,48 @@ pub(super) async fn answer(state: Arc<State>, mesh: Mesh, from: NodeId, request:
     let bytes = request.len();
     let request: Request = postcard::from_bytes(&request).map_err(|_| "the request cannot be read".to_owned())?;
     match request {
-        Request::Claim { scope, key } => said(&claim(&state, from, scope, key).await?),
-        Request::Release { scope, key } => said(&release(&state, from, scope, key).await?),
-        Request::Decree(request) => said(&reconfigure::answer(&state, from, request).await?),
-        Request::Admit { node, name } => said(&enrollment::acknowledge(&state, from, node, name).await?),
+        Request::Claim { scope, key } => encode_reply(&claim(&state, from, scope, key).await?),
+        Request::Release { scope, key } => encode_reply(&release(&state, from, scope, key).await?),
+        Request::Decree(request) => encode_reply(&reconfigure::answer(&state, from, request).await?),
+        Request::Admit { node, name } => encode_reply(&enrollment::acknowledge(&state, from, node, name).await?),
         Request::Authority { root } => authority::hand_over(&state, from, root),
         Request::Seen { node } => {
             check_anchor(&state, from)?;
-            said(&removal::seen(&state, node))
+            encode_reply(&removal::highest_seen_counter(&state, node))
         }
         Request::Leave => {
-            check_anchor(&state, state.own())?;
-            said(&removal::let_go(&state, &mesh, from).await)
+            check_anchor(&state, state.id())?;
+            encode_reply(&removal::handle_leave(&state, &mesh, from).await)
         }
-        Request::Prepare { root, made_for } => said(&authority::prepare(&state, &mesh, from, &root, made_for).await?),
+        Request::Prepare { root, made_for } => {
+            encode_reply(&authority::prepare(&state, &mesh, from, &root, made_for).await?)
+        }
         Request::Obstacle { version } => {
             check_anchor(&state, from)?;
-            said(&upgrade::objection(&state, version))
+            encode_reply(&upgrade::objection(&state, version))
         }
-        Request::Time => said(&clocks::shown()),
-        Request::Keep(marks) => said(&replicas::keep(&state, bytes, marks).await?),
+        Request::Time => encode_reply(&clocks::now_millis()),
+        Request::Keep(marks) => encode_reply(&replicas::handle_request(&state, bytes, marks).await?),
         Request::Rest(rests) => {
             check_anchor(&state, from)?;
-            said(
-                &writing::rest(&state, rests.then_some(from))
+            encode_reply(
+                &writing::set_suspended(&state, rests.then_some(from))
                     .await
                     .map_err(|error| error.to_string())?,
             )
         }
-        Request::Renew => said(&renewed(&state, from)?),
-        Request::Claims { list, after } => said(&handover::page(&state, from, list, after).await?),
+        Request::Renew => encode_reply(&renew_certificate(&state, from)?),
+        Request::Claims { list, after } => encode_reply(&handover::serve_page(&state, from, list, after).await?),
     }
 }
 
 /// Renews the caller's certificate. The connection authenticates the caller, and its node record supplies the key.
-fn renewed(state: &State, from: NodeId) -> Result<Bytes, String> {
+fn renew_certificate(state: &State, from: NodeId) -> Result<Bytes, String> {
     let key = maintenance::key_of(state, from).ok_or_else(|| format!("the record of node {from} is not here yet"))?;
     enrollment::renew(state, &key).map_err(|denied| denied.to_string())
 }
 
-fn said(answer: &impl Serialize) -> Result<Bytes, String> {
+fn encode_reply(answer: &impl Serialize) -> Result<Bytes, String> {
     postcard::to_stdvec(answer)
         .map(Bytes::from)
         .map_err(|error| error.to_string())
@@ -178,8 +180,10 @@ fn said(answer: &impl Serialize) -> Result<Bytes, String> {
 /// Fails unless `node` is an anchor in this node's view of the configuration.
 pub(super) fn check_anchor(state: &State, node: NodeId) -> Result<(), String> {
     let roster = state.roster();
-    let seat = roster.standing().seat(node);
-    seat.map(|_| ()).ok_or_else(|| format!("node {node} is not an anchor"))
+    let anchor = roster.config().anchor(node);
+    anchor
+        .map(|_| ())
+        .ok_or_else(|| format!("node {node} is not an anchor"))
 }
 
 /// Handles a claim as an anchor. A grant is synced to disk before this returns.
@@ -187,28 +191,28 @@ pub(super) async fn claim(state: &Arc<State>, holder: NodeId, scope: Scope, key:
     if key.is_empty() || key.len() > KEY_MAX {
         return Err(format!("a key has 1 to {KEY_MAX} bytes"));
     }
-    check_anchor(state, state.own())?;
-    if state.roster().standing().removed().contains_key(&holder) {
+    check_anchor(state, state.id())?;
+    if state.roster().config().removed().contains_key(&holder) {
         return Err(format!("node {holder} was removed"));
     }
     let (deciding, within, of) = (state.clone(), scope.clone(), key.clone());
     let granted = move |store: &Store| {
-        let Some(list) = handover::witnesses_for(&deciding) else {
+        let Some(list) = handover::granting_list(&deciding) else {
             return Ok(None);
         };
         Ok(Some((list, store.grant(&within, &of, holder)?)))
     };
     let granted = state.disk.run(granted).await.map_err(|error| error.to_string())?;
-    match granted.ok_or_else(|| NOT_SEATED.to_owned())? {
-        (_, Granted::Held(other)) => Ok(Claimed::Held(other)),
-        (_, Granted::TooMany) => {
+    match granted.ok_or_else(|| HANDOVER_PENDING.to_owned())? {
+        (_, GrantOutcome::Held(other)) => Ok(Claimed::Held(other)),
+        (_, GrantOutcome::TooMany) => {
             let message = format!(
                 "node {holder} wants more than the {HELD_MAX} keys that a node may claim: look at what it attaches"
             );
-            state.note("claims-full", message.clone());
+            state.raise_alarm("claims-full", message.clone());
             Err(message)
         }
-        (list, Granted::First | Granted::Again) => {
+        (list, GrantOutcome::First | GrantOutcome::Again) => {
             let cluster = state.roster().cluster().id;
             Ok(Claimed::Given(Acknowledgement::sign(
                 &state.key, cluster, &scope, &key, holder, list,
@@ -221,12 +225,16 @@ pub(super) async fn claim(state: &Arc<State>, holder: NodeId, scope: Scope, key:
 pub(super) async fn release(state: &Arc<State>, holder: NodeId, scope: Scope, key: String) -> Result<(), String> {
     let deciding = state.clone();
     let release = move |store: &Store| {
-        let is_seated = handover::witnesses_for(&deciding).is_some();
+        let is_seated = handover::granting_list(&deciding).is_some();
         if is_seated {
             store.release(&scope, &key, holder)?;
         }
         Ok(is_seated)
     };
     let released = state.disk.run(release).await.map_err(|error| error.to_string())?;
-    if released { Ok(()) } else { Err(NOT_SEATED.to_owned()) }
+    if released {
+        Ok(())
+    } else {
+        Err(HANDOVER_PENDING.to_owned())
+    }
 }

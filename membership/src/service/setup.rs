@@ -4,14 +4,14 @@ use std::path::PathBuf;
 
 use super::Config;
 use super::restore::{self, Restored};
-use crate::consensus::decree::{Chain, Standing};
+use crate::consensus::config_change::{Chain, ClusterConfig};
 use crate::id::{ClusterId, Label, NodeId};
 use crate::join::token::Token;
 use crate::join::{self, Denied, JoinError};
 use crate::pki::identity::{self, NodeKey};
 use crate::pki::{Authority, PkiError};
 use crate::record::node::{Anchors, Cluster};
-use crate::store::data_dir::{AuthorityFiles, Bootstrap, Home, HomeError, Manifest, NodeFiles};
+use crate::store::data_dir::{AuthorityFiles, Bootstrap, DataDir, DataDirError, Manifest, NodeFiles};
 use crate::wallclock;
 
 /// The result of `init` or `join`.
@@ -85,10 +85,10 @@ pub enum SetupError {
     Other(String),
 }
 
-impl From<HomeError> for SetupError {
-    fn from(error: HomeError) -> Self {
+impl From<DataDirError> for SetupError {
+    fn from(error: DataDirError) -> Self {
         match error {
-            HomeError::Io(path, error) => Self::Io(path, error),
+            DataDirError::Io(path, error) => Self::Io(path, error),
             other => Self::Other(other.to_string()),
         }
     }
@@ -107,19 +107,19 @@ pub(crate) fn init(
     cluster_name: Label,
     objects: Option<Vec<Restored>>,
 ) -> Result<Outcome, SetupError> {
-    let home = Home::at(&config.data);
-    let _alone = home.begin()?;
-    if let Some(manifest) = home.manifest()? {
+    let data_dir = DataDir::at(&config.data);
+    let _alone = data_dir.begin_setup()?;
+    if let Some(manifest) = data_dir.manifest()? {
         if objects.is_some() {
             return Err(SetupError::NotRestored(config.data.clone()));
         }
         let same = manifest.cluster_name == cluster_name;
-        return already(config, &home, &manifest, same);
+        return existing_node(config, &data_dir, &manifest, same);
     }
     let (key, now) = (NodeKey::generate(), wallclock::since_epoch());
     let restored = objects.is_some();
     if let Some(objects) = objects {
-        restore::write(&home.store_draft(), &key, objects)?;
+        restore::write(&data_dir.temp_store_path(), &key, objects)?;
     }
     let id = ClusterId::from_random(rand::random());
     let called = Some(node_name.clone());
@@ -128,11 +128,12 @@ pub(crate) fn init(
         id,
         name: cluster_name,
         roots: vec![authority.certificate().clone()],
-        anchors: Anchors::of(1, vec![key.id()]),
+        anchors: Anchors::new(1, vec![key.id()]),
     };
-    let founding = Standing::founding(&cluster, &[(key.id(), key.public())].into());
-    let decrees = founding.map(|standing| Chain::new(standing.with_wire(config.wire.max())).keep());
-    let mut manifest = Manifest::new(key.id(), node_name, &cluster, identity::machine());
+    let founding = ClusterConfig::initial(&cluster, &[(key.id(), key.public())].into());
+    let stored_chain =
+        founding.map(|cluster_config| Chain::new(cluster_config.with_wire(config.wire.max())).to_stored());
+    let mut manifest = Manifest::new(key.id(), node_name, &cluster, identity::machine_hash());
     manifest.has_store = restored;
     let files = NodeFiles {
         manifest,
@@ -140,7 +141,7 @@ pub(crate) fn init(
         bootstrap: Bootstrap {
             cluster,
             nodes: Vec::new(),
-            decrees,
+            decrees: stored_chain,
         },
         authorities: vec![AuthorityFiles {
             certificate: authority.certificate().clone(),
@@ -149,7 +150,7 @@ pub(crate) fn init(
         }],
         key,
     };
-    made(&home, &files)
+    create_node(&data_dir, &files)
 }
 
 /// Joins the cluster that issued the token.
@@ -157,36 +158,36 @@ pub(super) async fn join(config: &Config, node_name: Label, token: &str) -> Resu
     let token: Token = token
         .parse()
         .map_err(|error| SetupError::BadToken(format!("{error}")))?;
-    let home = Home::at(&config.data);
-    let _alone = home.begin()?;
-    if let Some(manifest) = home.manifest()? {
+    let data_dir = DataDir::at(&config.data);
+    let _alone = data_dir.begin_setup()?;
+    if let Some(manifest) = data_dir.manifest()? {
         let same = manifest.cluster == token.cluster;
-        return already(config, &home, &manifest, same);
+        return existing_node(config, &data_dir, &manifest, same);
     }
-    let key = home.pending_key()?;
+    let key = data_dir.pending_key()?;
     let now = wallclock::since_epoch();
     let grant = join::join(&token, &key, &node_name, (config.listen.ip(), config.wire), now)
         .await
-        .map_err(refused)?;
+        .map_err(to_setup_error)?;
     let files = NodeFiles {
-        manifest: Manifest::new(key.id(), node_name, &grant.bootstrap.cluster, identity::machine()),
+        manifest: Manifest::new(key.id(), node_name, &grant.bootstrap.cluster, identity::machine_hash()),
         certificate: grant.certificate,
         bootstrap: grant.bootstrap,
         authorities: Vec::new(),
         key,
     };
-    made(&home, &files)
+    create_node(&data_dir, &files)
 }
 
-fn made(home: &Home, files: &NodeFiles) -> Result<Outcome, SetupError> {
-    home.found(files)?;
+fn create_node(data_dir: &DataDir, files: &NodeFiles) -> Result<Outcome, SetupError> {
+    data_dir.create_node(files)?;
     Ok(Outcome::Made {
         node: files.key.id(),
         cluster: files.bootstrap.cluster.clone(),
     })
 }
 
-fn already(config: &Config, home: &Home, manifest: &Manifest, same: bool) -> Result<Outcome, SetupError> {
+fn existing_node(config: &Config, data_dir: &DataDir, manifest: &Manifest, same: bool) -> Result<Outcome, SetupError> {
     if !same {
         let (name, id) = (manifest.cluster_name.clone(), manifest.cluster.to_string());
         return Err(SetupError::OtherCluster {
@@ -197,18 +198,18 @@ fn already(config: &Config, home: &Home, manifest: &Manifest, same: bool) -> Res
     }
     Ok(Outcome::Already {
         node: manifest.node,
-        cluster: home.bootstrap()?.cluster,
+        cluster: data_dir.bootstrap()?.cluster,
     })
 }
 
-fn refused(error: JoinError) -> SetupError {
+fn to_setup_error(error: JoinError) -> SetupError {
     match error {
         JoinError::Denied(Denied::Token(refusal)) => SetupError::Refused(refusal.to_string()),
         JoinError::Denied(denied @ Denied::NoMajority(..)) => SetupError::NoMajority(denied.to_string()),
         JoinError::Denied(denied) => SetupError::NotLetIn(denied.to_string()),
         JoinError::Unreachable(why) => SetupError::Unreachable(why),
         JoinError::Busy => SetupError::Unreachable(error.to_string()),
-        JoinError::Stranger(why) => SetupError::Stranger(why),
+        JoinError::WrongCluster(why) => SetupError::Stranger(why),
         JoinError::Certificate(_) | JoinError::Local(_) => SetupError::Other(error.to_string()),
     }
 }

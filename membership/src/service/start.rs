@@ -11,14 +11,14 @@ use super::alarms::Events;
 use super::ca::{authority, renewal};
 use super::cluster::{handover, maintenance, own_record, reconfigure};
 use super::engine::Engine;
-use super::handlers::Slot;
+use super::handlers::HandlerSlot;
 use super::records::{clocks, writing};
 use super::shared::disk::Disk;
 use super::shared::roster::Roster;
 use super::shared::state::{Identity, Parts, State, lock};
 use super::shared::trust::{Certifier, Trust};
 use super::{CallHandler, Config, Inner, Membership, StartError};
-use crate::consensus::decree::Chain;
+use crate::consensus::config_change::Chain;
 use crate::counter::Counters;
 use crate::id::NodeId;
 use crate::liveness::gossip::{self, Gossip};
@@ -26,21 +26,21 @@ use crate::mesh::{self, Mesh, MeshError};
 use crate::pki::{Leaf, PkiError, identity};
 use crate::record::node::NodeRecord;
 use crate::replica::Replica;
-use crate::store::data_dir::{Home, HomeError, NodeFiles};
+use crate::store::data_dir::{DataDir, DataDirError, NodeFiles};
 use crate::store::{Loaded, Store, StoreError};
-use crate::sync::Sync;
+use crate::sync::Replicator;
 use crate::wallclock;
 
 /// Capacity of the engine's queue of mesh events. When it is full, peers get backpressure.
-const EVENTS: usize = 64;
-const COMMANDS: usize = 64;
+const EVENTS_CAPACITY: usize = 64;
+const COMMANDS_CAPACITY: usize = 64;
 /// Timeout for writing this node's record at startup.
-const FIRST_WRITES: Duration = Duration::from_secs(30);
+const OWN_RECORD_TIMEOUT: Duration = Duration::from_secs(30);
 
-impl From<HomeError> for StartError {
-    fn from(error: HomeError) -> Self {
+impl From<DataDirError> for StartError {
+    fn from(error: DataDirError) -> Self {
         match error {
-            HomeError::Io(path, error) => Self::Io(path, error),
+            DataDirError::Io(path, error) => Self::Io(path, error),
             other => Self::Other(other.to_string()),
         }
     }
@@ -69,29 +69,37 @@ impl From<MeshError> for StartError {
 
 /// Starts the peer in `config.data`.
 pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Membership, StartError> {
-    let home = Home::at(&config.data);
-    let files = home.node()?.ok_or_else(|| StartError::NoNode(config.data.clone()))?;
+    let data_dir = DataDir::at(&config.data);
+    let files = data_dir
+        .node()?
+        .ok_or_else(|| StartError::NoNode(config.data.clone()))?;
     check_machine(
         &config.data,
         files.manifest.machine.as_deref(),
-        identity::machine().as_deref(),
+        identity::machine_hash().as_deref(),
     )?;
     let (counters, known): (Arc<Counters>, Arc<Mutex<Events>>) = Default::default();
-    let (disk, replica) = open(&home, &files, known.clone()).await?;
+    let (disk, replica) = open(&data_dir, &files, known.clone()).await?;
     let chain = reconfigure::load(&disk, &files, &replica)
         .await
         .map_err(StartError::Other)?;
     let seated = handover::load(&disk)
         .await
         .map_err(|error| StartError::Other(error.to_string()))?;
-    let trust = Trust::new(files.manifest.cluster, chain.now().roots(), &files.bootstrap, &replica)?;
+    let trust = Trust::new(
+        files.manifest.cluster,
+        chain.current().roots(),
+        &files.bootstrap,
+        &replica,
+    )?;
     let trust = Arc::new(trust);
-    let mut core = Sync::new(&files.key.public(), replica, Box::new(Certifier(trust.clone()))).speaking(config.wire);
+    let mut core = Replicator::new(&files.key.public(), replica, Box::new(Certifier(trust.clone())))
+        .with_wire_versions(config.wire);
     if files.bootstrap.nodes.iter().any(|(known, _)| *known != files.key.id()) {
         core.expect_others();
     }
-    leave_out_removed(&disk, &mut core, &chain, files.key.id()).await?;
-    let (slot, (events_tx, events)) = (Slot::default(), mpsc::channel(EVENTS));
+    reapply_removals(&disk, &mut core, &chain, files.key.id()).await?;
+    let (slot, (events_tx, events)) = (HandlerSlot::default(), mpsc::channel(EVENTS_CAPACITY));
     let settings = mesh::Settings {
         key: &files.key,
         certificate: &files.certificate,
@@ -99,7 +107,7 @@ pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Member
         listen: config.listen,
         counters: counters.clone(),
         wire: config.wire,
-        agreed: chain.now().wire(),
+        agreed: chain.current().wire(),
     };
     let mesh = match Mesh::start(settings, slot.handlers(), events_tx) {
         Ok(mesh) => mesh,
@@ -109,9 +117,9 @@ pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Member
             return Err(error.into());
         }
     };
-    let own = own_record(&config, &mesh, &files).inspect_err(|_| mesh.abandon())?;
-    let (commands_tx, commands) = mpsc::channel(COMMANDS);
-    let (wishes_tx, wishes) = mpsc::channel(writing::WAITING);
+    let own = own_record(&config, &mesh, &files).inspect_err(|_| mesh.close_now())?;
+    let (commands_tx, commands) = mpsc::channel(COMMANDS_CAPACITY);
+    let (write_tx, write_rx) = mpsc::channel(writing::QUEUE_CAPACITY);
     let NodeFiles {
         manifest,
         key,
@@ -121,20 +129,20 @@ pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Member
     } = files;
     let state = Arc::new(State::new(Parts {
         identity: Identity {
-            leaf: Leaf::parse(&certificate).inspect_err(|_| mesh.abandon())?,
+            leaf: Leaf::parse(&certificate).inspect_err(|_| mesh.close_now())?,
             certificate,
         },
         trust,
         certificate_life: config.certificate_life,
-        authorities: authority::load(&home, manifest.cluster, authorities)?,
-        seated,
+        authorities: authority::load(&data_dir, manifest.cluster, authorities)?,
+        handover_version: seated,
         roster: Roster::new(key.id(), bootstrap, chain),
-        home: home.clone(),
+        data_dir: data_dir.clone(),
         key,
         disk,
         handler,
         commands: commands_tx,
-        wishes: wishes_tx,
+        write_queue: write_tx,
         counters,
         core,
         wire: config.wire,
@@ -142,15 +150,15 @@ pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Member
         events: known,
     }));
     slot.fill(&state, &mesh);
-    let gossip = start_gossip(&state, &mesh, home);
+    let gossip = start_gossip(&state, &mesh, data_dir);
     let engine = Engine::new(state.clone(), mesh.clone(), gossip.clone()).await;
     let engine = tokio::spawn(engine.run(events, commands));
-    tokio::spawn(writing::run(state.clone(), wishes));
+    tokio::spawn(writing::run(state.clone(), write_rx));
     tokio::spawn(maintenance::run(Arc::downgrade(&state), mesh.downgrade()));
     tokio::spawn(renewal::run(Arc::downgrade(&state), mesh.downgrade()));
     tokio::spawn(clocks::run(Arc::downgrade(&state), mesh.downgrade()));
     let engine = Mutex::new(Some(engine));
-    begin(
+    publish_own_record(
         Membership(Arc::new(Inner {
             state,
             mesh,
@@ -163,10 +171,10 @@ pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Member
 }
 
 /// Reapplies removals, in case the node stopped before their effects reached the disk.
-async fn leave_out_removed(disk: &Disk, core: &mut Sync, chain: &Chain, own: NodeId) -> Result<(), StartError> {
-    for removal in chain.now().removed().values().filter(|removal| removal.node != own) {
-        let (node, void) = (removal.node, core.replica().void_after(removal));
-        let past = disk.run(move |store| store.replaced(&void)).await;
+async fn reapply_removals(disk: &Disk, core: &mut Replicator, chain: &Chain, own: NodeId) -> Result<(), StartError> {
+    for removal in chain.current().removed().values().filter(|removal| removal.node != own) {
+        let (node, invalidated) = (removal.node, core.replica().invalidated_by(removal));
+        let past = disk.run(move |store| store.replaced(&invalidated)).await;
         let past = past.map_err(|error| StartError::Other(error.to_string()))?;
         let removed = core.remove(removal, &past, Duration::ZERO);
         if removed.scopes.is_empty() {
@@ -181,11 +189,11 @@ async fn leave_out_removed(disk: &Disk, core: &mut Sync, chain: &Chain, own: Nod
 }
 
 /// Writes this node's record to disk before the handle is returned.
-async fn begin(membership: Membership, own: NodeRecord) -> Result<Membership, StartError> {
-    let said = own.clone();
-    let why = match timeout(FIRST_WRITES, own_record::say(&membership.0.state, own)).await {
+async fn publish_own_record(membership: Membership, own: NodeRecord) -> Result<Membership, StartError> {
+    let record = own.clone();
+    let why = match timeout(OWN_RECORD_TIMEOUT, own_record::publish(&membership.0.state, own)).await {
         Ok(Ok(())) => {
-            membership.0.state.set_record(said);
+            membership.0.state.set_record(record);
             return Ok(membership);
         }
         Ok(Err(why)) => why,
@@ -215,15 +223,19 @@ fn check_machine(data: &Path, bound: Option<&str>, here: Option<&str>) -> Result
     }
 }
 
-async fn open(home: &Home, files: &NodeFiles, events: Arc<Mutex<Events>>) -> Result<(Disk, Replica), StartError> {
-    let (path, node, had_one) = (home.store(), files.key.id(), files.manifest.has_store);
-    if home.lost_store(&files.manifest)? {
+async fn open(
+    data_dir: &DataDir,
+    files: &NodeFiles,
+    events: Arc<Mutex<Events>>,
+) -> Result<(Disk, Replica), StartError> {
+    let (path, node, had_one) = (data_dir.store(), files.key.id(), files.manifest.has_store);
+    if data_dir.is_store_lost(&files.manifest)? {
         return Err(StartError::NoStore(path));
     }
     let opened = tokio::task::spawn_blocking(move || open_own(&path, node, had_one)).await;
     let (store, loaded) = opened.map_err(|error| StartError::Other(error.to_string()))??;
     // Record that the store exists before anything is published or granted.
-    home.note_store(&files.manifest)?;
+    data_dir.mark_store_created(&files.manifest)?;
     if loaded.forgotten > 0 {
         tracing::warn!(
             sets = loaded.forgotten,
@@ -231,7 +243,7 @@ async fn open(home: &Home, files: &NodeFiles, events: Arc<Mutex<Events>>) -> Res
         );
     }
     let failed = move |error: String| {
-        if lock(&events).note("store-failed", error.clone(), wallclock::monotonic()) {
+        if lock(&events).record("store-failed", error.clone(), wallclock::monotonic()) {
             tracing::error!("the store could not be written: {error}");
         }
     };
@@ -252,17 +264,17 @@ fn open_own(path: &Path, node: NodeId, had_one: bool) -> Result<(Store, Loaded),
         if had_one && loaded.replica.scopes().next().is_none() {
             return Err(StartError::NoStore(path.to_owned()));
         }
-        store.give_to(node)?;
+        store.set_owner(node)?;
     }
     Ok((store, loaded))
 }
 
-fn start_gossip(state: &Arc<State>, mesh: &Mesh, home: Home) -> Gossip {
+fn start_gossip(state: &Arc<State>, mesh: &Mesh, home: DataDir) -> Gossip {
     let sender = mesh.clone();
     let settings = gossip::Settings {
-        own: state.own(),
+        own: state.id(),
         cluster: state.roster().cluster().id,
-        home,
+        data_dir: home,
         inbox: mesh.gossip_inbox(),
         send: Arc::new(move |to, bytes| sender.gossip(to, bytes)),
         counters: state.counters.clone(),

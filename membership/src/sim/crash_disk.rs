@@ -24,7 +24,7 @@ impl CrashDisk {
             live: Mutex::new(found),
             synced: Arc::clone(&self.synced),
         };
-        Store::with(
+        Store::from_database(
             Database::builder()
                 .set_cache_size(1 << 20)
                 .create_with_backend(backend)

@@ -50,14 +50,26 @@ impl Host {
     }
 
     /// Writes facts and merges them into `replica`.
-    pub(crate) fn says(&self, replica: &mut Replica, scope: &Scope, millis: u64, writes: Vec<Write>) -> Authored {
+    pub(crate) fn write_facts(
+        &self,
+        replica: &mut Replica,
+        scope: &Scope,
+        millis: u64,
+        writes: Vec<Write>,
+    ) -> Authored {
         let made = writer::facts(replica, self, scope, writes, stamp(millis)).unwrap();
         assert_eq!(replica.merge(&made.batch).unwrap().change, Some(made.change.clone()));
         made
     }
 
     /// Writes objects and merges them into `replica`.
-    pub(crate) fn wants(&self, replica: &mut Replica, scope: &Scope, millis: u64, writes: Vec<Write>) -> Authored {
+    pub(crate) fn write_intents(
+        &self,
+        replica: &mut Replica,
+        scope: &Scope,
+        millis: u64,
+        writes: Vec<Write>,
+    ) -> Authored {
         let made = writer::intents(replica, self, scope, "test", writes, stamp(millis)).unwrap();
         assert_eq!(replica.merge(&made.batch).unwrap().change, Some(made.change.clone()));
         made
@@ -76,9 +88,9 @@ impl Signer for Host {
 
 /// A certifier that treats the certificate's bytes as the public key.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Trusting;
+pub(crate) struct StubCertifier;
 
-impl Certify for Trusting {
+impl Certify for StubCertifier {
     fn public_key(&self, record: &NodeRecord) -> Option<[u8; 32]> {
         record.certificate.as_ref().try_into().ok()
     }

@@ -10,8 +10,8 @@ const ORIGIN: &str = "aaaaaaaaaaaa";
 
 impl Store {
     /// Creates an in-memory store with raw rows, each given as (table selector, value).
-    pub(crate) fn planted<'a>(planted: impl Iterator<Item = (u8, &'a [u8])>) -> Result<Self, StoreError> {
-        let store = Self::with(Database::builder().create_with_backend(InMemoryBackend::new())?)?;
+    pub(crate) fn with_raw_rows<'a>(planted: impl Iterator<Item = (u8, &'a [u8])>) -> Result<Self, StoreError> {
+        let store = Self::from_database(Database::builder().create_with_backend(InMemoryBackend::new())?)?;
         let write = store.begin(Durable::Later)?;
         for (number, (table, row)) in (0u32..).zip(planted) {
             let scope = if table & 0x80 == 0 { "red" } else { "" };
@@ -53,7 +53,7 @@ mod refusing {
         }
 
         /// Undoes `refuse_facts`.
-        pub(crate) fn take_facts(&self) -> Result<(), StoreError> {
+        pub(crate) fn accept_facts(&self) -> Result<(), StoreError> {
             let write = self.begin(Durable::Before)?;
             write.delete_table(IN_PLACE)?;
             write.rename_table(ASIDE, rows::FACTS)?;

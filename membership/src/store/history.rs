@@ -20,15 +20,15 @@ pub const VERSIONS_MAX: u64 = 10_000;
 pub const BYTES_MAX: u64 = 8 * 1024 * 1024;
 
 /// Scope, time of replacement (milliseconds, logical), digest.
-type Place<'a> = (&'a str, u64, u32, [u8; 32]);
+type HistoryKey<'a> = (&'a str, u64, u32, [u8; 32]);
 
 /// (scope, time of replacement, digest) → signed version.
-const HISTORY: TableDefinition<'_, Place<'_>, &[u8]> = TableDefinition::new("history");
+const HISTORY: TableDefinition<'_, HistoryKey<'_>, &[u8]> = TableDefinition::new("history");
 /// scope → (versions, bytes) in [`HISTORY`].
 const TOTALS: TableDefinition<'_, &str, (u64, u64)> = TableDefinition::new("history totals");
 
 /// Adds a version and trims the history. `at` is its successor's timestamp, or its own if it has no successor.
-pub(super) fn keep(
+pub(super) fn append(
     write: &WriteTransaction,
     scope: &str,
     at: Stamp,
@@ -43,7 +43,7 @@ pub(super) fn keep(
         bytes += size(version);
     }
     while count > VERSIONS_MAX || bytes > BYTES_MAX {
-        let first = history.range(all_of(scope))?.next().transpose()?;
+        let first = history.range(scope_range(scope))?.next().transpose()?;
         let Some((millis, logical, digest, gone)) = first.map(|(place, version)| {
             let (_, millis, logical, digest) = place.value();
             (millis, logical, digest, size(version.value()))
@@ -79,7 +79,7 @@ impl Store {
             Err(TableError::TableDoesNotExist(_)) => {}
             Err(error) => return Err(error.into()),
             Ok(history) => {
-                for row in history.range(all_of(of))? {
+                for row in history.range(scope_range(of))? {
                     rows.push(Bytes::copy_from_slice(row?.1.value()));
                 }
             }
@@ -87,7 +87,7 @@ impl Store {
         let mut known = BTreeSet::new();
         let versions = rows
             .into_iter()
-            .filter_map(|row| Signed::trust(Raw::new(row).ok()?).ok());
+            .filter_map(|row| Signed::decode_unverified(Raw::new(row).ok()?).ok());
         Ok(versions.filter(|version| known.insert(version.digest())).collect())
     }
 
@@ -104,7 +104,7 @@ impl Store {
         };
         let mut replaced = Vec::new();
         for (scope, keys) in objects {
-            for row in history.range(all_of(rows::scope(scope)))? {
+            for row in history.range(scope_range(rows::scope(scope)))? {
                 let (place, version) = row?;
                 let (_, millis, logical, _) = place.value();
                 let at = Stamp { millis, logical };
@@ -117,7 +117,7 @@ impl Store {
 }
 
 /// The key range of a scope's history.
-fn all_of(scope: &str) -> RangeInclusive<Place<'_>> {
+fn scope_range(scope: &str) -> RangeInclusive<HistoryKey<'_>> {
     (scope, 0, 0, [0; 32])..=(scope, u64::MAX, u32::MAX, [u8::MAX; 32])
 }
 
@@ -146,7 +146,7 @@ mod tests {
         let (host, mut disk) = (Host::new(1), CrashDisk::default());
         let (mut store, mut replica) = (disk.open(), Replica::default());
         let mut wants = |store: &Store, at, text, durable| {
-            let made = host.wants(&mut replica, &domain("red"), at, vec![write("a", text)]);
+            let made = host.write_intents(&mut replica, &domain("red"), at, vec![write("a", text)]);
             store.commit(&[made.change], durable).unwrap();
         };
         assert_eq!(texts(&store, "a"), [""; 0]);
@@ -171,7 +171,7 @@ mod tests {
         let (store, mut replica) = (disk.open(), Replica::default());
         let [one, two] = [1, 2].map(|at| {
             let text = at.to_string();
-            host.wants(&mut replica, &domain("red"), at, vec![write("a", Some(&text))])
+            host.write_intents(&mut replica, &domain("red"), at, vec![write("a", Some(&text))])
                 .change
         });
         store.commit(&[two, one], Durable::Before).unwrap();
@@ -186,7 +186,7 @@ mod tests {
         let (host, mut disk) = (Host::new(1), CrashDisk::default());
         let (store, mut replica) = (disk.open(), Replica::default());
         let mut wants = |at, name: &str, text: &str| {
-            host.wants(&mut replica, &domain("red"), at, vec![write(name, Some(text))])
+            host.write_intents(&mut replica, &domain("red"), at, vec![write(name, Some(text))])
                 .change
         };
         let changes = [
@@ -220,7 +220,7 @@ mod tests {
         let (store, mut replica) = (disk.open(), Replica::default());
         let large = "x".repeat(12_000);
         let mut wants = |at: u64, name: &str, text: &str| -> Change {
-            host.wants(&mut replica, &domain("red"), at, vec![write(name, Some(text))])
+            host.write_intents(&mut replica, &domain("red"), at, vec![write(name, Some(text))])
                 .change
         };
         let rounds = BYTES_MAX / 12_000 + 10;

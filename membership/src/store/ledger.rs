@@ -10,7 +10,7 @@ use redb::{ReadableDatabase, ReadableTable};
 use serde::{Deserialize, Serialize};
 
 use super::{Durable, Store, StoreError, rows};
-use crate::consensus::claim::{self, Granted, HELD_MAX};
+use crate::consensus::claim::{self, GrantOutcome, HELD_MAX};
 use crate::id::{NodeId, Scope};
 
 /// A claim in an anchor's ledger.
@@ -25,14 +25,14 @@ pub struct ClaimRow {
 }
 
 /// Parses a key's holders, which are stored separated by spaces.
-fn read(held: &str) -> Result<BTreeSet<NodeId>, StoreError> {
+fn parse_holders(held: &str) -> Result<BTreeSet<NodeId>, StoreError> {
     let parsed = held.split(' ').map(|holder| holder.parse());
     parsed
         .collect::<Result<_, _>>()
         .map_err(|error| StoreError::identifier(&error))
 }
 
-fn written(holders: &BTreeSet<NodeId>) -> String {
+fn format_holders(holders: &BTreeSet<NodeId>) -> String {
     let holders: Vec<&str> = holders.iter().map(NodeId::as_str).collect();
     holders.join(" ")
 }
@@ -40,24 +40,24 @@ fn written(holders: &BTreeSet<NodeId>) -> String {
 /// Operations on one key.
 impl Store {
     /// Decides a claim request: the first requester gets the key. A grant is durable when this returns.
-    pub fn grant(&self, scope: &Scope, key: &str, holder: NodeId) -> Result<Granted, StoreError> {
+    pub fn grant(&self, scope: &Scope, key: &str, holder: NodeId) -> Result<GrantOutcome, StoreError> {
         let write = self.begin(Durable::Before)?;
         let granted = {
             let mut table = write.open_table(rows::CLAIMS)?;
             let row = (rows::scope(scope), key);
-            let held = table.get(row)?.map(|held| read(held.value())).transpose()?;
+            let held = table.get(row)?.map(|held| parse_holders(held.value())).transpose()?;
             match claim::grant(&held.unwrap_or_default(), holder) {
-                Granted::First if self.held_by(holder, &table)? >= HELD_MAX => Granted::TooMany,
-                Granted::First => {
+                GrantOutcome::First if self.claim_count(holder, &table)? >= HELD_MAX => GrantOutcome::TooMany,
+                GrantOutcome::First => {
                     table.insert(row, holder.as_str())?;
-                    Granted::First
+                    GrantOutcome::First
                 }
                 other => other,
             }
         };
-        if granted == Granted::First {
+        if granted == GrantOutcome::First {
             write.commit()?;
-            self.count(|held| *held.entry(holder).or_default() += 1);
+            self.update_claim_counts(|held| *held.entry(holder).or_default() += 1);
         } else {
             write.abort()?;
         }
@@ -70,19 +70,19 @@ impl Store {
         let was_held = {
             let mut table = write.open_table(rows::CLAIMS)?;
             let row = (rows::scope(scope), key);
-            let held = table.get(row)?.map(|held| read(held.value())).transpose()?;
+            let held = table.get(row)?.map(|held| parse_holders(held.value())).transpose()?;
             let mut held = held.unwrap_or_default();
             let was_held = held.remove(&holder);
             match (was_held, held.is_empty()) {
                 (false, _) => {}
                 (true, true) => drop(table.remove(row)?),
-                (true, false) => drop(table.insert(row, written(&held).as_str())?),
+                (true, false) => drop(table.insert(row, format_holders(&held).as_str())?),
             }
             was_held
         };
         if was_held {
             write.commit()?;
-            self.count(|held| {
+            self.update_claim_counts(|held| {
                 if let Some(keys) = held.get_mut(&holder) {
                     *keys = keys.saturating_sub(1);
                 }
@@ -93,16 +93,16 @@ impl Store {
         Ok(())
     }
 
-    fn held_by(
+    fn claim_count(
         &self,
         holder: NodeId,
         table: &impl ReadableTable<(&'static str, &'static str), &'static str>,
     ) -> Result<usize, StoreError> {
-        let mut counted = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counted = self.claim_counts.lock().unwrap_or_else(PoisonError::into_inner);
         if counted.is_none() {
             let mut held = BTreeMap::new();
             for entry in table.iter()? {
-                for holder in read(entry?.1.value())? {
+                for holder in parse_holders(entry?.1.value())? {
                     *held.entry(holder).or_default() += 1;
                 }
             }
@@ -115,15 +115,15 @@ impl Store {
             .unwrap_or(0))
     }
 
-    fn count(&self, change: impl FnOnce(&mut BTreeMap<NodeId, usize>)) {
-        let mut counted = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+    fn update_claim_counts(&self, change: impl FnOnce(&mut BTreeMap<NodeId, usize>)) {
+        let mut counted = self.claim_counts.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(held) = counted.as_mut() {
             change(held);
         }
     }
 
-    fn count_anew(&self) {
-        *self.held.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    fn reset_claim_counts(&self) {
+        *self.claim_counts.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 }
 
@@ -142,7 +142,7 @@ impl Store {
         for entry in entries.by_ref().take(most) {
             let (row, held) = entry?;
             let (scope, key) = row.value();
-            claims.extend(read(held.value())?.into_iter().map(|holder| ClaimRow {
+            claims.extend(parse_holders(held.value())?.into_iter().map(|holder| ClaimRow {
                 scope: scope.to_owned(),
                 key: key.to_owned(),
                 holder,
@@ -153,7 +153,7 @@ impl Store {
 
     /// Completes a handover: replaces the ledger with `claims`, which must be sorted, and sets one key-value entry in
     /// the same transaction. Durable when this returns.
-    pub fn take_seat(&self, claims: &[ClaimRow], table: &str, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+    pub fn replace_ledger(&self, claims: &[ClaimRow], table: &str, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         let write = self.begin(Durable::Before)?;
         {
             let mut ledger = write.open_table(rows::CLAIMS)?;
@@ -161,12 +161,12 @@ impl Store {
             for same in claims.chunk_by(|a, b| (&a.scope, &a.key) == (&b.scope, &b.key)) {
                 let holders = same.iter().map(|claim| claim.holder).collect();
                 let row = (same[0].scope.as_str(), same[0].key.as_str());
-                ledger.insert(row, written(&holders).as_str())?;
+                ledger.insert(row, format_holders(&holders).as_str())?;
             }
             write.open_table(rows::KV)?.insert((table, key), value)?;
         }
         write.commit()?;
-        self.count_anew();
+        self.reset_claim_counts();
         Ok(())
     }
 
@@ -179,7 +179,7 @@ impl Store {
             let mut left = Vec::new();
             for entry in ledger.iter()? {
                 let (row, held) = entry?;
-                let held = read(held.value())?;
+                let held = parse_holders(held.value())?;
                 if !held.is_disjoint(holders) {
                     let (scope, key) = row.value();
                     left.push((scope.to_owned(), key.to_owned(), &held - holders));
@@ -191,7 +191,7 @@ impl Store {
                 if held.is_empty() {
                     ledger.remove(row)?;
                 } else {
-                    ledger.insert(row, written(&held).as_str())?;
+                    ledger.insert(row, format_holders(&held).as_str())?;
                 }
             }
         }
@@ -199,7 +199,7 @@ impl Store {
             write.abort()?;
         } else {
             write.commit()?;
-            self.count_anew();
+            self.reset_claim_counts();
         }
         Ok(freed)
     }
@@ -240,7 +240,7 @@ mod tests {
         let mut other = CrashDisk::default();
         let theirs = other.open();
         theirs.grant(&domain("blue"), "stale", b).unwrap();
-        theirs.take_seat(&first, "seat", b"since", b"7").unwrap();
+        theirs.replace_ledger(&first, "seat", b"since", b"7").unwrap();
         drop(theirs);
         let theirs = other.open();
         assert_eq!(
@@ -249,7 +249,7 @@ mod tests {
             "the handover replaces the previous ledger"
         );
         assert_eq!(theirs.get("seat", b"since").unwrap().as_deref(), Some(b"7".as_slice()));
-        assert_eq!(theirs.grant(&domain("red"), "0", b).unwrap(), Granted::Held(a));
+        assert_eq!(theirs.grant(&domain("red"), "0", b).unwrap(), GrantOutcome::Held(a));
     }
 
     #[test]
@@ -264,19 +264,19 @@ mod tests {
         };
         let mut rows = vec![row("1", a), row("1", b), row("2", a), row("2", c)];
         rows.sort();
-        store.take_seat(&rows, "seat", b"since", b"7").unwrap();
+        store.replace_ledger(&rows, "seat", b"since", b"7").unwrap();
         assert_eq!(store.claims(None, 1).unwrap(), (rows[..2].to_vec(), true));
         for who in [a, b, c] {
-            assert!(matches!(store.grant(&red, "1", who).unwrap(), Granted::Held(other) if other != who));
+            assert!(matches!(store.grant(&red, "1", who).unwrap(), GrantOutcome::Held(other) if other != who));
         }
         store.release(&red, "1", c).unwrap();
         store.release(&red, "1", a).unwrap();
-        assert_eq!(store.grant(&red, "1", a).unwrap(), Granted::Held(b));
-        assert_eq!(store.grant(&red, "1", b).unwrap(), Granted::Again);
+        assert_eq!(store.grant(&red, "1", a).unwrap(), GrantOutcome::Held(b));
+        assert_eq!(store.grant(&red, "1", b).unwrap(), GrantOutcome::Again);
         assert_eq!(store.release_all(&BTreeSet::from([a])).unwrap(), 1);
-        assert_eq!(store.grant(&red, "2", c).unwrap(), Granted::Again);
+        assert_eq!(store.grant(&red, "2", c).unwrap(), GrantOutcome::Again);
         store.release(&red, "1", b).unwrap();
-        assert_eq!(store.grant(&red, "1", c).unwrap(), Granted::First);
+        assert_eq!(store.grant(&red, "1", c).unwrap(), GrantOutcome::First);
     }
 
     #[test]
@@ -290,12 +290,12 @@ mod tests {
             holder: a,
         };
         let rows: Vec<ClaimRow> = (0..HELD_MAX - 1).map(row).collect();
-        store.take_seat(&rows, "seat", b"since", b"7").unwrap();
-        assert_eq!(store.grant(&red, "last", a).unwrap(), Granted::First);
-        assert_eq!(store.grant(&red, "beyond", a).unwrap(), Granted::TooMany);
-        assert_eq!(store.grant(&red, "last", a).unwrap(), Granted::Again);
-        assert_eq!(store.grant(&red, "beyond", b).unwrap(), Granted::First);
+        store.replace_ledger(&rows, "seat", b"since", b"7").unwrap();
+        assert_eq!(store.grant(&red, "last", a).unwrap(), GrantOutcome::First);
+        assert_eq!(store.grant(&red, "beyond", a).unwrap(), GrantOutcome::TooMany);
+        assert_eq!(store.grant(&red, "last", a).unwrap(), GrantOutcome::Again);
+        assert_eq!(store.grant(&red, "beyond", b).unwrap(), GrantOutcome::First);
         store.release(&red, "last", a).unwrap();
-        assert_eq!(store.grant(&red, "last", a).unwrap(), Granted::First);
+        assert_eq!(store.grant(&red, "last", a).unwrap(), GrantOutcome::First);
     }
 }

@@ -49,13 +49,13 @@ pub(super) fn load(store: &Store, me: NodeId) -> Result<Loaded, StoreError> {
         )));
     }
     loaded.forgotten = broken.len();
-    forget(store, &broken)?;
+    delete_origins(store, &broken)?;
     load_intents(store, &mut loaded)?;
     Ok(loaded)
 }
 
-fn trust<T: Content>(bytes: &[u8]) -> Result<Signed<T>, SignedError> {
-    Signed::trust(Raw::new(Bytes::copy_from_slice(bytes))?)
+fn decode_unverified<T: Content>(bytes: &[u8]) -> Result<Signed<T>, SignedError> {
+    Signed::decode_unverified(Raw::new(Bytes::copy_from_slice(bytes))?)
 }
 
 fn read_heads(store: &Store) -> Result<BTreeMap<Origin, Bytes>, StoreError> {
@@ -87,8 +87,12 @@ fn read_facts(store: &Store) -> Result<BTreeMap<Origin, Vec<Bytes>>, StoreError>
 /// Merges one node's stored facts of one scope. Returns false if they do not match their signed summary, `head`.
 fn merge_facts(replica: &mut Replica, head: Bytes, facts: Vec<Bytes>) -> bool {
     let batch = || -> Option<FactBatch> {
-        let head: Signed<Head> = trust(&head).ok()?;
-        let mut facts: Vec<Signed<Fact>> = facts.iter().map(|fact| trust(fact)).collect::<Result<_, _>>().ok()?;
+        let head: Signed<Head> = decode_unverified(&head).ok()?;
+        let mut facts: Vec<Signed<Fact>> = facts
+            .iter()
+            .map(|fact| decode_unverified(fact))
+            .collect::<Result<_, _>>()
+            .ok()?;
         facts.sort_unstable_by_key(|fact| fact.value().seq);
         FactBatch::new(head, facts).ok()
     };
@@ -97,7 +101,7 @@ fn merge_facts(replica: &mut Replica, head: Bytes, facts: Vec<Bytes>) -> bool {
 
 /// Deletes the stored facts and their summary for each (scope, node) pair, so that stale rows do not mix with the facts
 /// that are fetched again.
-fn forget(store: &Store, origins: &[Origin]) -> Result<(), StoreError> {
+fn delete_origins(store: &Store, origins: &[Origin]) -> Result<(), StoreError> {
     if origins.is_empty() {
         return Ok(());
     }
@@ -117,7 +121,7 @@ fn load_intents(store: &Store, loaded: &mut Loaded) -> Result<(), StoreError> {
     let read = store.database.begin_read()?;
     let mut scopes: BTreeMap<Scope, Vec<Signed<Intent>>> = BTreeMap::new();
     for row in read.open_table(rows::INTENTS)?.iter()? {
-        match trust::<Intent>(row?.1.value()) {
+        match decode_unverified::<Intent>(row?.1.value()) {
             Ok(version) => scopes.entry(version.value().scope.clone()).or_default().push(version),
             Err(_) => loaded.forgotten += 1,
         }

@@ -31,7 +31,7 @@ use crate::replica::Change;
 pub use history::{BYTES_MAX as HISTORY_BYTES_MAX, VERSIONS_MAX as HISTORY_VERSIONS_MAX};
 pub use ledger::ClaimRow;
 pub use load::Loaded;
-pub(crate) use removal::VOID_MAX;
+pub(crate) use removal::INVALIDATED_MAX;
 
 /// The version of the table layout. A store with a different one is refused.
 const FORMAT: u64 = 1;
@@ -79,7 +79,7 @@ impl StoreError {
 
 /// The size of redb's cache, in bytes. It can be small: the file is read in full only at startup, and the kernel's page
 /// cache holds recent writes.
-const CACHE: usize = 1 << 20;
+const CACHE_BYTES: usize = 1 << 20;
 
 /// A key and value from a key-value table.
 pub type Entry = (Vec<u8>, Vec<u8>);
@@ -91,7 +91,7 @@ pub struct Store {
     path: Option<PathBuf>,
     database: Database,
     /// The number of claimed keys per node in the ledger, computed on first use.
-    held: Mutex<Option<BTreeMap<NodeId, usize>>>,
+    claim_counts: Mutex<Option<BTreeMap<NodeId, usize>>>,
 }
 
 impl Store {
@@ -101,30 +101,30 @@ impl Store {
         let mut file = OpenOptions::new();
         file.create(true).truncate(false).write(true).mode(0o600);
         drop(file.open(path).map_err(redb::Error::Io)?);
-        let database = Database::builder().set_cache_size(CACHE).create(path);
+        let database = Database::builder().set_cache_size(CACHE_BYTES).create(path);
         Ok(Self {
             path: Some(path.to_owned()),
-            ..Self::with(database.map_err(|error| unopened(path, error))?)?
+            ..Self::from_database(database.map_err(|error| open_error(path, error))?)?
         })
     }
 
     /// Opens and locks an existing store, without checking its format. Fails if the file holds no store.
-    pub(crate) fn hold(path: &Path) -> Result<Self, StoreError> {
-        let database = Database::builder().set_cache_size(CACHE).open(path);
-        let database = database.map_err(|error| unopened(path, error))?;
+    pub(crate) fn open_existing(path: &Path) -> Result<Self, StoreError> {
+        let database = Database::builder().set_cache_size(CACHE_BYTES).open(path);
+        let database = database.map_err(|error| open_error(path, error))?;
         Ok(Self {
             path: None,
             database,
-            held: Mutex::default(),
+            claim_counts: Mutex::default(),
         })
     }
 
     /// Creates a store on an open database, such as one with a simulated disk.
-    pub fn with(database: Database) -> Result<Self, StoreError> {
+    pub fn from_database(database: Database) -> Result<Self, StoreError> {
         let store = Self {
             path: None,
             database,
-            held: Mutex::default(),
+            claim_counts: Mutex::default(),
         };
         store.check_format()?;
         Ok(store)
@@ -179,7 +179,7 @@ impl Store {
     }
 }
 
-fn unopened(path: &Path, error: DatabaseError) -> StoreError {
+fn open_error(path: &Path, error: DatabaseError) -> StoreError {
     match error {
         DatabaseError::DatabaseAlreadyOpen => StoreError::InUse(path.to_owned()),
         other => other.into(),

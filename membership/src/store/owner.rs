@@ -15,7 +15,7 @@ impl Store {
     }
 
     /// Records the owner. Durable when this returns.
-    pub(crate) fn give_to(&self, node: NodeId) -> Result<(), StoreError> {
+    pub(crate) fn set_owner(&self, node: NodeId) -> Result<(), StoreError> {
         self.put(TABLE, NODE, node.as_str().as_bytes())
     }
 }

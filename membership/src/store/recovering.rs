@@ -64,7 +64,7 @@ impl Recovering {
         if let Some(path) = self.path.as_ref().filter(|_| self.failed) {
             self.store = None;
             self.store
-                .insert(Store::hold(path)?)
+                .insert(Store::open_existing(path)?)
                 .commit(&self.unsynced, Durable::Before)?;
             self.unsynced.clear();
         }

@@ -9,14 +9,14 @@ use crate::record::signed::{Raw, Signed};
 use crate::replica::Change;
 
 /// The key-value table of invalidated versions, keyed by digest.
-const VOID: &str = "void";
+const INVALIDATED_TABLE: &str = "void";
 /// Maximum invalidated versions kept.
-pub(crate) const VOID_MAX: usize = 1_000;
+pub(crate) const INVALIDATED_MAX: usize = 1_000;
 
 impl Store {
     /// Atomically deletes a node's facts, applies `changes` and records the invalidated versions `void`. Durable when
     /// this returns.
-    pub fn remove(&self, node: NodeId, changes: &[Change], void: &[Signed<Intent>]) -> Result<(), StoreError> {
+    pub fn remove(&self, node: NodeId, changes: &[Change], invalidated: &[Signed<Intent>]) -> Result<(), StoreError> {
         let write = self.begin(Durable::Before)?;
         {
             let mut heads = write.open_table(rows::HEADS)?;
@@ -27,36 +27,39 @@ impl Store {
         for change in changes {
             rows::put(&write, change)?;
         }
-        keep_void(&write, void)?;
+        insert_invalidated(&write, invalidated)?;
         Ok(write.commit()?)
     }
 
     /// Records invalidated versions, without waiting for the disk.
-    pub fn keep_void(&self, void: &[Signed<Intent>]) -> Result<(), StoreError> {
+    pub fn record_invalidated(&self, invalidated: &[Signed<Intent>]) -> Result<(), StoreError> {
         let write = self.begin(Durable::Later)?;
-        keep_void(&write, void)?;
+        insert_invalidated(&write, invalidated)?;
         Ok(write.commit()?)
     }
 
     /// The object versions that node removals invalidated, sorted by digest.
-    pub fn void(&self) -> Result<Vec<Signed<Intent>>, StoreError> {
-        let entries = self.entries(VOID)?;
-        let read = |bytes: Vec<u8>| Signed::trust(Raw::new(bytes.into()).ok()?).ok();
+    pub fn invalidated(&self) -> Result<Vec<Signed<Intent>>, StoreError> {
+        let entries = self.entries(INVALIDATED_TABLE)?;
+        let read = |bytes: Vec<u8>| Signed::decode_unverified(Raw::new(bytes.into()).ok()?).ok();
         Ok(entries.into_iter().filter_map(|(_, bytes)| read(bytes)).collect())
     }
 }
 
-fn keep_void(write: &redb::WriteTransaction, void: &[Signed<Intent>]) -> Result<(), StoreError> {
+fn insert_invalidated(write: &redb::WriteTransaction, invalidated: &[Signed<Intent>]) -> Result<(), StoreError> {
     let mut table = write.open_table(rows::KV)?;
     let mut held = 0;
-    for entry in table.range((VOID, [].as_slice())..)? {
-        if entry?.0.value().0 != VOID {
+    for entry in table.range((INVALIDATED_TABLE, [].as_slice())..)? {
+        if entry?.0.value().0 != INVALIDATED_TABLE {
             break;
         }
         held += 1;
     }
-    for version in void.iter().take(VOID_MAX.saturating_sub(held)) {
-        table.insert((VOID, version.digest().0.as_slice()), version.raw().as_bytes())?;
+    for version in invalidated.iter().take(INVALIDATED_MAX.saturating_sub(held)) {
+        table.insert(
+            (INVALIDATED_TABLE, version.digest().0.as_slice()),
+            version.raw().as_bytes(),
+        )?;
     }
     Ok(())
 }
@@ -64,7 +67,7 @@ fn keep_void(write: &redb::WriteTransaction, void: &[Signed<Intent>]) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::decree::Removal;
+    use crate::consensus::config_change::Removal;
     use crate::record::signed::Signer as _;
     use crate::replica::Replica;
     use crate::sim::crash_disk::CrashDisk;
@@ -75,10 +78,10 @@ mod tests {
         let (a, b, scope) = (Host::new(1), Host::new(2), domain("red"));
         let mut replica = Replica::default();
         let made = [
-            a.says(&mut replica, &scope, 1, vec![write("a", Some("x"))]),
-            b.says(&mut replica, &scope, 1, vec![write("b", Some("x"))]),
-            b.wants(&mut replica, &scope, 10, vec![write("early", Some("x"))]),
-            b.wants(&mut replica, &scope, 90, vec![write("late", Some("x"))]),
+            a.write_facts(&mut replica, &scope, 1, vec![write("a", Some("x"))]),
+            b.write_facts(&mut replica, &scope, 1, vec![write("b", Some("x"))]),
+            b.write_intents(&mut replica, &scope, 10, vec![write("early", Some("x"))]),
+            b.write_intents(&mut replica, &scope, 90, vec![write("late", Some("x"))]),
         ];
         let mut disk = CrashDisk::default();
         let store = disk.open();
@@ -100,9 +103,9 @@ mod tests {
             (0, replica.root(&scope))
         );
         assert_eq!(loaded.replica.head(&scope, b.id()), None);
-        assert_eq!(store.void().unwrap(), removed.void);
+        assert_eq!(store.invalidated().unwrap(), removed.void);
         assert_eq!(removed.void[0].value().key.name.as_ref(), "late");
-        store.keep_void(&removed.void).unwrap();
-        assert_eq!(store.void().unwrap().len(), 1, "a version is recorded only once");
+        store.record_invalidated(&removed.void).unwrap();
+        assert_eq!(store.invalidated().unwrap().len(), 1, "a version is recorded only once");
     }
 }

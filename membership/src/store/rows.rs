@@ -98,19 +98,19 @@ fn put_intents(write: &WriteTransaction, change: &IntentChange) -> Result<(), St
         let row = intents.remove((of, &*key.kind, &*key.name, digest.0))?;
         let row = row.map(|row| row.value().to_vec());
         if let Some(row) = row {
-            history::keep(write, of, gone_at(&row, key, change), *digest, &row)?;
+            history::append(write, of, replaced_at(&row, key, change), *digest, &row)?;
         }
     }
     for version in &change.put {
         let (key, digest, raw) = (&version.value().key, version.digest(), version.raw().as_bytes());
-        let beside = beside(&intents, of, key)?;
+        let beside = stored_versions(&intents, of, key)?;
         if let Some((_, by, _)) = beside.iter().find(|(_, other, _)| other.dominates(version.value())) {
-            history::keep(write, of, by.stamp, digest, raw)?;
+            history::append(write, of, by.stamp, digest, raw)?;
             continue;
         }
         for (gone, _, row) in beside.iter().filter(|(_, other, _)| version.value().dominates(other)) {
             intents.remove((of, &*key.kind, &*key.name, gone.0))?;
-            history::keep(write, of, version.value().stamp, *gone, row)?;
+            history::append(write, of, version.value().stamp, *gone, row)?;
         }
         intents.insert((of, &*key.kind, &*key.name, digest.0), raw)?;
     }
@@ -118,7 +118,7 @@ fn put_intents(write: &WriteTransaction, change: &IntentChange) -> Result<(), St
 }
 
 /// The history timestamp of a removed version: its successor's, or its own if it has no successor.
-fn gone_at(row: &[u8], key: &Key, change: &IntentChange) -> Stamp {
+fn replaced_at(row: &[u8], key: &Key, change: &IntentChange) -> Stamp {
     let Some(gone) = read(row) else {
         return Stamp::default();
     };
@@ -129,7 +129,7 @@ fn gone_at(row: &[u8], key: &Key, change: &IntentChange) -> Stamp {
 
 /// The stored versions of an object. Commits can be reordered, so these may include a new version's successor, or a
 /// predecessor that arrived after the change was planned.
-fn beside(
+fn stored_versions(
     intents: &impl ReadableTable<IntentRow, &'static [u8]>,
     of: &str,
     Key { kind, name }: &Key,
@@ -145,7 +145,7 @@ fn beside(
 
 /// Decodes a row's signed version, or returns `None` if it is malformed.
 pub(super) fn signed(row: &[u8]) -> Option<Signed<Intent>> {
-    Signed::trust(Raw::new(Bytes::copy_from_slice(row)).ok()?).ok()
+    Signed::decode_unverified(Raw::new(Bytes::copy_from_slice(row)).ok()?).ok()
 }
 
 /// Like `signed`, but returns only the value.

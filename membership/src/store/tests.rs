@@ -6,7 +6,7 @@ use redb::Database;
 
 use super::rows;
 use super::*;
-use crate::consensus::claim::Granted;
+use crate::consensus::claim::GrantOutcome;
 use crate::id::Scope;
 use crate::record::signed::Signer;
 use crate::replica::{Replica, writer};
@@ -29,21 +29,21 @@ fn committed_records_are_loaded() {
     {
         let store = Store::open(&path).unwrap();
         for made in [
-            host.says(&mut replica, &Scope::System, 1, vec![host.record()]),
-            host.says(
+            host.write_facts(&mut replica, &Scope::System, 1, vec![host.record()]),
+            host.write_facts(
                 &mut replica,
                 &domain("red"),
                 2,
                 vec![write("a", Some("1")), write("b", Some("2"))],
             ),
-            host.says(&mut replica, &domain("red"), 3, vec![write("a", None)]),
-            host.wants(
+            host.write_facts(&mut replica, &domain("red"), 3, vec![write("a", None)]),
+            host.write_intents(
                 &mut replica,
                 &domain("red"),
                 4,
                 vec![write("n", Some("x")), write("m", Some("y"))],
             ),
-            host.wants(&mut replica, &domain("red"), 5, vec![write("n", None)]),
+            host.write_intents(&mut replica, &domain("red"), 5, vec![write("n", None)]),
         ] {
             store.commit(&[made.change], Durable::Before).unwrap();
         }
@@ -75,7 +75,7 @@ fn damaged_local_rows_fail_and_damaged_remote_rows_are_dropped() {
     let store = disk.open();
     let mut replica = Replica::default();
     for host in [&mine, &other] {
-        let made = host.says(
+        let made = host.write_facts(
             &mut replica,
             &domain("red"),
             1,
@@ -111,19 +111,19 @@ fn durable_commits_survive_crash() {
     let mut disk = CrashDisk::default();
     let mut store = disk.open();
     let mut replica = Replica::default();
-    let first = host.wants(&mut replica, &domain("red"), 1, vec![write("a", Some("1"))]);
+    let first = host.write_intents(&mut replica, &domain("red"), 1, vec![write("a", Some("1"))]);
     store.commit(&[first.change], Durable::Later).unwrap();
     let mut own = Replica::default();
-    let second = host.says(&mut own, &domain("red"), 2, vec![write("b", Some("2"))]);
+    let second = host.write_facts(&mut own, &domain("red"), 2, vec![write("b", Some("2"))]);
     store.commit(&[second.change], Durable::Before).unwrap();
-    let third = host.wants(&mut replica, &domain("red"), 3, vec![write("a", Some("3"))]);
+    let third = host.write_intents(&mut replica, &domain("red"), 3, vec![write("a", Some("3"))]);
     store.commit(&[third.change], Durable::Later).unwrap();
     store = disk.open();
     let loaded = store.load(host.id()).unwrap().replica;
     assert_eq!(loaded.facts(&domain("red")).count(), 1);
     let texts: Vec<_> = loaded
         .intents(&domain("red"))
-        .map(|(_, siblings)| siblings.shown().stamp)
+        .map(|(_, siblings)| siblings.visible().stamp)
         .collect();
     assert_eq!(
         texts,
@@ -173,15 +173,18 @@ fn grant_is_exclusive_and_survives_crash() {
     let scope = domain("red");
     let mut disk = CrashDisk::default();
     let store = disk.open();
-    assert_eq!(store.grant(&scope, "10.0.0.1", a).unwrap(), Granted::First);
+    assert_eq!(store.grant(&scope, "10.0.0.1", a).unwrap(), GrantOutcome::First);
     let store = { disk.open() };
-    assert_eq!(store.grant(&scope, "10.0.0.1", a).unwrap(), Granted::Again);
-    assert_eq!(store.grant(&scope, "10.0.0.1", b).unwrap(), Granted::Held(a));
-    assert_eq!(store.grant(&domain("blue"), "10.0.0.1", b).unwrap(), Granted::First);
+    assert_eq!(store.grant(&scope, "10.0.0.1", a).unwrap(), GrantOutcome::Again);
+    assert_eq!(store.grant(&scope, "10.0.0.1", b).unwrap(), GrantOutcome::Held(a));
+    assert_eq!(
+        store.grant(&domain("blue"), "10.0.0.1", b).unwrap(),
+        GrantOutcome::First
+    );
     store.release(&scope, "10.0.0.1", b).unwrap();
-    assert_eq!(store.grant(&scope, "10.0.0.1", b).unwrap(), Granted::Held(a));
+    assert_eq!(store.grant(&scope, "10.0.0.1", b).unwrap(), GrantOutcome::Held(a));
     store.release(&scope, "10.0.0.1", a).unwrap();
-    assert_eq!(store.grant(&scope, "10.0.0.1", b).unwrap(), Granted::First);
+    assert_eq!(store.grant(&scope, "10.0.0.1", b).unwrap(), GrantOutcome::First);
 }
 
 #[test]

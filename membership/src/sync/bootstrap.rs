@@ -9,76 +9,77 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::answer;
+use super::response;
 use crate::id::{NodeId, Scope};
 use crate::record::Digest;
 use crate::replica::Replica;
-use crate::wire::{Have, Listed, Short, short};
+use crate::wire::{BucketListing, HeadSummary, ShortDigest, short_digest};
 
 /// Initial window size in buckets. It then adapts to the response size.
-const FIRST: usize = 8;
+const INITIAL_WINDOW: usize = 8;
 /// Maximum window size, so that every peer gets some buckets.
-const MOST: usize = 32;
+const WINDOW_MAX: usize = 32;
 
 /// Buckets that are pulled together.
 pub(super) type Window = BTreeSet<u8>;
 
 /// Progress of the parallel pull of one scope.
 #[derive(Debug)]
-pub(super) struct Fill {
-    left: VecDeque<u8>,
+pub(super) struct ParallelPull {
+    remaining: VecDeque<u8>,
     /// The current window size in buckets.
     width: usize,
     /// Outstanding requests, oldest first.
-    out: Vec<(NodeId, Window)>,
+    in_flight: Vec<(NodeId, Window)>,
 }
 
-impl Default for Fill {
+impl Default for ParallelPull {
     fn default() -> Self {
         Self {
-            left: (0..=u8::MAX).collect(),
-            width: FIRST,
-            out: Vec::new(),
+            remaining: (0..=u8::MAX).collect(),
+            width: INITIAL_WINDOW,
+            in_flight: Vec::new(),
         }
     }
 }
 
-impl Fill {
+impl ParallelPull {
     /// The next window to request from this peer; `None` when the transfer is complete.
     pub(super) fn next(&mut self, peer: NodeId) -> Option<Window> {
-        let count = self.width.min(self.left.len());
-        let mut window: Window = self.left.drain(..count).collect();
+        let count = self.width.min(self.remaining.len());
+        let mut window: Window = self.remaining.drain(..count).collect();
         if window.is_empty() {
-            window = self.out.first().map(|(_, window)| window.clone())?;
+            window = self.in_flight.first().map(|(_, window)| window.clone())?;
             // Rotate, so that idle peers do not all repeat the same slow request.
-            let slow = self.out.remove(0);
-            self.out.push(slow);
+            let slow = self.in_flight.remove(0);
+            self.in_flight.push(slow);
         }
-        self.out.push((peer, window.clone()));
+        self.in_flight.push((peer, window.clone()));
         Some(window)
     }
 
     /// Records a peer's response for a window and adapts the window size. A truncated window is requeued.
     pub(super) fn done(&mut self, peer: NodeId, window: &Window, more: bool, bytes: usize) {
-        self.out.retain(|(asked, of)| *asked != peer && (more || of != window));
+        self.in_flight
+            .retain(|(asked, of)| *asked != peer && (more || of != window));
         if more {
             self.width = (self.width / 2).max(1);
-            self.left.extend(window);
-        } else if bytes < super::ANSWER_BYTES_MAX / 2 {
-            self.width = (self.width * 2).min(MOST);
+            self.remaining.extend(window);
+        } else if bytes < super::RESPONSE_BYTES_MAX / 2 {
+            self.width = (self.width * 2).min(WINDOW_MAX);
         }
     }
 
     /// Requeues the windows of an unresponsive peer, unless another peer is fetching them too.
-    pub(super) fn give_back(&mut self, peer: NodeId) {
-        let (lost, out) = std::mem::take(&mut self.out)
+    pub(super) fn requeue(&mut self, peer: NodeId) {
+        let (lost, out) = std::mem::take(&mut self.in_flight)
             .into_iter()
             .partition(|(asked, _)| *asked == peer);
-        self.out = out;
+        self.in_flight = out;
         let lost: Vec<(NodeId, Window)> = lost;
         for (_, window) in lost {
-            if !self.out.iter().any(|(_, other)| *other == window) {
-                self.left.extend(window);
+            if !self.in_flight.iter().any(|(_, other)| *other == window) {
+                self.remaining.extend(window);
             }
         }
     }
@@ -90,18 +91,24 @@ fn bucket_of(origin: NodeId) -> u8 {
 }
 
 /// The summary of local state that a pull sends.
-pub(super) struct Claims {
-    pub(super) vector: Vec<Have>,
-    pub(super) sums: Vec<(u8, Short)>,
-    pub(super) listed: Vec<Listed>,
+pub(super) struct PullSummary {
+    pub(super) vector: Vec<HeadSummary>,
+    pub(super) sums: Vec<(u8, ShortDigest)>,
+    pub(super) listed: Vec<BucketListing>,
 }
 
 /// Builds the summary for a windowed pull: the real state inside the window, and placeholders that suppress records
 /// outside it.
-pub(super) fn claims(held: &Replica, scope: &Scope, window: &Window, vector: Vec<Have>, known: &Replica) -> Claims {
-    let (listed, _) = answer::lists(held, scope, Some(window));
-    let there: BTreeMap<u8, Short> = answer::sums(held, scope).into_iter().collect();
-    let nothing_like_it = short(&Digest::of(&[b"not asked for"]));
+pub(super) fn window_summary(
+    held: &Replica,
+    scope: &Scope,
+    window: &Window,
+    vector: Vec<HeadSummary>,
+    known: &Replica,
+) -> PullSummary {
+    let (listed, _) = response::lists(held, scope, Some(window));
+    let there: BTreeMap<u8, ShortDigest> = response::sums(held, scope).into_iter().collect();
+    let nothing_like_it = short_digest(&Digest::of(&[b"not asked for"]));
     let sum = |bucket: u8| {
         let claimed = if window.contains(&bucket) {
             there.get(&bucket).copied()
@@ -118,8 +125,8 @@ pub(super) fn claims(held: &Replica, scope: &Scope, window: &Window, vector: Vec
         .keyring()
         .nodes()
         .filter(|node| !window.contains(&bucket_of(*node)));
-    vector.extend(elsewhere.map(everything_of));
-    Claims {
+    vector.extend(elsewhere.map(max_head));
+    PullSummary {
         vector,
         sums: (0..=u8::MAX).filter_map(sum).collect(),
         listed,
@@ -127,8 +134,8 @@ pub(super) fn claims(held: &Replica, scope: &Scope, window: &Window, vector: Vec
 }
 
 /// A head that ranks above any real one, so that the peer sends none of this origin's facts.
-pub(super) fn everything_of(origin: NodeId) -> Have {
-    Have {
+pub(super) fn max_head(origin: NodeId) -> HeadSummary {
+    HeadSummary {
         origin,
         epoch: u64::MAX,
         seq: u64::MAX,
@@ -145,7 +152,7 @@ mod tests {
     #[test]
     fn silent_peers_buckets_are_requested_from_another() {
         let [a, b] = [Host::new(1).id(), Host::new(2).id()];
-        let mut fill = Fill::default();
+        let mut fill = ParallelPull::default();
         let first = fill.next(a).unwrap();
         let mut seen = Window::new();
         // Peer a never responds, so b must fetch every bucket.
@@ -159,12 +166,12 @@ mod tests {
     #[test]
     fn truncated_and_lost_windows_are_requested_again() {
         let [a, b] = [Host::new(1).id(), Host::new(2).id()];
-        let mut fill = Fill::default();
+        let mut fill = ParallelPull::default();
         let cut = fill.next(a).unwrap();
         fill.done(a, &cut, true, 1 << 21);
         let lost = fill.next(b).unwrap();
         assert!(lost.len() < cut.len());
-        fill.give_back(b);
+        fill.requeue(b);
         let mut seen = Window::new();
         while let Some(window) = fill.next(a) {
             seen.extend(&window);

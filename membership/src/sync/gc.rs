@@ -10,27 +10,27 @@ use std::time::Duration;
 
 use rand::{Rng, RngCore};
 
-use super::{Effect, Sync};
+use super::{Effect, Replicator};
 use crate::id::{NodeId, Scope};
 use crate::record::batch::{Batch, IntentBatch};
 use crate::record::signed::{Raw, Signed};
 use crate::record::{Digest, Intent};
-use crate::replica::gc::{self, Observer, Seen};
+use crate::replica::gc::{self, GcPlanner, Seen};
 use crate::replica::{Change, Replica};
 
-/// Base interval between tombstone scans. It grows by this much per `MEMBERS_PER_PACE` members, and jitter can double
+/// Base interval between tombstone scans. It grows by this much per `MEMBERS_PER_INTERVAL` members, and jitter can double
 /// it.
-const PACE: Duration = Duration::from_secs(10);
-const MEMBERS_PER_PACE: usize = 50;
+const SCAN_INTERVAL: Duration = Duration::from_secs(10);
+const MEMBERS_PER_INTERVAL: usize = 50;
 
 /// How long a peer must be connected before its state is trusted. A peer that was restored from a backup detects the
 /// restore within this time.
-const NOTICED: Duration = Duration::from_secs(5);
+const PEER_SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// How long two nodes may still differ after a complete pull, with no changes, before that is reported. Also how long a
 /// node must differ from every peer before it suspects that it was restored from a backup. This spans two tombstone
 /// scans, because the first node to collect a tombstone differs from the others until they collect it too.
-const STUBBORN: Duration = Duration::from_secs(40);
+const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Statistics of the tombstones that a node stores.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -44,8 +44,8 @@ pub struct Tombstones {
 }
 
 /// The factor by which intervals grow with the cluster size.
-fn stretch(members: &BTreeSet<NodeId>) -> u32 {
-    u32::try_from(members.len() / MEMBERS_PER_PACE + 1).unwrap_or(u32::MAX)
+fn interval_scale(members: &BTreeSet<NodeId>) -> u32 {
+    u32::try_from(members.len() / MEMBERS_PER_INTERVAL + 1).unwrap_or(u32::MAX)
 }
 
 /// A separate copy of one peer's objects in a scope, against which a restored disk is compared.
@@ -55,30 +55,31 @@ pub(super) struct Shadow {
     pub(super) replica: Replica,
 }
 
-impl Sync {
+impl Replicator {
     /// Counts the tombstones of all scopes, and finds the members that block their collection.
     #[must_use]
     pub fn tombstones(&self) -> Tombstones {
         let members = gc::members(&self.replica);
         let mut all = Tombstones::default();
         for scope in self.replica.scopes().filter(|scope| self.replica.tombstones(scope) > 0) {
-            let survey = self.replica.survey(scope);
+            let survey = self.replica.tombstone_summary(scope);
             all.count += survey.count;
             all.bytes += survey.bytes;
-            all.waiting_for.extend(self.observer(scope, &members).missing());
+            all.waiting_for
+                .extend(self.observer(scope, &members).blocking_members());
         }
         all
     }
 
     /// Records that other members exist, even if the replica has no records of them yet.
     pub fn expect_others(&mut self) {
-        self.accompanied = true;
+        self.expects_peers = true;
     }
 
-    fn observer<'a>(&'a self, scope: &'a Scope, members: &'a BTreeSet<NodeId>) -> Observer<'a> {
+    fn observer<'a>(&'a self, scope: &'a Scope, members: &'a BTreeSet<NodeId>) -> GcPlanner<'a> {
         let connected = |member: &NodeId| *member == self.me || self.peers.contains_key(member);
-        let alone = self.accompanied && members.len() == 1;
-        Observer {
+        let alone = self.expects_peers && members.len() == 1;
+        GcPlanner {
             replica: &self.replica,
             scope,
             me: self.me,
@@ -93,22 +94,22 @@ impl Sync {
         let scopes: Vec<Scope> = self.replica.scopes().cloned().collect();
         for scope in scopes {
             self.unconfirmed.insert(scope.clone());
-            self.take_floor(&scope);
+            self.apply_own_floor(&scope);
         }
     }
 
     /// Scans the scopes with tombstones when due, and publishes new confirmations.
-    pub(super) fn look_at_tombstones(&mut self, now: Duration, rng: &mut dyn RngCore) {
-        if now < self.next_look {
+    pub(super) fn scan_tombstones(&mut self, now: Duration, rng: &mut dyn RngCore) {
+        if now < self.next_scan {
             return;
         }
         let members = gc::members(&self.replica);
-        self.next_look = now + (PACE * stretch(&members)).mul_f64(rng.random_range(1.0..2.0));
+        self.next_scan = now + (SCAN_INTERVAL * interval_scale(&members)).mul_f64(rng.random_range(1.0..2.0));
         let mut scopes = std::mem::take(&mut self.unconfirmed);
         let with = self.replica.scopes().filter(|scope| self.replica.tombstones(scope) > 0);
         scopes.extend(with.cloned());
         for scope in scopes {
-            let next = self.observer(&scope, &members).next();
+            let next = self.observer(&scope, &members).plan();
             if next.open {
                 self.unconfirmed.insert(scope.clone());
             }
@@ -132,7 +133,7 @@ impl Sync {
         {
             let scope = change.head.value().scope.clone();
             if change.head.value().origin == self.me {
-                self.take_floor(&scope);
+                self.apply_own_floor(&scope);
             }
             self.unconfirmed.insert(scope);
         }
@@ -140,22 +141,22 @@ impl Sync {
 
     /// Sets the scope's floor from this node's own confirmation, which is on disk, and collects the tombstones below
     /// it.
-    fn take_floor(&mut self, scope: &Scope) {
-        if gc::is_void(&self.replica, scope, self.me) {
-            self.void.insert(scope.clone());
+    fn apply_own_floor(&mut self, scope: &Scope) {
+        if gc::is_invalidated(&self.replica, scope, self.me) {
+            self.restored_scopes.insert(scope.clone());
         } else {
-            self.void.remove(scope);
+            self.restored_scopes.remove(scope);
         }
         let floor = gc::seen(&self.replica, scope, self.me).map(|seen| seen.floor());
         self.replica.set_floor(scope, floor.unwrap_or_default());
         if let Some(change) = self.replica.collectable(scope) {
             let count = u64::try_from(change.removed.len()).unwrap_or(u64::MAX);
             self.effects.push(Effect::Count("tombstones_collected", count));
-            self.take_away(Change::Intents(change));
+            self.apply_and_persist(Change::Intents(change));
         }
     }
 
-    fn take_away(&mut self, change: Change) {
+    fn apply_and_persist(&mut self, change: Change) {
         self.replica.apply(&change);
         if let Change::Intents(change) = &change {
             self.changed.insert(change.scope.clone());
@@ -168,115 +169,117 @@ impl Sync {
 /// ran in isolation, so that its facts do not reveal the restore. That is not assumed while any peer has the same
 /// state.
 #[derive(Debug, Default)]
-pub(super) struct Doubt {
+pub(super) struct Divergence {
     /// This node's root hash, unchanged since tracking began.
     root: Digest,
     /// The differing root hashes of connected peers.
-    others: BTreeMap<NodeId, Other>,
+    peers: BTreeMap<NodeId, DivergentPeer>,
     /// Since when no peer has matched this node's root hash.
-    alone: Option<Duration>,
+    unmatched_since: Option<Duration>,
     stage: Stage,
 }
 
 #[derive(Debug)]
-struct Other {
+struct DivergentPeer {
     root: Digest,
     since: Duration,
     /// Whether the difference has outlasted the timeout.
-    lasts: bool,
+    persistent: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Stage {
     /// The difference may still resolve by itself.
     #[default]
-    Watched,
+    Watching,
     /// The scope is being resynchronised, as after a disk restore.
-    Open,
+    Resyncing,
     /// The resynchronisation has finished.
     Done,
 }
 
 /// Resynchronisation after a disk restore.
-impl Sync {
+impl Replicator {
     /// Tracks a difference that remains after a complete pull. `theirs` is the root hash that the peer sent before the
     /// pull.
-    pub(super) fn doubt(&mut self, scope: &Scope, peer: NodeId, theirs: Digest, now: Duration) {
+    pub(super) fn track_divergence(&mut self, scope: &Scope, peer: NodeId, theirs: Digest, now: Duration) {
         let root = self.replica.root(scope);
         if root == theirs {
-            return self.believe(peer, Some(scope));
+            return self.clear_divergence(peer, Some(scope));
         }
         if root == Digest::default() {
             // An empty scope has no stale objects.
-            self.doubts.remove(scope);
+            self.divergences.remove(scope);
             return;
         }
         // Nodes also differ until all of them have collected a tombstone.
-        let patience = STUBBORN * stretch(&gc::members(&self.replica));
-        let doubt = self.doubts.entry(scope.clone()).or_default();
-        if doubt.root != root {
-            *doubt = Doubt {
+        let patience = DIVERGENCE_TIMEOUT * interval_scale(&gc::members(&self.replica));
+        let divergence = self.divergences.entry(scope.clone()).or_default();
+        if divergence.root != root {
+            *divergence = Divergence {
                 root,
-                ..Doubt::default()
+                ..Divergence::default()
             };
         }
-        let fresh = || Other {
+        let fresh = || DivergentPeer {
             root: theirs,
             since: now,
-            lasts: false,
+            persistent: false,
         };
-        let other = doubt.others.entry(peer).or_insert_with(fresh);
+        let other = divergence.peers.entry(peer).or_insert_with(fresh);
         if other.root != theirs {
             *other = fresh();
         }
-        other.lasts |= now >= other.since + patience;
-        let is_alone = now >= *doubt.alone.get_or_insert(now) + patience;
-        if doubt.stage == Stage::Watched && other.lasts && is_alone {
-            doubt.stage = Stage::Open;
+        other.persistent |= now >= other.since + patience;
+        let is_alone = now >= *divergence.unmatched_since.get_or_insert(now) + patience;
+        if divergence.stage == Stage::Watching && other.persistent && is_alone {
+            divergence.stage = Stage::Resyncing;
             self.effects.push(Effect::Count("scopes_in_doubt", 1));
         }
     }
 
     /// Stops suspecting a disk restore, because a peer has the same state in this scope, or in all scopes if `None`.
-    fn believe(&mut self, peer: NodeId, scope: Option<&Scope>) {
-        let of_it = |(doubted, _): &(&Scope, &mut Doubt)| scope.is_none_or(|scope| scope == *doubted);
-        for (_, doubt) in self.doubts.iter_mut().filter(of_it) {
-            doubt.others.remove(&peer);
-            doubt.alone = None;
-            if doubt.stage == Stage::Open {
-                doubt.stage = Stage::Watched;
+    fn clear_divergence(&mut self, peer: NodeId, scope: Option<&Scope>) {
+        let of_it = |(doubted, _): &(&Scope, &mut Divergence)| scope.is_none_or(|scope| scope == *doubted);
+        for (_, divergence) in self.divergences.iter_mut().filter(of_it) {
+            divergence.peers.remove(&peer);
+            divergence.unmatched_since = None;
+            if divergence.stage == Stage::Resyncing {
+                divergence.stage = Stage::Watching;
             }
         }
-        self.doubts.retain(|_, doubt| !doubt.others.is_empty());
+        self.divergences.retain(|_, divergence| !divergence.peers.is_empty());
     }
 
     /// Forgets the differences with a peer that disconnected or was removed.
     pub(super) fn forget_differences(&mut self, peer: NodeId) {
-        self.doubts.retain(|_, doubt| {
-            doubt.others.remove(&peer);
-            !doubt.others.is_empty()
+        self.divergences.retain(|_, divergence| {
+            divergence.peers.remove(&peer);
+            !divergence.peers.is_empty()
         });
     }
 
     /// Scopes that keep differing from a peer although repair finds nothing to transfer.
     pub fn differing(&self) -> impl Iterator<Item = &Scope> {
-        let lasts = |doubt: &Doubt| doubt.others.values().any(|other| other.lasts);
-        let lasting = self.doubts.iter().filter(move |(_, doubt)| lasts(doubt));
-        let same = lasting.filter(|(scope, doubt)| doubt.root == self.replica.root(scope));
+        let lasts = |divergence: &Divergence| divergence.peers.values().any(|other| other.persistent);
+        let lasting = self.divergences.iter().filter(move |(_, divergence)| lasts(divergence));
+        let same = lasting.filter(|(scope, divergence)| divergence.root == self.replica.root(scope));
         same.map(|(scope, _)| scope)
     }
 
     /// Whether this node knows or suspects that its objects in a scope come from a restored disk.
-    pub(super) fn is_doubtful(&self, scope: &Scope) -> bool {
-        let open = |doubt: &Doubt| doubt.stage == Stage::Open && doubt.root == self.replica.root(scope);
-        self.void.contains(scope) || self.doubts.get(scope).is_some_and(open)
+    pub(super) fn needs_resync(&self, scope: &Scope) -> bool {
+        let open = |divergence: &Divergence| {
+            divergence.stage == Stage::Resyncing && divergence.root == self.replica.root(scope)
+        };
+        self.restored_scopes.contains(scope) || self.divergences.get(scope).is_some_and(open)
     }
 
     /// Sets up a shadow replica before a pull if the scope needs resynchronising, and drops it otherwise.
     pub(super) fn prepare_shadow(&mut self, scope: &Scope, peer: NodeId) {
         let alive = |shadow: &Shadow| self.peers.contains_key(&shadow.peer);
-        let doubted = self.is_doubtful(scope) && self.may_go_by(scope, peer);
-        if !self.void.contains(scope) && !doubted {
+        let doubted = self.needs_resync(scope) && self.may_resync_from(scope, peer);
+        if !self.restored_scopes.contains(scope) && !doubted {
             self.shadows.remove(scope);
         } else if !self.shadows.get(scope).is_some_and(alive) {
             let replica = Replica::default();
@@ -285,13 +288,13 @@ impl Sync {
     }
 
     /// The replica to summarise in a pull request to this peer: the peer's [`Shadow`] if any, otherwise the local one.
-    pub(super) fn held_for(&self, scope: &Scope, peer: NodeId) -> &Replica {
+    pub(super) fn replica_for_pull(&self, scope: &Scope, peer: NodeId) -> &Replica {
         let shadow = self.shadows.get(scope).filter(|shadow| shadow.peer == peer);
         shadow.map_or(&self.replica, |shadow| &shadow.replica)
     }
 
     /// Merges the peer's versions into its shadow replica. Returns whether that changed the shadow.
-    pub(super) fn shade(&mut self, scope: &Scope, peer: NodeId, versions: &[Raw]) -> bool {
+    pub(super) fn merge_into_shadow(&mut self, scope: &Scope, peer: NodeId, versions: &[Raw]) -> bool {
         let Some(shadow) = self.shadows.get_mut(scope).filter(|shadow| shadow.peer == peer) else {
             return false;
         };
@@ -309,88 +312,91 @@ impl Sync {
     }
 
     /// Handles a completed pull of a scope, and finishes a resynchronisation with this peer.
-    pub(super) fn compared(&mut self, scope: &Scope, peer: NodeId, now: Duration) {
+    pub(super) fn on_pull_complete(&mut self, scope: &Scope, peer: NodeId, now: Duration) {
         let seen = gc::seen(&self.replica, scope, peer);
         if let Some(shadow) = self.shadows.remove(scope) {
             if shadow.peer != peer {
                 self.shadows.insert(scope.clone(), shadow);
-            } else if self.is_settled_peer(peer, now) && self.may_go_by(scope, peer) {
-                let gave_up = self.give_up(scope, &shadow.replica, seen.as_ref());
-                if gave_up || self.void.contains(scope) {
-                    self.confirm_anew(scope);
+            } else if self.is_settled_peer(peer, now) && self.may_resync_from(scope, peer) {
+                let gave_up = self.drop_stale_versions(scope, &shadow.replica, seen.as_ref());
+                if gave_up || self.restored_scopes.contains(scope) {
+                    self.reset_confirmation(scope);
                 }
-                self.doubts
+                self.divergences
                     .entry(scope.clone())
-                    .and_modify(|doubt| doubt.stage = Stage::Done);
+                    .and_modify(|divergence| divergence.stage = Stage::Done);
             }
         }
         if let Some(seen) = seen {
-            self.replica.note_seen(scope, &seen.floor());
+            self.replica.mark_seen(scope, &seen.floor());
         }
     }
 
     /// Handles a peer whose root hash matches in this scope, or in all scopes if `None`.
-    pub(super) fn equal(&mut self, peer: NodeId, scope: Option<&Scope>) {
-        self.believe(peer, scope);
-        let void: Vec<Scope> = self
-            .void
+    pub(super) fn on_roots_equal(&mut self, peer: NodeId, scope: Option<&Scope>) {
+        self.clear_divergence(peer, scope);
+        let restored: Vec<Scope> = self
+            .restored_scopes
             .iter()
-            .filter(|void| scope.is_none_or(|scope| scope == *void))
+            .filter(|restored| scope.is_none_or(|scope| scope == *restored))
             .cloned()
             .collect();
-        for scope in void {
-            if self.may_go_by(&scope, peer) {
-                self.confirm_anew(&scope);
+        for scope in restored {
+            if self.may_resync_from(&scope, peer) {
+                self.reset_confirmation(&scope);
             }
         }
     }
 
     /// Whether a peer has been connected long enough that, if it was restored from a backup, it would have noticed.
     fn is_settled_peer(&self, peer: NodeId, now: Duration) -> bool {
-        self.peers.get(&peer).is_some_and(|peer| now >= peer.up + NOTICED)
+        self.peers
+            .get(&peer)
+            .is_some_and(|peer| now >= peer.connected_at + PEER_SETTLE_TIME)
     }
 
     /// Whether a scope may be resynchronised from this peer after a disk restore. The peer must have confirmed every
-    /// deletion that may have been garbage-collected ([`gc::authorities`]). If no member has, any peer qualifies,
+    /// deletion that may have been garbage-collected ([`gc::resync_sources`]). If no member has, any peer qualifies,
     /// provided that all members are connected or that no member has published a confirmation.
-    fn may_go_by(&self, scope: &Scope, peer: NodeId) -> bool {
+    fn may_resync_from(&self, scope: &Scope, peer: NodeId) -> bool {
         let members = gc::members(&self.replica);
-        let authorities = gc::authorities(&self.replica, scope, self.me, &members);
-        let said = |member: &NodeId| gc::seen(&self.replica, scope, *member).is_some();
-        let nobody = authorities.is_empty();
-        authorities.contains(&peer) || nobody && (self.observer(scope, &members).gathered || !members.iter().any(said))
+        let authorities = gc::resync_sources(&self.replica, scope, self.me, &members);
+        let has_reported = |member: &NodeId| gc::seen(&self.replica, scope, *member).is_some();
+        let no_authority = authorities.is_empty();
+        authorities.contains(&peer)
+            || no_authority && (self.observer(scope, &members).gathered || !members.iter().any(has_reported))
     }
 
     /// Whether this node serves the scope's objects. A restored disk may hold deleted objects, so it serves them only
     /// if there is no up-to-date member to resynchronise from.
-    pub(super) fn hands_out(&self, scope: &Scope) -> bool {
+    pub(super) fn serves_objects(&self, scope: &Scope) -> bool {
         let members = gc::members(&self.replica);
-        !self.void.contains(scope) || gc::authorities(&self.replica, scope, self.me, &members).is_empty()
+        !self.restored_scopes.contains(scope) || gc::resync_sources(&self.replica, scope, self.me, &members).is_empty()
     }
 
     /// Drops the versions that the peer has confirmed but does not store. Returns whether there were any.
-    fn give_up(&mut self, scope: &Scope, theirs: &Replica, seen: Option<&Seen>) -> bool {
+    fn drop_stale_versions(&mut self, scope: &Scope, theirs: &Replica, seen: Option<&Seen>) -> bool {
         let vouched = seen.map(Seen::seen).unwrap_or_default();
         let there = |version: &Signed<Intent>| {
             let held = theirs.intent(scope, &version.value().key);
             held.is_some_and(|held| held.versions().any(|other| other.digest() == version.digest()))
         };
-        let dead = self.replica.without(scope, |version| {
+        let dead = self.replica.plan_removal(scope, |version| {
             vouched.contains(version.value().dot) && !there(version)
         });
         let Some(dead) = dead else { return false };
         let count = u64::try_from(dead.removed.len()).unwrap_or(u64::MAX);
         self.effects.push(Effect::Count("versions_given_up", count));
-        self.take_away(Change::Intents(dead));
+        self.apply_and_persist(Change::Intents(dead));
         true
     }
 
     /// Resets this node's published garbage collection state ([`Seen`]) after a resynchronisation. The node must then
     /// check its stored versions against each writer's checksum before it acknowledges them again.
-    fn confirm_anew(&mut self, scope: &Scope) {
+    fn reset_confirmation(&mut self, scope: &Scope) {
         let seen = Seen {
             epoch: self.replica.head(scope, self.me).map_or(1, |head| head.epoch),
-            stated: gc::stated(&self.replica, scope, self.me).into_iter().collect(),
+            stated: gc::own_statement(&self.replica, scope, self.me).into_iter().collect(),
             ..Seen::default()
         };
         self.confirm(scope.clone(), &seen);
@@ -403,51 +409,55 @@ mod tests {
     use crate::record::hlc::Stamp;
     use crate::record::signed::Signer as _;
     use crate::replica::writer;
-    use crate::sim::fixture::{Host, Trusting, domain, write};
+    use crate::sim::fixture::{Host, StubCertifier, domain, write};
 
     /// A node with one fact in domain red, three peer IDs, and a root hash that differs from the node's.
-    fn alone() -> (Sync, [NodeId; 3], Digest) {
+    fn diverged_node() -> (Replicator, [NodeId; 3], Digest) {
         let (host, mut replica) = (Host::new(1), Replica::default());
-        let said = vec![write("web", Some("x"))];
-        let made = writer::facts(&replica, &host, &domain("red"), said, Stamp::default()).unwrap();
+        let writes = vec![write("web", Some("x"))];
+        let made = writer::facts(&replica, &host, &domain("red"), writes, Stamp::default()).unwrap();
         replica.merge(&made.batch).unwrap();
-        let sync = Sync::new(&host.public(), replica, Box::new(Trusting));
+        let sync = Replicator::new(&host.public(), replica, Box::new(StubCertifier));
         let others = [2, 3, 4].map(|number| Host::new(number).id());
         (sync, others, Digest::of(&[b"theirs"]))
     }
 
-    fn differing(sync: &Sync) -> Vec<Scope> {
+    fn differing(sync: &Replicator) -> Vec<Scope> {
         sync.differing().cloned().collect()
     }
 
     #[test]
     fn persistent_difference_is_reported_until_resolved() {
-        let (mut sync, [one, ..], theirs) = alone();
+        let (mut sync, [one, ..], theirs) = diverged_node();
         let red = domain("red");
-        for (at, told) in [
+        for (at, expected) in [
             (Duration::ZERO, vec![]),
-            (STUBBORN / 2, vec![]),
-            (STUBBORN, vec![red.clone()]),
+            (DIVERGENCE_TIMEOUT / 2, vec![]),
+            (DIVERGENCE_TIMEOUT, vec![red.clone()]),
         ] {
-            sync.doubt(&red, one, theirs, at);
-            assert_eq!(differing(&sync), told);
-            assert_eq!(sync.is_doubtful(&red), !told.is_empty(), "no peer has the same state");
+            sync.track_divergence(&red, one, theirs, at);
+            assert_eq!(differing(&sync), expected);
+            assert_eq!(
+                sync.needs_resync(&red),
+                !expected.is_empty(),
+                "no peer has the same state"
+            );
         }
-        sync.equal(one, Some(&red));
-        assert_eq!((differing(&sync), sync.is_doubtful(&red)), (vec![], false));
+        sync.on_roots_equal(one, Some(&red));
+        assert_eq!((differing(&sync), sync.needs_resync(&red)), (vec![], false));
     }
 
     /// If one differing peer could trigger a resynchronisation, it could make all others drop the versions it lacks.
     #[test]
     fn node_matching_any_peer_does_not_resynchronise() {
-        let (mut sync, [one, two, same], theirs) = alone();
+        let (mut sync, [one, two, same], theirs) = diverged_node();
         let red = domain("red");
         for round in 0..10 {
             for peer in [one, two] {
-                sync.doubt(&red, peer, theirs, STUBBORN / 2 * round);
-                assert!(!sync.is_doubtful(&red));
+                sync.track_divergence(&red, peer, theirs, DIVERGENCE_TIMEOUT / 2 * round);
+                assert!(!sync.needs_resync(&red));
             }
-            sync.equal(same, None);
+            sync.on_roots_equal(same, None);
         }
         assert_eq!(differing(&sync), vec![red.clone()]);
         sync.forget_differences(one);
@@ -458,20 +468,20 @@ mod tests {
 
     #[test]
     fn peer_that_is_catching_up_is_not_reported() {
-        let (mut sync, [joiner, ..], _) = alone();
+        let (mut sync, [joiner, ..], _) = diverged_node();
         for second in 0..60 {
             let theirs = Digest::of(&[&[second]]);
-            sync.doubt(&domain("red"), joiner, theirs, Duration::from_secs(second.into()));
+            sync.track_divergence(&domain("red"), joiner, theirs, Duration::from_secs(second.into()));
         }
         assert_eq!(differing(&sync), []);
     }
 
     #[test]
     fn differences_in_empty_scopes_are_not_tracked() {
-        let (mut sync, [liar, ..], theirs) = alone();
+        let (mut sync, [liar, ..], theirs) = diverged_node();
         for number in 0..10 {
-            sync.doubt(&domain(&format!("d{number}")), liar, theirs, Duration::ZERO);
+            sync.track_divergence(&domain(&format!("d{number}")), liar, theirs, Duration::ZERO);
         }
-        assert!(sync.doubts.is_empty());
+        assert!(sync.divergences.is_empty());
     }
 }

@@ -1,7 +1,6 @@
 //! The sans-I/O replication state machine, which owns the replica. `handle(event, now, rng)` returns effects that the
 //! I/O layer executes in order. `ALGORITHM.md` describes the protocol and its guarantees.
 
-mod answer;
 mod bootstrap;
 mod gc;
 mod negotiation;
@@ -10,6 +9,7 @@ mod quota;
 mod receive;
 mod recovery;
 mod repair;
+mod response;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,13 +18,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::RngCore;
 
-use self::bootstrap::Fill;
-use self::gc::{Doubt, Shadow};
-use self::negotiation::Speech;
-use self::quota::{Answers, Credits};
-use self::recovery::Lost;
+use self::bootstrap::ParallelPull;
+use self::gc::{Divergence, Shadow};
+use self::negotiation::WireNegotiation;
+use self::quota::{ResponseLimiter, WriteLimiter};
+use self::recovery::LostFacts;
 use self::repair::Peer;
-use crate::consensus::decree::Removal;
+use crate::consensus::config_change::Removal;
 use crate::id::{NodeId, Scope};
 use crate::record::batch::{Batch, FactBatch};
 use crate::record::keyring::{Certify, certified_key};
@@ -36,11 +36,12 @@ use crate::wire::{self, Message};
 pub use self::gc::Tombstones;
 pub use quota::{PULLED_BYTES_PER_SECOND, PULLS_PER_SECOND, PUSHED_BYTES_PER_SECOND, PUSHES_PER_SECOND};
 
+pub use crate::compat::sync::*;
 pub use crate::replica::{FACT_BYTES_MAX, FACTS_MAX, SIBLINGS_MAX, VERSION_BYTES_MAX, VERSIONS_MAX};
 pub use crate::wire::FRAME_MAX;
 
 /// Maximum record bytes per pull response. A single fact set or object that is larger is sent alone.
-const ANSWER_BYTES_MAX: usize = 2 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Maximum interval at which the I/O layer sends [`Event::Tick`].
 pub const TICK: Duration = Duration::from_millis(250);
@@ -84,7 +85,7 @@ pub enum Effect {
     /// Peers need it to collect tombstones.
     Confirm(Scope, Body),
     /// Raise an alarm.
-    Alarm(Trouble),
+    Alarm(ReplicationAlarm),
     /// Record a received version that is invalid because it is beyond its removed writer's cutoff.
     Void(Signed<Intent>),
     /// Add to a named counter.
@@ -93,7 +94,7 @@ pub enum Effect {
 
 /// A problem detected by replication.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Trouble {
+pub enum ReplicationAlarm {
     /// A node signed different records with the same sequence number, so its disk was copied or restored.
     #[error("node {origin} published conflicting records in scope {scope}: its store was copied or restored")]
     Forked {
@@ -147,7 +148,7 @@ pub enum Trouble {
     },
 }
 
-impl Trouble {
+impl ReplicationAlarm {
     /// The stable alarm name.
     #[must_use]
     pub fn name(&self) -> &'static str {
@@ -163,45 +164,45 @@ impl Trouble {
 }
 
 /// The replication state machine of one node.
-pub struct Sync {
+pub struct Replicator {
     me: NodeId,
     replica: Replica,
     certify: Box<dyn Certify + Send + std::marker::Sync>,
     peers: BTreeMap<NodeId, Peer>,
-    speech: Speech,
+    versions: WireNegotiation,
     /// Origins whose facts had a gap. The next pull requests their full fact sets.
-    whole: BTreeSet<(Scope, NodeId)>,
+    full_set_wanted: BTreeSet<(Scope, NodeId)>,
     /// Whether a complete comparison with a peer has finished since startup.
-    met: bool,
+    initial_sync_done: bool,
     next_repair: Duration,
-    next_look: Duration,
+    next_scan: Duration,
     /// Whether other members are known to exist.
-    accompanied: bool,
+    expects_peers: bool,
     /// Scopes that may need a new confirmation.
     unconfirmed: BTreeSet<Scope>,
     /// Scopes in which this node's confirmation is invalid because its disk was restored.
-    void: BTreeSet<Scope>,
+    restored_scopes: BTreeSet<Scope>,
     /// Per scope, the epoch of the last facts of this node that peers had but it lacked.
     reclaimed: BTreeMap<Scope, u64>,
     shadows: BTreeMap<Scope, Shadow>,
-    doubts: BTreeMap<Scope, Doubt>,
+    divergences: BTreeMap<Scope, Divergence>,
     /// Scopes being pulled from several peers in parallel.
-    fills: BTreeMap<Scope, Fill>,
-    credits: Credits,
-    answers: Answers,
-    /// Until when pulls are paused after exceeding the rate limit: per scope for objects (`sated`), per origin for
-    /// facts (`muted`).
-    sated: BTreeMap<Scope, Duration>,
-    muted: BTreeMap<NodeId, Duration>,
-    lost: Lost,
+    parallel_pulls: BTreeMap<Scope, ParallelPull>,
+    write_limiter: WriteLimiter,
+    response_limiter: ResponseLimiter,
+    /// Until when pulls are paused after exceeding the rate limit: per scope for objects (`paused_scopes`), per origin for
+    /// facts (`paused_origins`).
+    paused_scopes: BTreeMap<Scope, Duration>,
+    paused_origins: BTreeMap<NodeId, Duration>,
+    lost_facts: LostFacts,
     next_id: u64,
     /// Invalidated versions that were already received.
-    void_heard: BTreeSet<Digest>,
+    invalidated_seen: BTreeSet<Digest>,
     changed: BTreeSet<Scope>,
     effects: Vec<Effect>,
 }
 
-impl fmt::Debug for Sync {
+impl fmt::Debug for Replicator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Sync")
             .field("me", &self.me)
@@ -210,42 +211,42 @@ impl fmt::Debug for Sync {
     }
 }
 
-impl Sync {
+impl Replicator {
     /// Starts from a loaded replica. Fills the keyring from its node records and with `own`, this node's public key.
     #[must_use]
     pub fn new(own: &[u8; 32], mut replica: Replica, certify: Box<dyn Certify + Send + std::marker::Sync>) -> Self {
-        replica.learn(own);
+        replica.add_key(own);
         let keys: Vec<_> = replica
             .facts(&Scope::System)
             .filter_map(|fact| certified_key(fact, certify.as_ref()))
             .collect();
         for key in keys {
-            replica.learn(&key);
+            replica.add_key(&key);
         }
         let mut sync = Self {
             me: NodeId::of_key(own),
             replica,
             certify,
             peers: BTreeMap::new(),
-            speech: Speech::default(),
-            whole: BTreeSet::new(),
-            met: false,
+            versions: WireNegotiation::default(),
+            full_set_wanted: BTreeSet::new(),
+            initial_sync_done: false,
             next_repair: Duration::ZERO,
-            next_look: Duration::ZERO,
-            accompanied: false,
+            next_scan: Duration::ZERO,
+            expects_peers: false,
             unconfirmed: BTreeSet::new(),
-            void: BTreeSet::new(),
+            restored_scopes: BTreeSet::new(),
             reclaimed: BTreeMap::new(),
             shadows: BTreeMap::new(),
-            doubts: BTreeMap::new(),
-            fills: BTreeMap::new(),
-            credits: Credits::default(),
-            answers: Answers::default(),
-            sated: BTreeMap::new(),
-            muted: BTreeMap::new(),
-            lost: Lost::default(),
+            divergences: BTreeMap::new(),
+            parallel_pulls: BTreeMap::new(),
+            write_limiter: WriteLimiter::default(),
+            response_limiter: ResponseLimiter::default(),
+            paused_scopes: BTreeMap::new(),
+            paused_origins: BTreeMap::new(),
+            lost_facts: LostFacts::default(),
             next_id: 0,
-            void_heard: BTreeSet::new(),
+            invalidated_seen: BTreeSet::new(),
             changed: BTreeSet::new(),
             effects: Vec::new(),
         };
@@ -264,21 +265,21 @@ impl Sync {
 
     /// Overrides the per-node storage limits.
     #[cfg(test)]
-    pub(crate) fn allow(&mut self, limits: crate::replica::Limits) {
-        self.replica = std::mem::take(&mut self.replica).allowing(limits);
+    pub(crate) fn set_limits(&mut self, limits: crate::replica::Limits) {
+        self.replica = std::mem::take(&mut self.replica).with_limits(limits);
     }
 
     /// Whether this node has compared state with a peer since startup, and pulled what it lacked.
     #[must_use]
-    pub fn has_met(&self) -> bool {
-        self.met
+    pub fn is_initial_sync_done(&self) -> bool {
+        self.initial_sync_done
     }
 
     /// Applies a node's removal; see [`Replica::remove`]. The result must be persisted before the next event. `now` is
     /// as for [`Self::handle`].
     pub fn remove(&mut self, removal: &Removal, past: &[Replaced], now: Duration) -> Removed {
-        self.whole.retain(|(_, origin)| *origin != removal.node);
-        self.lost.forget(removal.node);
+        self.full_set_wanted.retain(|(_, origin)| *origin != removal.node);
+        self.lost_facts.forget(removal.node);
         self.forget_differences(removal.node);
         let removed = self.replica.remove(removal, past);
         let back = removed.changes.iter().flat_map(Change::writers);
@@ -291,11 +292,11 @@ impl Sync {
         match event {
             Event::PeerUp(peer) => self.peer_up(peer, now),
             Event::PeerDown(peer) => self.peer_down(peer, now),
-            Event::Frame(from, frame) => self.frame(from, frame, now, rng),
-            Event::LocalBatch(batch) => self.local(&batch, rng),
+            Event::Frame(from, frame) => self.on_frame(from, frame, now, rng),
+            Event::LocalBatch(batch) => self.on_local_batch(&batch, rng),
             Event::Tick => {
                 self.tick(now, rng);
-                self.look_at_tombstones(now, rng);
+                self.scan_tombstones(now, rng);
             }
         }
         let changed = std::mem::take(&mut self.changed);
@@ -303,30 +304,31 @@ impl Sync {
         std::mem::take(&mut self.effects)
     }
 
-    fn frame(&mut self, from: NodeId, frame: Bytes, now: Duration, rng: &mut dyn RngCore) {
+    fn on_frame(&mut self, from: NodeId, frame: Bytes, now: Duration, rng: &mut dyn RngCore) {
         if !self.peers.contains_key(&from) {
             return self.effects.push(Effect::Count("frames_from_strangers", 1));
         }
-        match wire::decode_as(&frame, self.speech.own) {
-            Ok(Message::Hello { root }) => self.hello(from, root, now),
-            Ok(Message::Roots(roots)) => self.roots(from, roots, now),
-            Ok(Message::Pull(pull)) => self.pull(from, &pull, now),
-            Ok(Message::Detail { id, buckets }) => self.detail(from, id, &buckets, now),
-            Ok(Message::Part(part)) => self.part(from, part, now),
-            Ok(Message::Push(batch)) => self.pushed(from, batch, &frame, now, rng),
-            Ok(Message::NotTaken { why }) => self.hear_not_taken(from, &why),
+        match wire::decode_as(&frame, self.versions.own) {
+            Ok(Message::Hello { root }) => self.on_hello(from, root, now),
+            Ok(Message::Roots(roots)) => self.on_roots(from, roots, now),
+            Ok(Message::Pull(pull)) => self.on_pull(from, &pull, now),
+            Ok(Message::Detail { id, buckets }) => self.on_detail(from, id, &buckets, now),
+            Ok(Message::Part(part)) => self.on_part(from, part, now),
+            Ok(Message::Push(batch)) => self.on_push(from, batch, &frame, now, rng),
+            Ok(Message::NotTaken { why }) => self.on_rejected(from, &why),
             Err(error) => self.bad_frame(from, error.to_string()),
         }
     }
 
     fn bad_frame(&mut self, from: NodeId, reason: String) {
         self.effects.push(Effect::Count("bad_frames", 1));
-        self.effects.push(Effect::Alarm(Trouble::BadFrame { from, reason }));
+        self.effects
+            .push(Effect::Alarm(ReplicationAlarm::BadFrame { from, reason }));
     }
 
     /// Sends a message. Returns its encoded size, or `None` if it cannot be encoded.
     fn send(&mut self, to: NodeId, message: &Message) -> Option<usize> {
-        let Ok(frame) = wire::encode_as(message, self.speech.with(to)) else {
+        let Ok(frame) = wire::encode_as(message, self.versions.version_for(to)) else {
             self.effects.push(Effect::Count("frames_not_sent", 1));
             return None;
         };

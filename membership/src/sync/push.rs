@@ -7,9 +7,9 @@ use bytes::Bytes;
 use rand::RngCore;
 use rand::seq::IteratorRandom;
 
-use super::quota::Way;
-use super::receive::Taken;
-use super::{Effect, Sync, answer};
+use super::quota::Delivery;
+use super::receive::MergeOutcome;
+use super::{Effect, Replicator, response};
 use crate::id::{NodeId, Scope};
 use crate::record::Head;
 use crate::record::batch::{Batch, RawFacts};
@@ -17,12 +17,12 @@ use crate::record::signed::Signed;
 use crate::wire::{self, Message, RawBatch};
 
 /// With up to this many peers, the writer pushes to all of them.
-const ALL: usize = 32;
+const BROADCAST_MAX: usize = 32;
 /// With more peers, each node forwards new records to this many: its ring successor and random ones.
-const FEW: usize = 6;
+const FANOUT: usize = 6;
 
-impl Sync {
-    pub(super) fn local(&mut self, batch: &Batch, rng: &mut dyn RngCore) {
+impl Replicator {
+    pub(super) fn on_local_batch(&mut self, batch: &Batch, rng: &mut dyn RngCore) {
         let after = self.replica.seen(batch.scope());
         match self.replica.merge(batch) {
             Ok(merged) => {
@@ -41,33 +41,35 @@ impl Sync {
                 versions: batch.to_raw(),
             },
         };
-        match wire::encode_as(&Message::Push(raw), self.speech.usual()) {
-            Ok(frame) => self.spread(&frame, None, rng),
+        match wire::encode_as(&Message::Push(raw), self.versions.highest()) {
+            Ok(frame) => self.forward(&frame, None, rng),
             // Too large for one frame: announce the root hashes, so that peers pull it.
-            Err(_) => self.spread_roots(rng),
+            Err(_) => self.announce_roots(rng),
         }
     }
 
-    fn spread(&mut self, frame: &Bytes, except: Option<NodeId>, rng: &mut dyn RngCore) {
-        let peers = self.chosen(except, rng);
+    fn forward(&mut self, frame: &Bytes, except: Option<NodeId>, rng: &mut dyn RngCore) {
+        let peers = self.push_targets(except, rng);
         self.send_all(frame, peers);
     }
 
-    fn spread_roots(&mut self, rng: &mut dyn RngCore) {
-        for to in self.chosen(None, rng) {
-            for roots in answer::roots(&self.replica) {
+    fn announce_roots(&mut self, rng: &mut dyn RngCore) {
+        for to in self.push_targets(None, rng) {
+            for roots in response::roots(&self.replica) {
                 self.send(to, &roots);
             }
         }
     }
 
-    fn chosen(&self, except: Option<NodeId>, rng: &mut dyn RngCore) -> Vec<NodeId> {
+    fn push_targets(&self, except: Option<NodeId>, rng: &mut dyn RngCore) -> Vec<NodeId> {
         let peers = self.peers.keys().copied().filter(|&peer| Some(peer) != except);
-        if self.peers.len() <= ALL {
+        if self.peers.len() <= BROADCAST_MAX {
             return peers.collect();
         }
         let next = self.next_in_ring();
-        let mut chosen = peers.filter(|&peer| Some(peer) != next).choose_multiple(rng, FEW - 1);
+        let mut chosen = peers
+            .filter(|&peer| Some(peer) != next)
+            .choose_multiple(rng, FANOUT - 1);
         chosen.extend(next.filter(|_| next != except));
         chosen
     }
@@ -78,7 +80,7 @@ impl Sync {
         behind.or_else(|| self.peers.first_key_value()).map(|(&peer, _)| peer)
     }
 
-    pub(super) fn pushed(
+    pub(super) fn on_push(
         &mut self,
         from: NodeId,
         batch: RawBatch,
@@ -88,36 +90,39 @@ impl Sync {
     ) {
         let (scope, taken) = match batch {
             RawBatch::Facts(facts) => match scope_of(&facts) {
-                Some(scope) => (scope.clone(), self.take_facts(from, &scope, facts, (Way::Pushed, now))),
+                Some(scope) => (
+                    scope.clone(),
+                    self.receive_facts(from, &scope, facts, (Delivery::Pushed, now)),
+                ),
                 None => return self.bad_frame(from, "a head is malformed".to_owned()),
             },
             RawBatch::Intents { scope, after, versions } => {
-                let gap = !self.replica.seen(&scope).covers(&self.replica.without_void(after));
+                let gap = !self.replica.seen(&scope).covers(&self.replica.clamp_to_cutoffs(after));
                 let taken = if gap {
-                    Taken::Gap
+                    MergeOutcome::Gap
                 } else {
-                    self.take_intents(from, &scope, versions, (Way::Pushed, now))
+                    self.receive_intents(from, &scope, versions, (Delivery::Pushed, now))
                 };
                 (scope, taken)
             }
         };
         match taken {
-            Taken::Changed if self.peers.len() > ALL => self.spread(frame, Some(from), rng),
-            Taken::Gap => {
+            MergeOutcome::Changed if self.peers.len() > BROADCAST_MAX => self.forward(frame, Some(from), rng),
+            MergeOutcome::Gap => {
                 self.effects.push(Effect::Count("pushes_with_a_gap", 1));
-                self.want(from, scope, true, now);
+                self.schedule_pull(from, scope, true, now);
             }
-            Taken::Unknown => {
-                self.want(from, Scope::System, true, now);
-                self.want(from, scope, true, now);
+            MergeOutcome::UnknownSigner => {
+                self.schedule_pull(from, Scope::System, true, now);
+                self.schedule_pull(from, scope, true, now);
             }
-            Taken::Changed | Taken::Known | Taken::Bad | Taken::Over => {}
+            MergeOutcome::Changed | MergeOutcome::Unchanged | MergeOutcome::Invalid | MergeOutcome::OverQuota => {}
         }
     }
 }
 
 fn scope_of(facts: &RawFacts) -> Option<Scope> {
-    Signed::<Head>::trust(facts.head.clone())
+    Signed::<Head>::decode_unverified(facts.head.clone())
         .ok()
         .map(|head| head.value().scope.clone())
 }

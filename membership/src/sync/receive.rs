@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::quota::Way;
-use super::{Effect, Sync, Trouble};
+use super::quota::Delivery;
+use super::{Effect, ReplicationAlarm, Replicator};
 use crate::id::{NodeId, Scope};
 use crate::record::batch::{self, Batch, BatchError, FactBatch, IntentBatch, RawFacts};
 use crate::record::keyring::{NODE_NAME, certified_key};
 use crate::record::node::NODE_KIND;
 use crate::record::signed::{Raw, Signed};
 use crate::record::{Fact, Head, Intent, Key};
-use crate::replica::facts::{self, Judgement, OriginFacts};
+use crate::replica::facts::{self, BatchVerdict, OriginFacts};
 use crate::replica::writer::SET_BYTES_MAX;
 use crate::replica::{Change, Gap, IntentChange, SIBLINGS_MAX};
 use crate::wire::Item;
@@ -21,48 +21,48 @@ use crate::wire::Item;
 const SCOPES_MAX: usize = 10_000;
 
 /// Limit on pending requests for an origin's full fact set. It does not apply to origins with stored facts.
-const WHOLE_MAX: usize = 1_000;
+const FULL_SET_REQUESTS_MAX: usize = 1_000;
 /// Number of invalidated versions remembered, so that each is verified and reported only once.
-const VOID_HEARD_MAX: usize = 4_096;
+const INVALIDATED_SEEN_MAX: usize = 4_096;
 
 /// The outcome of receiving a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Taken {
+pub(super) enum MergeOutcome {
     /// Records were merged.
     Changed,
     /// The batch contained nothing new.
-    Known,
+    Unchanged,
     /// Earlier records are missing.
     Gap,
     /// The signer's key is unknown, so the system scope must be pulled first.
-    Unknown,
+    UnknownSigner,
     /// The batch is invalid.
-    Bad,
+    Invalid,
     /// The origin exceeds its storage or rate limit.
-    Over,
+    OverQuota,
 }
 
 /// The outcome of merging a pull response.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Answered {
+pub(super) struct ResponseOutcome {
     /// Records were merged.
     pub(super) changed: bool,
     /// Repeating the pull will return more records.
-    pub(super) again: bool,
+    pub(super) pull_again: bool,
 }
 
-impl Sync {
+impl Replicator {
     /// Merges a pull response. `whole` lists the origins whose full fact sets were requested.
-    pub(super) fn take_answer(
+    pub(super) fn merge_response(
         &mut self,
         from: NodeId,
         scope: &Scope,
         items: Vec<Item>,
         whole: &BTreeSet<NodeId>,
         now: Duration,
-    ) -> Answered {
-        let way = (Way::Pulled, now);
-        let mut answered = Answered::default();
+    ) -> ResponseOutcome {
+        let way = (Delivery::Pulled, now);
+        let mut answered = ResponseOutcome::default();
         let mut batches: Vec<RawFacts> = Vec::new();
         let mut versions = Vec::new();
         for item in items {
@@ -79,67 +79,77 @@ impl Sync {
             }
         }
         for batch in batches {
-            let origin = Signed::<Head>::trust(batch.head.clone())
+            let origin = Signed::<Head>::decode_unverified(batch.head.clone())
                 .ok()
                 .map(|head| head.value().origin);
-            match self.take_facts(from, scope, batch, way) {
-                Taken::Changed => answered.changed = true,
-                Taken::Gap => {
-                    answered.again |= origin.is_some_and(|origin| self.ask_for_whole(scope, origin));
+            match self.receive_facts(from, scope, batch, way) {
+                MergeOutcome::Changed => answered.changed = true,
+                MergeOutcome::Gap => {
+                    answered.pull_again |= origin.is_some_and(|origin| self.request_full_set(scope, origin));
                     if let Some(origin) = origin.filter(|origin| whole.contains(origin)) {
-                        self.name_withholder(from, origin, scope);
+                        self.report_withheld(from, origin, scope);
                     }
                 }
-                Taken::Known | Taken::Unknown | Taken::Bad | Taken::Over => {}
+                MergeOutcome::Unchanged
+                | MergeOutcome::UnknownSigner
+                | MergeOutcome::Invalid
+                | MergeOutcome::OverQuota => {}
             }
         }
-        answered.changed |= self.shade(scope, from, &versions);
-        answered.changed |= self.take_intents(from, scope, versions, way) == Taken::Changed;
+        answered.changed |= self.merge_into_shadow(scope, from, &versions);
+        answered.changed |= self.receive_intents(from, scope, versions, way) == MergeOutcome::Changed;
         answered
     }
 
     /// Makes the next pull request an origin's full fact set. Returns whether the request is new.
-    fn ask_for_whole(&mut self, scope: &Scope, origin: NodeId) -> bool {
+    fn request_full_set(&mut self, scope: &Scope, origin: NodeId) -> bool {
         // Bounded, because a peer can name scopes that do not exist.
-        let has_room = self.whole.len() < WHOLE_MAX || self.replica.origin(scope, origin).is_some();
-        has_room && self.whole.insert((scope.clone(), origin))
+        let has_room =
+            self.full_set_wanted.len() < FULL_SET_REQUESTS_MAX || self.replica.origin(scope, origin).is_some();
+        has_room && self.full_set_wanted.insert((scope.clone(), origin))
     }
 
     /// Reports a peer that answered a full-set request with an incomplete set. An honest peer sends all or nothing.
-    fn name_withholder(&mut self, from: NodeId, origin: NodeId, scope: &Scope) {
+    fn report_withheld(&mut self, from: NodeId, origin: NodeId, scope: &Scope) {
         self.effects.push(Effect::Count("facts_withheld", 1));
-        self.effects.push(Effect::Alarm(Trouble::Withheld {
+        self.effects.push(Effect::Alarm(ReplicationAlarm::Withheld {
             from,
             origin,
             scope: scope.clone(),
         }));
     }
 
-    pub(super) fn take_facts(&mut self, from: NodeId, scope: &Scope, raw: RawFacts, way: (Way, Duration)) -> Taken {
-        let head = match Signed::<Head>::trust(raw.head.clone()) {
+    pub(super) fn receive_facts(
+        &mut self,
+        from: NodeId,
+        scope: &Scope,
+        raw: RawFacts,
+        way: (Delivery, Duration),
+    ) -> MergeOutcome {
+        let head = match Signed::<Head>::decode_unverified(raw.head.clone()) {
             Ok(head) if head.value().scope == *scope => head,
             Ok(_) => return self.refuse(from, &BatchError::Inconsistent("a head is of another scope")),
             Err(error) => return self.refuse(from, &error.into()),
         };
         let is_old = self.is_old(&head) && (head.value().origin != self.me || !self.lacks_own(scope, &raw));
-        if self.replica.is_out(head.value().origin) || is_old {
-            return Taken::Known;
+        if self.replica.is_removed(head.value().origin) || is_old {
+            return MergeOutcome::Unchanged;
         }
-        if self.leaves_out(head.value().origin, scope, way.1) {
-            return Taken::Over;
+        if self.excludes_facts(head.value().origin, scope, way.1) {
+            return MergeOutcome::OverQuota;
         }
         let (batch, learned) = match raw.verify(self.replica.keyring(), self.certify.as_ref()) {
             Ok(verified) => verified,
             Err(error) => return self.refuse(from, &error),
         };
         if head.value().origin == self.me {
-            return self.take_own(batch);
+            return self.receive_own_facts(batch);
         }
         let taken = self.merge(from, &Batch::Facts(batch), way);
-        if taken == Taken::Changed {
-            self.whole.remove(&(scope.clone(), head.value().origin));
+        if taken == MergeOutcome::Changed {
+            self.full_set_wanted.remove(&(scope.clone(), head.value().origin));
             if let Some(key) = learned {
-                self.replica.learn(&key);
+                self.replica.add_key(&key);
             }
         }
         taken
@@ -164,39 +174,39 @@ impl Sync {
     /// Whether the unverified batch contains facts that this node published but that its own replica lacks.
     fn lacks_own(&self, scope: &Scope, raw: &RawFacts) -> bool {
         let held = self.replica.origin(scope, self.me);
-        let said = batch::read_all::<Fact>(raw.facts.clone()).unwrap_or_default();
-        held.is_some_and(|held| !facts::missing(said.iter(), held).is_empty())
+        let facts = batch::decode_unverified::<Fact>(raw.facts.clone()).unwrap_or_default();
+        held.is_some_and(|held| !facts::missing(facts.iter(), held).is_empty())
     }
 
     /// Handles this node's own facts when a peer sends them back, as after a disk restore. Missing ones are republished
     /// as a local write instead of merged, so that they reach the disk first and this node's next write builds on them.
-    fn take_own(&mut self, batch: FactBatch) -> Taken {
+    fn receive_own_facts(&mut self, batch: FactBatch) -> MergeOutcome {
         let scope = &batch.head().value().scope;
         let held = self.replica.origin(scope, self.me);
-        if facts::forked(held, &batch) {
-            let trouble = Trouble::Forked {
+        if facts::is_fork(held, &batch) {
+            let alarm = ReplicationAlarm::Forked {
                 origin: self.me,
                 scope: scope.clone(),
             };
-            self.effects.push(Effect::Alarm(trouble));
+            self.effects.push(Effect::Alarm(alarm));
         }
         match facts::judge(held, &batch) {
-            Judgement::Stale => {
+            BatchVerdict::Stale => {
                 if held.is_some_and(|held| !facts::missing(batch.facts().iter(), held).is_empty()) {
                     self.effects.push(Effect::Reclaim(batch));
                 }
-                Taken::Known
+                MergeOutcome::Unchanged
             }
-            Judgement::Gap => Taken::Gap,
-            Judgement::Applies(change) => {
-                self.whole.remove(&(scope.clone(), self.me));
-                let set = OriginFacts::change(held.cloned(), &change);
+            BatchVerdict::Gap => MergeOutcome::Gap,
+            BatchVerdict::Applies(change) => {
+                self.full_set_wanted.remove(&(scope.clone(), self.me));
+                let set = OriginFacts::apply(held.cloned(), &change);
                 let (mine, theirs) = (held.map(|held| held.head.value().epoch), set.head.value().epoch);
                 let before = self.reclaimed.insert(scope.clone(), theirs);
                 // This node already republished in a higher epoch, and yet its facts advanced elsewhere: a clone is
                 // running.
                 if before.is_some_and(|before| before < theirs && mine > Some(before)) {
-                    self.effects.push(Effect::Alarm(Trouble::Forked {
+                    self.effects.push(Effect::Alarm(ReplicationAlarm::Forked {
                         origin: self.me,
                         scope: scope.clone(),
                     }));
@@ -205,41 +215,41 @@ impl Sync {
                 if let Ok(all) = FactBatch::new(set.head.clone(), set.after(0)) {
                     self.effects.push(Effect::Reclaim(all));
                 }
-                Taken::Known
+                MergeOutcome::Unchanged
             }
         }
     }
 
-    pub(super) fn take_intents(
+    pub(super) fn receive_intents(
         &mut self,
         from: NodeId,
         scope: &Scope,
         versions: Vec<Raw>,
-        way: (Way, Duration),
-    ) -> Taken {
-        let mut versions: Vec<Signed<Intent>> = match batch::read_all(versions) {
+        way: (Delivery, Duration),
+    ) -> MergeOutcome {
+        let mut versions: Vec<Signed<Intent>> = match batch::decode_unverified(versions) {
             Ok(versions) => versions,
             Err(error) => return self.refuse(from, &error),
         };
-        if has_too_many(&versions) {
+        if exceeds_sibling_limit(&versions) {
             let why = "it has more versions of one object by one writer than any node keeps";
             return self.refuse(from, &BatchError::Inconsistent(why));
         }
-        versions.retain(|version| !self.is_settled(scope, version, way.1));
-        let versions = self.without_void(versions);
+        versions.retain(|version| !self.can_skip(scope, version, way.1));
+        let versions = self.filter_invalidated(versions);
         if versions.is_empty() {
-            return Taken::Known;
+            return MergeOutcome::Unchanged;
         }
         let batch = match IntentBatch::check(scope.clone(), versions, self.replica.keyring()) {
             Ok(batch) => batch,
             Err(error) => return self.refuse(from, &error),
         };
         let Ok(merged) = self.replica.plan(&Batch::Intents(batch.clone())) else {
-            return Taken::Known;
+            return MergeOutcome::Unchanged;
         };
-        self.name_crowded(merged.crowded, way.1);
+        self.report_sibling_overflow(merged.crowded, way.1);
         let Some(change) = merged.change else {
-            return Taken::Known;
+            return MergeOutcome::Unchanged;
         };
         let over = self.writers_over_quota(&change, way);
         if over.is_empty() {
@@ -248,7 +258,7 @@ impl Sync {
         let fine = |version: &&Signed<Intent>| !over.contains(&version.value().dot.writer);
         let rest: Vec<_> = batch.versions().iter().filter(fine).cloned().collect();
         if rest.is_empty() {
-            return Taken::Over;
+            return MergeOutcome::OverQuota;
         }
         match IntentBatch::new(scope.clone(), rest) {
             Ok(batch) => self.merge(from, &Batch::Intents(batch), way),
@@ -257,16 +267,16 @@ impl Sync {
     }
 
     /// Filters out versions beyond a removed writer's cutoff, and reports those with a valid signature.
-    fn without_void(&mut self, versions: Vec<Signed<Intent>>) -> Vec<Signed<Intent>> {
-        let (void, good): (Vec<_>, Vec<_>) = versions
+    fn filter_invalidated(&mut self, versions: Vec<Signed<Intent>>) -> Vec<Signed<Intent>> {
+        let (invalidated, good): (Vec<_>, Vec<_>) = versions
             .into_iter()
-            .partition(|version| self.replica.is_void(version.value().dot));
-        for version in void {
+            .partition(|version| self.replica.is_invalidated(version.value().dot));
+        for version in invalidated {
             self.effects.push(Effect::Count("versions_of_removed_nodes", 1));
-            if self.void_heard.len() >= VOID_HEARD_MAX {
-                self.void_heard.clear();
+            if self.invalidated_seen.len() >= INVALIDATED_SEEN_MAX {
+                self.invalidated_seen.clear();
             }
-            if !self.void_heard.insert(version.digest()) {
+            if !self.invalidated_seen.insert(version.digest()) {
                 continue;
             }
             let key = self.replica.keyring().key(version.value().dot.writer);
@@ -278,7 +288,7 @@ impl Sync {
     }
 
     /// Charges a change to its writers, and returns those that exceed their rate limit.
-    fn writers_over_quota(&mut self, change: &Change, way: (Way, Duration)) -> BTreeSet<NodeId> {
+    fn writers_over_quota(&mut self, change: &Change, way: (Delivery, Duration)) -> BTreeSet<NodeId> {
         let Change::Intents(change) = change else {
             return BTreeSet::new();
         };
@@ -302,44 +312,46 @@ impl Sync {
 
     /// Whether a version can be skipped without checking its signature: it is already stored, its tombstone was
     /// collected, or newer versions fill its writer's quota.
-    fn is_settled(&mut self, scope: &Scope, version: &Signed<Intent>, now: Duration) -> bool {
+    fn can_skip(&mut self, scope: &Scope, version: &Signed<Intent>, now: Duration) -> bool {
         let siblings = self.replica.intent(scope, &version.value().key);
         if siblings.is_some_and(|siblings| siblings.versions().any(|held| held.digest() == version.digest())) {
             return true;
         }
-        let dead = self.replica.is_dead(scope, version.value());
+        let dead = self.replica.is_obsolete(scope, version.value());
         if dead {
             self.effects.push(Effect::Count("versions_of_deleted_objects", 1));
         }
-        dead || self.crowds_out(version, now)
+        dead || self.excludes_version(version, now)
     }
 
-    fn merge(&mut self, from: NodeId, batch: &Batch, way: (Way, Duration)) -> Taken {
+    fn merge(&mut self, from: NodeId, batch: &Batch, way: (Delivery, Duration)) -> MergeOutcome {
         let scope = batch.scope();
         let (change, forked) = match self.replica.plan(batch) {
             Ok(merged) => (merged.change, merged.forked),
             Err(Gap { origin, forked }) => {
                 self.report_fork(scope, forked.then_some(origin));
-                return Taken::Gap;
+                return MergeOutcome::Gap;
             }
         };
         self.report_fork(scope, forked);
-        let Some(change) = change else { return Taken::Known };
+        let Some(change) = change else {
+            return MergeOutcome::Unchanged;
+        };
         if let Change::Facts(facts) = &change
             && !self.is_within_quota(facts.head.value().origin, &change, way.0, way.1)
         {
-            return Taken::Over;
+            return MergeOutcome::OverQuota;
         }
         if let Change::Facts(facts) = &change
             && (forked.is_some() || !facts.removed.is_empty())
         {
-            self.keep_lost(facts);
+            self.save_discarded(facts);
         }
         self.admit(from, scope, change, way.1)
     }
 
     /// Applies a change that has passed the rate limit.
-    fn admit(&mut self, from: NodeId, scope: &Scope, change: Change, now: Duration) -> Taken {
+    fn admit(&mut self, from: NodeId, scope: &Scope, change: Change, now: Duration) -> MergeOutcome {
         if let Err(why) = self.check(scope, &change) {
             return self.refuse(from, &BatchError::Inconsistent(why));
         }
@@ -353,7 +365,7 @@ impl Sync {
         self.effects.push(Effect::Persist(change));
         self.changed.insert(scope.clone());
         self.trim(writers, now);
-        Taken::Changed
+        MergeOutcome::Changed
     }
 
     /// Rejects changes that no honest node writes and that would do lasting harm: too many scopes, a fact set too large
@@ -368,8 +380,8 @@ impl Sync {
             return Err("a host has too many facts in a scope");
         }
         let node = Key::new(NODE_KIND, NODE_NAME);
-        let said = change.put.iter().map(Signed::value).find(|fact| fact.key == node);
-        let certified = said.is_none_or(|fact| certified_key(fact, self.certify.as_ref()).is_some());
+        let record = change.put.iter().map(Signed::value).find(|fact| fact.key == node);
+        let certified = record.is_none_or(|fact| certified_key(fact, self.certify.as_ref()).is_some());
         if *scope == Scope::System && (!certified || change.removed.contains(&node)) {
             return Err("a host withdraws its own certificate record");
         }
@@ -378,22 +390,22 @@ impl Sync {
 
     fn report_fork(&mut self, scope: &Scope, forked: Option<NodeId>) {
         if let Some(origin) = forked {
-            self.effects.push(Effect::Alarm(Trouble::Forked {
+            self.effects.push(Effect::Alarm(ReplicationAlarm::Forked {
                 origin,
                 scope: scope.clone(),
             }));
         }
     }
 
-    fn refuse(&mut self, from: NodeId, error: &BatchError) -> Taken {
+    fn refuse(&mut self, from: NodeId, error: &BatchError) -> MergeOutcome {
         match error {
             BatchError::UnknownOrigin(_) => {
                 self.effects.push(Effect::Count("records_of_unknown_origin", 1));
-                Taken::Unknown
+                MergeOutcome::UnknownSigner
             }
             BatchError::Signed(_) | BatchError::Inconsistent(_) => {
                 self.bad_frame(from, error.to_string());
-                Taken::Bad
+                MergeOutcome::Invalid
             }
         }
     }
@@ -401,7 +413,7 @@ impl Sync {
 
 /// Whether one writer has more versions of an object than an honest peer stores. Merging them would take quadratic
 /// time.
-fn has_too_many(versions: &[Signed<Intent>]) -> bool {
+fn exceeds_sibling_limit(versions: &[Signed<Intent>]) -> bool {
     let mut counts: BTreeMap<(&Key, NodeId), usize> = BTreeMap::new();
     versions.iter().map(Signed::value).any(|version| {
         let count = counts.entry((&version.key, version.dot.writer)).or_default();

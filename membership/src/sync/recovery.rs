@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Sync;
+use super::Replicator;
 use crate::id::{NodeId, Scope};
 use crate::record::batch::RawFacts;
 use crate::record::signed::Signed;
@@ -17,31 +17,31 @@ use crate::replica::facts::{self, OriginFacts};
 use crate::wire::{Message, RawBatch};
 
 /// Maximum bytes kept per origin and in total, so that one origin cannot use up the space of the others.
-const OF_ONE: usize = 1024 * 1024;
-const OF_ALL: usize = 64 * 1024 * 1024;
+const BYTES_PER_ORIGIN_MAX: usize = 1024 * 1024;
+const BYTES_TOTAL_MAX: usize = 64 * 1024 * 1024;
 /// Facts per message. At up to 16 kB each, they fit in a frame.
-const AT_ONCE: usize = 56;
+const FACTS_PER_MESSAGE: usize = 56;
 
 /// Facts that their publisher lost in a disk restore, kept to be sent back to it. Keyed by publisher and scope.
 #[derive(Debug, Default)]
-pub(super) struct Lost(BTreeMap<(NodeId, Scope), Owed>);
+pub(super) struct LostFacts(BTreeMap<(NodeId, Scope), DiscardedFacts>);
 
 /// Discarded facts in sequence order, with the former head and its last fact.
 #[derive(Debug)]
-struct Owed {
+struct DiscardedFacts {
     head: Signed<Head>,
     last: Signed<Fact>,
     facts: Vec<Signed<Fact>>,
 }
 
-impl Owed {
+impl DiscardedFacts {
     fn bytes(&self) -> usize {
         self.facts.iter().map(|fact| fact.raw().len()).sum()
     }
 
     /// Splits the facts into batches. Each ends with the head's last fact, which is needed to verify the head.
     fn to_raw(&self) -> impl Iterator<Item = RawFacts> {
-        let parts = self.facts.chunks(AT_ONCE);
+        let parts = self.facts.chunks(FACTS_PER_MESSAGE);
         parts.map(|part| {
             let last = Some(&self.last).filter(|last| part.last() != Some(*last));
             RawFacts {
@@ -52,7 +52,7 @@ impl Owed {
     }
 }
 
-impl Lost {
+impl LostFacts {
     /// Drops the facts kept for a removed node.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.0.retain(|(of, _), _| *of != node);
@@ -61,24 +61,24 @@ impl Lost {
     fn has_room(&self, node: NodeId, bytes: usize) -> bool {
         let of_one = self.0.iter().filter(|((of, _), _)| *of == node);
         let of_one: usize = of_one.map(|(_, owed)| owed.bytes()).sum();
-        let of_all: usize = self.0.values().map(Owed::bytes).sum();
-        of_one + bytes <= OF_ONE && of_all + bytes <= OF_ALL
+        let of_all: usize = self.0.values().map(DiscardedFacts::bytes).sum();
+        of_one + bytes <= BYTES_PER_ORIGIN_MAX && of_all + bytes <= BYTES_TOTAL_MAX
     }
 }
 
-impl Sync {
+impl Replicator {
     /// Saves the facts that a change would discard. Call it before applying the change.
-    pub(super) fn keep_lost(&mut self, change: &FactChange) {
+    pub(super) fn save_discarded(&mut self, change: &FactChange) {
         let Head { origin, scope, .. } = change.head.value();
         let place = (*origin, scope.clone());
         let Some(held) = self.replica.origin(scope, *origin) else {
             return;
         };
-        let after = OriginFacts::change(Some(held.clone()), change);
-        if let Some(owed) = self.lost.0.get(&place)
+        let after = OriginFacts::apply(Some(held.clone()), change);
+        if let Some(owed) = self.lost_facts.0.get(&place)
             && facts::missing(owed.facts.iter(), &after).is_empty()
         {
-            self.lost.0.remove(&place);
+            self.lost_facts.0.remove(&place);
         }
         let mut facts: Vec<Signed<Fact>> = facts::missing(held.current.values(), &after)
             .into_iter()
@@ -90,21 +90,21 @@ impl Sync {
             return;
         };
         let head = held.head.clone();
-        let owed = Owed { head, last, facts };
-        if self.lost.has_room(*origin, owed.bytes()) {
-            self.lost.0.insert(place, owed);
-            self.tell_lost(*origin);
+        let owed = DiscardedFacts { head, last, facts };
+        if self.lost_facts.has_room(*origin, owed.bytes()) {
+            self.lost_facts.0.insert(place, owed);
+            self.return_discarded(*origin);
         }
     }
 
     /// Sends a node its discarded facts, if it is connected.
-    pub(super) fn tell_lost(&mut self, node: NodeId) {
+    pub(super) fn return_discarded(&mut self, node: NodeId) {
         if !self.peers.contains_key(&node) {
             return;
         }
-        let owed = self.lost.0.iter().filter(|((of, _), _)| *of == node);
-        let told: Vec<RawFacts> = owed.flat_map(|(_, owed)| owed.to_raw()).collect();
-        for facts in told {
+        let owed = self.lost_facts.0.iter().filter(|((of, _), _)| *of == node);
+        let batches: Vec<RawFacts> = owed.flat_map(|(_, owed)| owed.to_raw()).collect();
+        for facts in batches {
             self.send(node, &Message::Push(RawBatch::Facts(facts)));
         }
     }

@@ -10,68 +10,68 @@ use std::time::Duration;
 use rand::seq::IteratorRandom;
 use rand::{Rng, RngCore};
 
-use super::bootstrap::{self, Claims, Fill, Window};
-use super::{ANSWER_BYTES_MAX, Effect, Sync, answer};
+use super::bootstrap::{self, ParallelPull, PullSummary, Window};
+use super::{Effect, RESPONSE_BYTES_MAX, Replicator, response};
 use crate::id::{NodeId, Scope};
 use crate::record::Digest;
 use crate::replica::writer::SET_BYTES_MAX;
 use crate::wire::{Item, Message, Part, Pull};
 
 /// Minimum interval between repairs. Jitter can double it.
-const INTERVAL: Duration = Duration::from_secs(1);
+const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the next part of a response.
-const PATIENCE: Duration = Duration::from_secs(10);
+const PART_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a whole response.
-const ANSWER_TIME: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay before a scope that is being pulled is also requested from another peer.
-const HEDGE: Duration = Duration::from_secs(1);
+const HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of `Detail` round trips per pull, after which a partial response is accepted.
 const DETAILS_MAX: u8 = 4;
 /// Maximum number of scopes queued per peer. A later repair finds the rest.
 const QUEUE_MAX: usize = 10_000;
 /// Limit on the buffered bytes of incomplete responses from all peers. Above it, no new pulls start.
-const HELD_MAX: usize = 64 * 1024 * 1024;
+const BUFFERED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The repair state of a connected peer.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
     /// When the peer connected.
-    pub(super) up: Duration,
-    asked: Option<Asked>,
-    queue: VecDeque<Want>,
+    pub(super) connected_at: Duration,
+    pending: Option<PendingPull>,
+    queue: VecDeque<QueuedPull>,
     /// The scopes in the queue.
     queued: BTreeSet<Scope>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Want {
+struct QueuedPull {
     scope: Scope,
-    back: bool,
+    bidirectional: bool,
     /// The root hash that the peer announced. The pull is skipped if the local hash matches by then.
-    told: Option<Digest>,
+    announced_root: Option<Digest>,
 }
 
 /// An outstanding pull.
 #[derive(Debug)]
-struct Asked {
+struct PendingPull {
     id: u64,
-    want: Want,
+    pull: QueuedPull,
     /// The requested buckets, if this is part of a parallel pull.
     window: Option<Window>,
     /// The origins whose full fact sets were requested.
-    whole: BTreeSet<NodeId>,
+    full_sets: BTreeSet<NodeId>,
     partial: bool,
     details: u8,
     since: Duration,
     deadline: Duration,
-    next: u32,
+    next_part: u32,
     bytes: usize,
     items: Vec<Item>,
 }
 
 /// Options for a pull.
 #[derive(Debug, Default)]
-struct How {
+struct PullOptions {
     /// The buckets whose objects to list.
     buckets: Option<BTreeSet<u8>>,
     details: u8,
@@ -79,57 +79,57 @@ struct How {
 }
 
 /// Whether to pull a queued scope from a peer.
-enum Turn {
+enum PullDecision {
     /// No: the scope is already up to date.
-    Over,
+    Skip,
     /// Not yet: it is being pulled from another peer.
-    Others,
+    Wait,
     /// Yes, optionally only a window of buckets.
-    This(Option<Window>),
+    Start(Option<Window>),
 }
 
 impl Peer {
     fn up(now: Duration) -> Self {
         Self {
-            up: now,
+            connected_at: now,
             ..Self::default()
         }
     }
 
     fn is_idle(&self) -> bool {
-        self.asked.is_none() && self.queue.is_empty()
+        self.pending.is_none() && self.queue.is_empty()
     }
 }
 
-impl Sync {
+impl Replicator {
     pub(super) fn peer_up(&mut self, peer: NodeId, now: Duration) {
         self.peers.insert(peer, Peer::up(now));
-        self.give_back(peer);
-        self.tell_lost(peer);
-        self.greet(peer);
+        self.requeue_windows(peer);
+        self.return_discarded(peer);
+        self.send_hello(peer);
     }
 
     pub(super) fn peer_down(&mut self, peer: NodeId, now: Duration) {
         self.peers.remove(&peer);
-        self.speech.forget(peer);
+        self.versions.forget(peer);
         self.forget_differences(peer);
-        self.give_back(peer);
-        self.ask_all(now);
+        self.requeue_windows(peer);
+        self.start_queued_pulls(now);
     }
 
     /// Abandons the outstanding and queued pulls from a peer.
-    fn forget(&mut self, peer: NodeId) {
+    fn abandon_pulls(&mut self, peer: NodeId) {
         if let Some(known) = self.peers.get_mut(&peer) {
-            *known = Peer::up(known.up);
+            *known = Peer::up(known.connected_at);
         }
-        self.give_back(peer);
+        self.requeue_windows(peer);
     }
 
-    fn give_back(&mut self, peer: NodeId) {
-        self.fills.values_mut().for_each(|fill| fill.give_back(peer));
+    fn requeue_windows(&mut self, peer: NodeId) {
+        self.parallel_pulls.values_mut().for_each(|fill| fill.requeue(peer));
     }
 
-    fn greet(&mut self, peer: NodeId) {
+    fn send_hello(&mut self, peer: NodeId) {
         self.send(
             peer,
             &Message::Hello {
@@ -139,7 +139,7 @@ impl Sync {
     }
 
     pub(super) fn tick(&mut self, now: Duration, rng: &mut dyn RngCore) {
-        let late = |peer: &Peer| peer.asked.as_ref().is_some_and(|asked| asked.deadline <= now);
+        let late = |peer: &Peer| peer.pending.as_ref().is_some_and(|asked| asked.deadline <= now);
         let late: Vec<NodeId> = self
             .peers
             .iter()
@@ -147,68 +147,75 @@ impl Sync {
             .map(|(&id, _)| id)
             .collect();
         for peer in late {
-            self.forget(peer);
+            self.abandon_pulls(peer);
             self.effects.push(Effect::Count("pulls_timed_out", 1));
         }
-        self.ask_all(now);
+        self.start_queued_pulls(now);
         if now < self.next_repair {
             return;
         }
-        self.next_repair = now + INTERVAL.mul_f64(rng.random_range(1.0..2.0));
+        self.next_repair = now + REPAIR_INTERVAL.mul_f64(rng.random_range(1.0..2.0));
         let idle = self
             .peers
             .iter()
-            .filter(|(_, peer)| peer.asked.is_none())
+            .filter(|(_, peer)| peer.pending.is_none())
             .map(|(&id, _)| id);
         if let Some(peer) = idle.choose(rng) {
-            self.greet(peer);
+            self.send_hello(peer);
         }
     }
 
-    pub(super) fn hello(&mut self, from: NodeId, root: Digest, now: Duration) {
+    pub(super) fn on_hello(&mut self, from: NodeId, root: Digest, now: Duration) {
         if root == self.replica.root_of_roots() {
-            self.met = true;
-            self.equal(from, None);
-        } else if self.may_ask(from, now) {
-            for roots in answer::roots(&self.replica) {
+            self.initial_sync_done = true;
+            self.on_roots_equal(from, None);
+        } else if self.may_respond(from, now) {
+            for roots in response::roots(&self.replica) {
                 self.reply(from, &roots);
             }
         }
     }
 
-    pub(super) fn roots(&mut self, from: NodeId, roots: Vec<(Scope, Digest)>, now: Duration) {
+    pub(super) fn on_roots(&mut self, from: NodeId, roots: Vec<(Scope, Digest)>, now: Duration) {
         for (scope, root) in roots {
             if self.replica.root(&scope) == root {
-                self.equal(from, Some(&scope));
-            } else if self.is_hungry(&scope, now) {
+                self.on_roots_equal(from, Some(&scope));
+            } else if self.may_pull(&scope, now) {
                 let told = Some(root);
                 self.enqueue(
                     from,
-                    Want {
+                    QueuedPull {
                         scope,
-                        back: true,
-                        told,
+                        bidirectional: true,
+                        announced_root: told,
                     },
                 );
             }
         }
-        self.ask_next(from, now);
-        self.notice_met(from);
+        self.start_next_pull(from, now);
+        self.check_initial_sync(from);
     }
 
     /// Marks the initial comparison as done if no pull from this peer is outstanding or queued.
-    fn notice_met(&mut self, peer: NodeId) {
-        self.met |= self.peers.get(&peer).is_some_and(Peer::is_idle);
+    fn check_initial_sync(&mut self, peer: NodeId) {
+        self.initial_sync_done |= self.peers.get(&peer).is_some_and(Peer::is_idle);
     }
 
     /// Queues a pull of a scope from a peer. With `back`, the peer pulls in return if it lacks anything.
-    pub(super) fn want(&mut self, from: NodeId, scope: Scope, back: bool, now: Duration) {
+    pub(super) fn schedule_pull(&mut self, from: NodeId, scope: Scope, back: bool, now: Duration) {
         let told = None;
-        self.enqueue(from, Want { scope, back, told });
-        self.ask_next(from, now);
+        self.enqueue(
+            from,
+            QueuedPull {
+                scope,
+                bidirectional: back,
+                announced_root: told,
+            },
+        );
+        self.start_next_pull(from, now);
     }
 
-    fn enqueue(&mut self, from: NodeId, want: Want) {
+    fn enqueue(&mut self, from: NodeId, want: QueuedPull) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         if peer.queue.len() < QUEUE_MAX && peer.queued.insert(want.scope.clone()) {
             peer.queue.push_back(want);
@@ -216,45 +223,45 @@ impl Sync {
     }
 
     /// Starts queued pulls on idle peers, which may have been waiting for another peer's pull.
-    fn ask_all(&mut self, now: Duration) {
+    fn start_queued_pulls(&mut self, now: Duration) {
         let waiting = self
             .peers
             .iter()
-            .filter(|(_, peer)| peer.asked.is_none() && !peer.queue.is_empty());
+            .filter(|(_, peer)| peer.pending.is_none() && !peer.queue.is_empty());
         let waiting: Vec<NodeId> = waiting.map(|(&id, _)| id).collect();
         for peer in waiting {
-            self.ask_next(peer, now);
-            self.notice_met(peer);
+            self.start_next_pull(peer, now);
+            self.check_initial_sync(peer);
         }
     }
 
-    fn ask_next(&mut self, from: NodeId, now: Duration) {
-        if self.held_bytes() > HELD_MAX {
+    fn start_next_pull(&mut self, from: NodeId, now: Duration) {
+        if self.buffered_bytes() > BUFFERED_BYTES_MAX {
             return;
         }
         // Use each scope's most recent pull for hedging: the peers asked earlier are already known to be slow.
         let mut busy: BTreeMap<Scope, Duration> = BTreeMap::new();
-        for asked in self.peers.values().filter_map(|peer| peer.asked.as_ref()) {
-            let since = busy.entry(asked.want.scope.clone()).or_default();
+        for asked in self.peers.values().filter_map(|peer| peer.pending.as_ref()) {
+            let since = busy.entry(asked.pull.scope.clone()).or_default();
             *since = (*since).max(asked.since);
         }
-        let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.asked.is_none()) else {
+        let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.pending.is_none()) else {
             return;
         };
         let mut queue = std::mem::take(&mut peer.queue);
         let (mut waiting, mut found) = (VecDeque::new(), None);
         while let Some(want) = queue.pop_front() {
-            let others = busy.get(&want.scope).is_some_and(|since| now < *since + HEDGE);
-            match self.turn(from, &want, others) {
-                Turn::Over => self.unqueue(from, &want.scope),
-                Turn::Others => {
+            let others = busy.get(&want.scope).is_some_and(|since| now < *since + HEDGE_DELAY);
+            match self.decide_pull(from, &want, others) {
+                PullDecision::Skip => self.unqueue(from, &want.scope),
+                PullDecision::Wait => {
                     let first = want.scope == Scope::System;
                     waiting.push_back(want);
                     if first {
                         break;
                     }
                 }
-                Turn::This(window) => {
+                PullDecision::Start(window) => {
                     if window.is_some() {
                         waiting.push_front(want.clone());
                     } else {
@@ -270,17 +277,17 @@ impl Sync {
             peer.queue = waiting;
         }
         if let Some((want, window)) = found {
-            let how = How {
+            let how = PullOptions {
                 window,
-                ..How::default()
+                ..PullOptions::default()
             };
-            self.ask(from, want, how, now);
+            self.send_pull(from, want, how, now);
         }
     }
 
     /// Buffered bytes of incomplete responses.
-    pub(super) fn held_bytes(&self) -> usize {
-        let asked = self.peers.values().filter_map(|peer| peer.asked.as_ref());
+    pub(super) fn buffered_bytes(&self) -> usize {
+        let asked = self.peers.values().filter_map(|peer| peer.pending.as_ref());
         asked.map(|asked| asked.bytes).sum()
     }
 
@@ -290,43 +297,57 @@ impl Sync {
         }
     }
 
-    fn turn(&mut self, from: NodeId, want: &Want, others: bool) -> Turn {
-        if want.told.is_some_and(|told| told == self.replica.root(&want.scope)) {
-            return Turn::Over;
+    fn decide_pull(&mut self, from: NodeId, want: &QueuedPull, others: bool) -> PullDecision {
+        if want
+            .announced_root
+            .is_some_and(|announced_root| announced_root == self.replica.root(&want.scope))
+        {
+            return PullDecision::Skip;
         }
-        if let Some(fill) = self.fills.get_mut(&want.scope) {
+        if let Some(fill) = self.parallel_pulls.get_mut(&want.scope) {
             if let Some(window) = fill.next(from) {
-                return Turn::This(Some(window));
+                return PullDecision::Start(Some(window));
             }
-            self.fills.remove(&want.scope);
+            self.parallel_pulls.remove(&want.scope);
         }
-        if others { Turn::Others } else { Turn::This(None) }
+        if others {
+            PullDecision::Wait
+        } else {
+            PullDecision::Start(None)
+        }
     }
 
-    fn ask(&mut self, from: NodeId, want: Want, how: How, now: Duration) {
-        let How {
+    fn send_pull(&mut self, from: NodeId, want: QueuedPull, how: PullOptions, now: Duration) {
+        let PullOptions {
             buckets,
             details,
             window,
         } = how;
-        let Want { scope, back, .. } = want.clone();
+        let QueuedPull {
+            scope,
+            bidirectional: back,
+            ..
+        } = want.clone();
         self.prepare_shadow(&scope, from);
-        let unwanted = self.unwanted(&scope, now);
-        let held = self.held_for(&scope, from);
-        let whole = |origin: NodeId| self.whole.contains(&(scope.clone(), origin));
-        let mut vector = answer::vector(&self.replica, &scope, whole);
-        let asked_whole = self.whole.iter().filter(|(of, _)| *of == scope);
+        let unwanted = self.suppressed_heads(&scope, now);
+        let held = self.replica_for_pull(&scope, from);
+        let whole = |origin: NodeId| self.full_set_wanted.contains(&(scope.clone(), origin));
+        let mut vector = response::heads(&self.replica, &scope, whole);
+        let asked_whole = self.full_set_wanted.iter().filter(|(of, _)| *of == scope);
         let asked_whole = asked_whole.map(|(_, origin)| *origin).collect();
         vector.retain(|have| unwanted.iter().all(|other| other.origin != have.origin));
         let (claims, cut) = match &window {
-            Some(window) => (bootstrap::claims(held, &scope, window, vector, &self.replica), true),
+            Some(window) => (
+                bootstrap::window_summary(held, &scope, window, vector, &self.replica),
+                true,
+            ),
             None => {
-                let (listed, cut) = answer::lists(held, &scope, buckets.as_ref());
-                let sums = answer::sums(held, &scope);
-                (Claims { vector, sums, listed }, cut)
+                let (listed, cut) = response::lists(held, &scope, buckets.as_ref());
+                let sums = response::sums(held, &scope);
+                (PullSummary { vector, sums, listed }, cut)
             }
         };
-        let Claims {
+        let PullSummary {
             mut vector,
             sums,
             listed,
@@ -345,33 +366,33 @@ impl Sync {
             back: back && window.is_none(),
         };
         self.send(from, &Message::Pull(pull));
-        let asked = Asked {
+        let asked = PendingPull {
             id,
-            want,
+            pull: want,
             window,
-            whole: asked_whole,
+            full_sets: asked_whole,
             partial,
             details,
             since: now,
-            deadline: now + PATIENCE,
-            next: 0,
+            deadline: now + PART_TIMEOUT,
+            next_part: 0,
             bytes: 0,
             items: Vec::new(),
         };
         if let Some(peer) = self.peers.get_mut(&from) {
-            peer.asked = Some(asked);
+            peer.pending = Some(asked);
         }
     }
 
-    pub(super) fn pull(&mut self, from: NodeId, pull: &Pull, now: Duration) {
-        if !self.may_ask(from, now) {
+    pub(super) fn on_pull(&mut self, from: NodeId, pull: &Pull, now: Duration) {
+        if !self.may_respond(from, now) {
             return;
         }
-        let unlisted = answer::unlisted(&self.replica, pull);
+        let unlisted = response::unlisted(&self.replica, pull);
         if unlisted.is_empty() || pull.partial {
-            let objects = self.hands_out(&pull.scope);
-            let (items, more) = answer::items(&self.replica, pull, objects);
-            for part in answer::parts(pull.id, items, more) {
+            let objects = self.serves_objects(&pull.scope);
+            let (items, more) = response::items(&self.replica, pull, objects);
+            for part in response::parts(pull.id, items, more) {
                 self.reply(from, &part);
             }
         } else {
@@ -380,85 +401,95 @@ impl Sync {
             let buckets = buckets.into_iter().collect();
             self.reply(from, &Message::Detail { id: pull.id, buckets });
         }
-        let differs = answer::lacks_facts(&self.replica, pull) || !answer::differing(&self.replica, pull).is_empty();
+        let differs =
+            response::lacks_facts(&self.replica, pull) || !response::differing(&self.replica, pull).is_empty();
         if pull.back && differs {
-            self.want(from, pull.scope.clone(), false, now);
+            self.schedule_pull(from, pull.scope.clone(), false, now);
         }
     }
 
-    pub(super) fn detail(&mut self, from: NodeId, id: u64, buckets: &[u8], now: Duration) {
+    pub(super) fn on_detail(&mut self, from: NodeId, id: u64, buckets: &[u8], now: Duration) {
         let asked = self
             .peers
             .get_mut(&from)
-            .and_then(|peer| peer.asked.take_if(|asked| asked.id == id && asked.window.is_none()));
-        if let Some(Asked { want, details, .. }) = asked {
-            let how = How {
+            .and_then(|peer| peer.pending.take_if(|asked| asked.id == id && asked.window.is_none()));
+        if let Some(PendingPull {
+            pull: want, details, ..
+        }) = asked
+        {
+            let how = PullOptions {
                 buckets: Some(buckets.iter().copied().collect()),
                 details: details.saturating_add(1),
                 window: None,
             };
-            self.ask(from, want, how, now);
+            self.send_pull(from, want, how, now);
         }
     }
 
-    pub(super) fn part(&mut self, from: NodeId, part: Part, now: Duration) {
+    pub(super) fn on_part(&mut self, from: NodeId, part: Part, now: Duration) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         let Some(asked) = peer
-            .asked
+            .pending
             .as_mut()
-            .filter(|asked| asked.id == part.id && asked.next == part.index)
+            .filter(|asked| asked.id == part.id && asked.next_part == part.index)
         else {
             return;
         };
-        asked.next += 1;
-        asked.deadline = (now + PATIENCE).min(asked.since + ANSWER_TIME);
+        asked.next_part += 1;
+        asked.deadline = (now + PART_TIMEOUT).min(asked.since + RESPONSE_TIMEOUT);
         asked.bytes += part.items.iter().map(Item::len).sum::<usize>();
-        if asked.bytes > ANSWER_BYTES_MAX + SET_BYTES_MAX {
-            self.forget(from);
+        if asked.bytes > RESPONSE_BYTES_MAX + SET_BYTES_MAX {
+            self.abandon_pulls(from);
             return self.bad_frame(from, "an answer is too large".to_owned());
         }
         asked.items.extend(part.items);
         if part.last
-            && let Some(asked) = peer.asked.take()
+            && let Some(asked) = peer.pending.take()
         {
-            self.answered(from, asked, part.more, now);
-            self.ask_all(now);
+            self.on_response(from, asked, part.more, now);
+            self.start_queued_pulls(now);
         }
     }
 
-    fn answered(&mut self, from: NodeId, asked: Asked, more: bool, now: Duration) {
-        let Asked {
-            want,
+    fn on_response(&mut self, from: NodeId, asked: PendingPull, more: bool, now: Duration) {
+        let PendingPull {
+            pull: want,
             window,
-            whole,
+            full_sets: whole,
             partial,
             bytes,
             items,
             ..
         } = asked;
-        let taken = self.take_answer(from, &want.scope, items, &whole, now);
+        let taken = self.merge_response(from, &want.scope, items, &whole, now);
         if let Some(window) = window {
-            if let Some(fill) = self.fills.get_mut(&want.scope) {
+            if let Some(fill) = self.parallel_pulls.get_mut(&want.scope) {
                 fill.done(from, &window, more && taken.changed, bytes);
             }
-        } else if taken.again || (taken.changed && (more || partial)) {
-            self.share(&want.scope, more);
-            self.enqueue(from, Want { told: None, ..want });
+        } else if taken.pull_again || (taken.changed && (more || partial)) {
+            self.start_parallel_pull(&want.scope, more);
+            self.enqueue(
+                from,
+                QueuedPull {
+                    announced_root: None,
+                    ..want
+                },
+            );
         } else if !more && !partial {
-            if let Some(told) = want.told.filter(|_| !taken.changed) {
-                self.doubt(&want.scope, from, told, now);
+            if let Some(announced_root) = want.announced_root.filter(|_| !taken.changed) {
+                self.track_divergence(&want.scope, from, announced_root, now);
             }
-            self.compared(&want.scope, from, now);
+            self.on_pull_complete(&want.scope, from, now);
         }
-        self.ask_next(from, now);
-        self.notice_met(from);
+        self.start_next_pull(from, now);
+        self.check_initial_sync(from);
     }
 
     /// Starts a parallel pull if a response was truncated and other peers also offer the scope.
-    fn share(&mut self, scope: &Scope, more: bool) {
+    fn start_parallel_pull(&mut self, scope: &Scope, more: bool) {
         let others = self.peers.values().any(|peer| peer.queued.contains(scope));
-        if more && others && !self.is_doubtful(scope) && !self.fills.contains_key(scope) {
-            self.fills.insert(scope.clone(), Fill::default());
+        if more && others && !self.needs_resync(scope) && !self.parallel_pulls.contains_key(scope) {
+            self.parallel_pulls.insert(scope.clone(), ParallelPull::default());
         }
     }
 }

@@ -11,7 +11,9 @@ use serde::de::DeserializeOwned;
 
 use super::versions::Hello;
 use super::*;
-use crate::consensus::decree::{self, Act, Ballot, Kept, Removal, Seal, Sealed, Standing};
+use crate::consensus::config_change::{
+    self, Ballot, ClusterConfig, ConfigAction, DecidedChange, Removal, SignedAccept, StoredChain,
+};
 use crate::id::ClusterId;
 use crate::record::batch::Batch;
 use crate::record::node::{Anchors, Cluster, NodeRecord};
@@ -27,7 +29,7 @@ const RECORDED: &str = include_str!("version-1.txt");
 struct Sample {
     name: String,
     bytes: Vec<u8>,
-    reads: fn(&[u8]) -> bool,
+    round_trips: fn(&[u8]) -> bool,
 }
 
 fn recorded() -> BTreeMap<&'static str, Vec<u8>> {
@@ -47,7 +49,12 @@ fn version_1_encoding_is_unchanged() {
         .map(|it| format!("{} {}\n", it.name, HEXLOWER.encode(&it.bytes)))
         .collect();
     assert!(missing.is_empty(), "not recorded:\n{missing}");
-    for Sample { name, bytes, reads } in &samples {
+    for Sample {
+        name,
+        bytes,
+        round_trips: reads,
+    } in &samples
+    {
         let kept = &recorded[name.as_str()];
         assert!(reads(kept), "{name} does not round-trip");
         assert_eq!(kept, bytes, "{name} is encoded differently");
@@ -55,13 +62,13 @@ fn version_1_encoding_is_unchanged() {
     assert_eq!(recorded.len(), samples.len(), "every recorded line must have a sample");
 }
 
-fn frame(bytes: &[u8]) -> bool {
+fn frame_round_trips(bytes: &[u8]) -> bool {
     let old = Versions::up_to(1).unwrap();
-    let again = |spoken| decode_as(bytes, spoken).and_then(|message| encode_as(&message, 1));
-    again(old).as_deref() == Ok(bytes) && again(Versions::OWN).as_deref() == Ok(bytes)
+    let again = |supported| decode_as(bytes, supported).and_then(|message| encode_as(&message, 1));
+    again(old).as_deref() == Ok(bytes) && again(Versions::SUPPORTED).as_deref() == Ok(bytes)
 }
 
-fn record<T: Content + Clone>(bytes: &[u8]) -> bool {
+fn record_round_trips<T: Content + Clone>(bytes: &[u8]) -> bool {
     let key = ed25519_dalek::VerifyingKey::from_bytes(&Host::new(1).public()).unwrap();
     let raw = Raw::new(Bytes::copy_from_slice(bytes)).unwrap();
     Signed::<T>::verify(raw, &key).is_ok_and(|signed| {
@@ -70,7 +77,7 @@ fn record<T: Content + Clone>(bytes: &[u8]) -> bool {
     })
 }
 
-fn value<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> bool {
+fn value_round_trips<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> bool {
     let read = postcard::from_bytes::<T>(bytes);
     read.is_ok_and(|value| postcard::to_stdvec(&value).as_deref() == Ok(bytes))
 }
@@ -79,25 +86,29 @@ fn samples() -> Vec<Sample> {
     let mut all = records();
     all.extend(frames());
     all.extend(calls());
-    all.extend(decrees());
+    all.extend(config_changes());
     all
 }
 
-fn packed(value: &impl Serialize) -> Vec<u8> {
+fn encode_value(value: &impl Serialize) -> Vec<u8> {
     postcard::to_stdvec(value).unwrap()
 }
 
 fn sample(name: &str, bytes: Vec<u8>, reads: fn(&[u8]) -> bool) -> Sample {
     let name = name.to_owned();
-    Sample { name, bytes, reads }
+    Sample {
+        name,
+        bytes,
+        round_trips: reads,
+    }
 }
 
 /// Two facts and two object versions from one node. The second of each is a deletion.
 fn batches() -> (RawFacts, Vec<Raw>, Scope) {
     let (host, red, replica) = (Host::new(1), domain("red"), &mut Replica::default());
-    replica.learn(&host.public());
+    replica.add_key(&host.public());
     let writes = || vec![write("a", Some("one")), write("b", None)];
-    let facts = host.says(replica, &red, 1_000, writes()).batch;
+    let facts = host.write_facts(replica, &red, 1_000, writes()).batch;
     let wants = writer::intents(replica, &host, &red, "alice@h1", writes(), stamp(2_000)).unwrap();
     match (facts, wants.batch) {
         (Batch::Facts(facts), Batch::Intents(wants)) => (facts.to_raw(), wants.to_raw(), red),
@@ -110,12 +121,12 @@ fn records() -> Vec<Sample> {
     let bytes = |raw: &Raw| raw.as_bytes().to_vec();
     let node = Host::new(1).record().body.unwrap().bytes.to_vec();
     vec![
-        sample("record-head", bytes(&facts.head), record::<Head>),
-        sample("record-fact", bytes(&facts.facts[0]), record::<Fact>),
-        sample("record-withdrawn", bytes(&facts.facts[1]), record::<Fact>),
-        sample("record-object", bytes(&wants[0]), record::<Intent>),
-        sample("record-tombstone", bytes(&wants[1]), record::<Intent>),
-        sample("body-node", node, value::<NodeRecord>),
+        sample("record-head", bytes(&facts.head), record_round_trips::<Head>),
+        sample("record-fact", bytes(&facts.facts[0]), record_round_trips::<Fact>),
+        sample("record-withdrawn", bytes(&facts.facts[1]), record_round_trips::<Fact>),
+        sample("record-object", bytes(&wants[0]), record_round_trips::<Intent>),
+        sample("record-tombstone", bytes(&wants[1]), record_round_trips::<Intent>),
+        sample("body-node", node, value_round_trips::<NodeRecord>),
     ]
 }
 
@@ -126,16 +137,16 @@ fn frames() -> Vec<Sample> {
     let pull = Pull {
         id: 9,
         scope: scope.clone(),
-        vector: vec![Have {
+        vector: vec![HeadSummary {
             origin,
             epoch: 1,
             seq: 2,
             head: digest,
         }],
-        sums: vec![(3, short(&digest))],
-        listed: vec![Listed {
+        sums: vec![(3, short_digest(&digest))],
+        listed: vec![BucketListing {
             bucket: 3,
-            objects: vec![(short(&digest), short(&digest))],
+            objects: vec![(short_digest(&digest), short_digest(&digest))],
         }],
         partial: true,
         back: false,
@@ -176,9 +187,13 @@ fn frames() -> Vec<Sample> {
     ];
     let mut all: Vec<Sample> = messages
         .iter()
-        .map(|(name, message)| sample(name, encode_as(message, 1).unwrap().to_vec(), frame))
+        .map(|(name, message)| sample(name, encode_as(message, 1).unwrap().to_vec(), frame_round_trips))
         .collect();
-    all.push(sample("mesh-hello", packed(&Hello { wire: (1, 1) }), value::<Hello>));
+    all.push(sample(
+        "mesh-hello",
+        encode_value(&Hello { wire: (1, 1) }),
+        value_round_trips::<Hello>,
+    ));
     all
 }
 
@@ -196,7 +211,7 @@ fn calls() -> Vec<Sample> {
         ("call-release", Request::Release { scope, key }),
         (
             "call-decree",
-            Request::Decree(decree::Request::Prepare {
+            Request::Decree(config_change::Request::Prepare {
                 version: 2,
                 ballot: ballot(),
             }),
@@ -215,9 +230,13 @@ fn calls() -> Vec<Sample> {
     ];
     let mut all: Vec<Sample> = requests
         .iter()
-        .map(|(name, request)| sample(name, packed(request), value::<Request>))
+        .map(|(name, request)| sample(name, encode_value(request), value_round_trips::<Request>))
         .collect();
-    all.push(sample("answer-claimed", packed(&Claimed::Held(node)), value::<Claimed>));
+    all.push(sample(
+        "answer-claimed",
+        encode_value(&Claimed::Held(node)),
+        value_round_trips::<Claimed>,
+    ));
     all
 }
 
@@ -225,36 +244,40 @@ fn ballot() -> Ballot {
     Ballot::above(None, Host::new(1).id())
 }
 
-fn founded() -> Standing {
+fn initial_config() -> ClusterConfig {
     let host = Host::new(1);
     let cluster = Cluster {
         id: ClusterId::from_random([1; 16]),
         name: "lab".parse().unwrap(),
         roots: vec![Bytes::from_static(b"root")],
-        anchors: Anchors::of(1, vec![host.id()]),
+        anchors: Anchors::new(1, vec![host.id()]),
     };
-    Standing::founding(&cluster, &[(host.id(), host.public())].into()).unwrap()
+    ClusterConfig::initial(&cluster, &[(host.id(), host.public())].into()).unwrap()
 }
 
-fn sealed(standing: &Standing, act: Act) -> Sealed {
-    let (decree, ballot) = (standing.next(act), ballot());
-    let seals = vec![Seal::sign(&Host::new(1), ballot, &decree)];
-    Sealed { decree, ballot, seals }
+fn decided_change(config: &ClusterConfig, act: ConfigAction) -> DecidedChange {
+    let (change, ballot) = (config.next_change(act), ballot());
+    let accepts = vec![SignedAccept::sign(&Host::new(1), ballot, &change)];
+    DecidedChange {
+        decree: change,
+        ballot,
+        seals: accepts,
+    }
 }
 
 /// Checks that a chain of configuration changes stored without a wire version field loads as wire version 1.
-fn kept(bytes: &[u8]) -> bool {
-    let Ok(kept) = postcard::from_bytes::<Kept>(bytes) else {
+fn stored_chain_round_trips(bytes: &[u8]) -> bool {
+    let Ok(kept) = postcard::from_bytes::<StoredChain>(bytes) else {
         return false;
     };
-    let chain = decree::Chain::restore(kept);
-    let again = packed(&chain.keep());
+    let chain = config_change::Chain::restore(kept);
+    let again = encode_value(&chain.to_stored());
     let same = again.strip_prefix(bytes) == Some(&[1]);
-    same && chain.now().version() == 2 && chain.now().wire() == 1
+    same && chain.current().version() == 2 && chain.current().wire() == 1
 }
 
-fn decrees() -> Vec<Sample> {
-    let (standing, other) = (founded(), Host::new(2));
+fn config_changes() -> Vec<Sample> {
+    let (config, other) = (initial_config(), Host::new(2));
     let removal = Removal {
         node: other.id(),
         key: other.public(),
@@ -262,15 +285,25 @@ fn decrees() -> Vec<Sample> {
         cut: 7,
     };
     let acts = [
-        ("decree-add-anchor", Act::AddAnchor(other.public())),
-        ("decree-drop-anchor", Act::DropAnchor(other.id())),
-        ("decree-remove", Act::Remove(removal)),
-        ("decree-add-root", Act::AddRoot(Bytes::from_static(b"other"))),
-        ("decree-drop-root", Act::DropRoot(Digest::of(&[b"root"]))),
+        ("decree-add-anchor", ConfigAction::AddAnchor(other.public())),
+        ("decree-drop-anchor", ConfigAction::DropAnchor(other.id())),
+        ("decree-remove", ConfigAction::Remove(removal)),
+        ("decree-add-root", ConfigAction::AddRoot(Bytes::from_static(b"other"))),
+        ("decree-drop-root", ConfigAction::DropRoot(Digest::of(&[b"root"]))),
     ];
-    let of = |(name, act): &(&str, Act)| sample(name, packed(&sealed(&standing, act.clone())), value::<Sealed>);
+    let of = |(name, act): &(&str, ConfigAction)| {
+        sample(
+            name,
+            encode_value(&decided_change(&config, act.clone())),
+            value_round_trips::<DecidedChange>,
+        )
+    };
     let mut all: Vec<Sample> = acts.iter().map(of).collect();
-    let step = sealed(&standing, Act::AddAnchor(other.public()));
-    all.push(sample("kept-decrees", packed(&(&standing, vec![step])), kept));
+    let step = decided_change(&config, ConfigAction::AddAnchor(other.public()));
+    all.push(sample(
+        "kept-decrees",
+        encode_value(&(&config, vec![step])),
+        stored_chain_round_trips,
+    ));
     all
 }

@@ -27,10 +27,10 @@ pub(crate) const SINCE_NOT_TAKEN: u16 = 2;
 const REASON_MAX: usize = 200;
 
 /// The first half of a digest, which is enough to detect differences.
-pub(crate) type Short = [u8; 16];
+pub(crate) type ShortDigest = [u8; 16];
 
-pub(crate) fn short(digest: &Digest) -> Short {
-    let mut short = Short::default();
+pub(crate) fn short_digest(digest: &Digest) -> ShortDigest {
+    let mut short = ShortDigest::default();
     let len = short.len();
     short.copy_from_slice(&digest.0[..len]);
     short
@@ -57,7 +57,7 @@ pub(crate) enum Message {
 
 impl Message {
     /// The first version that has this message.
-    fn since(&self) -> u16 {
+    fn min_version(&self) -> u16 {
         match self {
             Self::Hello { .. }
             | Self::Roots(_)
@@ -71,7 +71,7 @@ impl Message {
 }
 
 /// Sanitises text from a peer for display: strips control characters and truncates it.
-pub(crate) fn plain(words: &str) -> String {
+pub(crate) fn sanitize_peer_text(words: &str) -> String {
     let shown = words.chars().filter(|c| !c.is_control());
     shown.take(REASON_MAX).collect()
 }
@@ -83,11 +83,11 @@ pub(crate) struct Pull {
     pub(crate) id: u64,
     pub(crate) scope: Scope,
     /// The version that the sender stores of each node's facts.
-    pub(crate) vector: Vec<Have>,
+    pub(crate) vector: Vec<HeadSummary>,
     /// The digest sums of the sender's non-empty buckets.
-    pub(crate) sums: Vec<(u8, Short)>,
+    pub(crate) sums: Vec<(u8, ShortDigest)>,
     /// The contents of some buckets. An empty bucket needs no listing.
-    pub(crate) listed: Vec<Listed>,
+    pub(crate) listed: Vec<BucketListing>,
     /// If set, the responder skips differing buckets that are not listed.
     pub(crate) partial: bool,
     /// Allows the receiver to pull in return if it lacks records that the sender has.
@@ -96,7 +96,7 @@ pub(crate) struct Pull {
 
 /// Identifies the version that the sender stores of the facts published by the node `origin`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Have {
+pub(crate) struct HeadSummary {
     pub(crate) origin: NodeId,
     pub(crate) epoch: u64,
     pub(crate) seq: u64,
@@ -105,9 +105,9 @@ pub(crate) struct Have {
 
 /// The objects in one bucket, as (hash of the key, hash of its versions).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Listed {
+pub(crate) struct BucketListing {
     pub(crate) bucket: u8,
-    pub(crate) objects: Vec<(Short, Short)>,
+    pub(crate) objects: Vec<(ShortDigest, ShortDigest)>,
 }
 
 /// One part of the response to a pull.
@@ -165,12 +165,12 @@ pub(crate) enum FrameError {
 /// Encodes a message under the first version that defines it.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn encode(message: &Message) -> Result<Bytes, FrameError> {
-    encode_as(message, message.since())
+    encode_as(message, message.min_version())
 }
 
 /// Encodes a message under `version`. Fails if that version does not define it.
 pub(crate) fn encode_as(message: &Message, version: u16) -> Result<Bytes, FrameError> {
-    if version < message.since() {
+    if version < message.min_version() {
         return Err(FrameError::Malformed);
     }
     let version = u8::try_from(version).map_err(|_| FrameError::Malformed)?;
@@ -192,20 +192,20 @@ pub(crate) fn relabel(frame: &Bytes, version: u16) -> Bytes {
 /// Decodes a frame of any version that this software supports.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn decode(frame: &[u8]) -> Result<Message, FrameError> {
-    decode_as(frame, Versions::OWN)
+    decode_as(frame, Versions::SUPPORTED)
 }
 
 /// Decodes a frame whose version is in `spoken`.
-pub(crate) fn decode_as(frame: &[u8], spoken: Versions) -> Result<Message, FrameError> {
+pub(crate) fn decode_as(frame: &[u8], supported: Versions) -> Result<Message, FrameError> {
     if frame.len() > FRAME_MAX {
         return Err(FrameError::TooLarge(frame.len()));
     }
     match frame {
-        [version, message @ ..] if spoken.speaks((*version).into()) => match postcard::take_from_bytes(message) {
-            Ok((message, [])) if Message::since(&message) <= (*version).into() => Ok(message),
+        [version, message @ ..] if supported.supports((*version).into()) => match postcard::take_from_bytes(message) {
+            Ok((message, [])) if Message::min_version(&message) <= (*version).into() => Ok(message),
             _ => Err(FrameError::Malformed),
         },
-        [version, ..] => Err(FrameError::Version(*version, spoken)),
+        [version, ..] => Err(FrameError::Version(*version, supported)),
         [] => Err(FrameError::Malformed),
     }
 }
@@ -226,7 +226,7 @@ mod tests {
         assert_eq!(decode(&frame), Ok(message));
         assert_eq!(decode(&[&frame[..], &[0]].concat()), Err(FrameError::Malformed));
         assert_eq!(decode(&frame[..frame.len() - 1]), Err(FrameError::Malformed));
-        assert_eq!(decode(&[9, 0]), Err(FrameError::Version(9, Versions::OWN)));
+        assert_eq!(decode(&[9, 0]), Err(FrameError::Version(9, Versions::SUPPORTED)));
         assert_eq!(
             decode(&vec![1; FRAME_MAX + 1]),
             Err(FrameError::TooLarge(FRAME_MAX + 1))
@@ -255,8 +255,8 @@ mod tests {
 
     #[test]
     fn peer_text_is_sanitised_and_truncated() {
-        assert_eq!(plain("a\u{1b}[31mb\n"), "a[31mb");
-        assert_eq!(plain(&"ä".repeat(1_000)).chars().count(), REASON_MAX);
+        assert_eq!(sanitize_peer_text("a\u{1b}[31mb\n"), "a[31mb");
+        assert_eq!(sanitize_peer_text(&"ä".repeat(1_000)).chars().count(), REASON_MAX);
     }
 
     #[test]

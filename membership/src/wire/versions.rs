@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+pub use crate::compat::wire_versions::*;
 use serde::{Deserialize, Serialize};
 
 /// The first version.
@@ -19,14 +20,14 @@ pub struct Versions {
 
 /// A version that this software does not support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this software supports wire versions {own}, not {asked}", own = Versions::OWN)]
-pub struct Unspoken {
+#[error("this software supports wire versions {own}, not {asked}", own = Versions::SUPPORTED)]
+pub struct UnsupportedVersion {
     asked: u16,
 }
 
 /// Two nodes have no usable wire version in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NoCommon {
+pub struct NoCommonVersion {
     /// The versions that this node supports.
     pub ours: Versions,
     /// The versions that the peer offers.
@@ -37,7 +38,7 @@ pub struct NoCommon {
 
 impl Versions {
     /// The versions that this software supports. The range includes version 1, because released clusters start there.
-    pub const OWN: Self = Self { min: FIRST, max: 7 };
+    pub const SUPPORTED: Self = Self { min: FIRST, max: 7 };
 
     /// The range `min..=max`, or `None` if it is empty or out of bounds.
     #[must_use]
@@ -46,11 +47,11 @@ impl Versions {
     }
 
     /// The versions that this software supports, capped at `max`.
-    pub fn up_to(max: u16) -> Result<Self, Unspoken> {
-        let own = Self::OWN;
-        match own.speaks(max) {
+    pub fn up_to(max: u16) -> Result<Self, UnsupportedVersion> {
+        let own = Self::SUPPORTED;
+        match own.supports(max) {
             true => Ok(Self { max, ..own }),
-            false => Err(Unspoken { asked: max }),
+            false => Err(UnsupportedVersion { asked: max }),
         }
     }
 
@@ -68,7 +69,7 @@ impl Versions {
 
     /// Whether `version` is in the range.
     #[must_use]
-    pub fn speaks(self, version: u16) -> bool {
+    pub fn supports(self, version: u16) -> bool {
         (self.min..=self.max).contains(&version)
     }
 
@@ -76,26 +77,26 @@ impl Versions {
     /// offers its whole range.
     #[must_use]
     pub fn offered(self, agreed: u16) -> Self {
-        match self.speaks(agreed) {
+        match self.supports(agreed) {
             true => Self { min: agreed, ..self },
             false => self,
         }
     }
 
     /// The newest version that both sides support, provided that it is not below the cluster version `agreed`.
-    pub fn common(self, theirs: Self, agreed: u16) -> Result<u16, NoCommon> {
+    pub fn common(self, theirs: Self, agreed: u16) -> Result<u16, NoCommonVersion> {
         let (newest, oldest) = (self.max.min(theirs.max), self.min.max(theirs.min).max(agreed));
         let ours = self;
         (oldest <= newest)
             .then_some(newest)
-            .ok_or(NoCommon { ours, theirs, agreed })
+            .ok_or(NoCommonVersion { ours, theirs, agreed })
     }
 }
 
-impl NoCommon {
+impl NoCommonVersion {
     /// Whether the peer's newest version is older than this node's.
     #[must_use]
-    pub fn they_are_older(&self) -> bool {
+    pub fn peer_is_older(&self) -> bool {
         self.theirs.max < self.ours.max
     }
 }
@@ -127,12 +128,12 @@ pub(crate) struct Hello {
 }
 
 impl Hello {
-    pub(crate) fn of(versions: Versions) -> Self {
+    pub(crate) fn new(versions: Versions) -> Self {
         Self { wire: versions.pair() }
     }
 
     /// Decodes a peer's hello, ignoring trailing bytes.
-    pub(crate) fn read(bytes: &[u8]) -> Option<Versions> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Versions> {
         let hello: Self = postcard::from_bytes(bytes).ok()?;
         hello.wire.try_into().ok()
     }
@@ -155,8 +156,8 @@ mod tests {
         assert_eq!(mixed.common(old, 1), Ok(1));
         assert_eq!(new.common(mixed, 1), Ok(2));
         let apart = new.common(old, 1).unwrap_err();
-        assert!(apart.they_are_older());
-        assert!(!old.common(new, 1).unwrap_err().they_are_older());
+        assert!(apart.peer_is_older());
+        assert!(!old.common(new, 1).unwrap_err().peer_is_older());
         assert!(mixed.common(old, 2).is_err(), "the peer is below the cluster version");
         assert!(old.common(old, 2).is_err(), "an outdated node also refuses");
     }
@@ -175,7 +176,7 @@ mod tests {
     #[test]
     fn version_cap_must_be_supported() {
         assert_eq!(Versions::up_to(1).map(Versions::pair), Ok((1, 1)));
-        assert_eq!(Versions::up_to(7), Ok(Versions::OWN));
+        assert_eq!(Versions::up_to(7), Ok(Versions::SUPPORTED));
         let error = Versions::up_to(9).unwrap_err().to_string();
         assert_eq!(error, "this software supports wire versions 1 to 7, not 9");
         assert!(Versions::up_to(0).is_err());
@@ -183,11 +184,14 @@ mod tests {
 
     #[test]
     fn hello_allows_trailing_bytes_and_rejects_invalid_ranges() {
-        let said = postcard::to_stdvec(&Hello::of(Versions::OWN)).unwrap();
-        assert_eq!(Hello::read(&said), Some(Versions::OWN));
-        assert_eq!(Hello::read(&[&said[..], b"more"].concat()), Some(Versions::OWN));
+        let encoded = postcard::to_stdvec(&Hello::new(Versions::SUPPORTED)).unwrap();
+        assert_eq!(Hello::decode(&encoded), Some(Versions::SUPPORTED));
+        assert_eq!(
+            Hello::decode(&[&encoded[..], b"more"].concat()),
+            Some(Versions::SUPPORTED)
+        );
         for wire in [(0, 1), (2, 1), (1, 256)] {
-            assert_eq!(Hello::read(&postcard::to_stdvec(&Hello { wire }).unwrap()), None);
+            assert_eq!(Hello::decode(&postcard::to_stdvec(&Hello { wire }).unwrap()), None);
         }
     }
 
@@ -198,8 +202,8 @@ mod tests {
             let (here, there) = (one.common(two, agreed).ok(), two.common(one, agreed).ok());
             prop_assert_eq!(here, there);
             if let Some(version) = here {
-                prop_assert!(one.speaks(version) && two.speaks(version) && version >= agreed);
-                prop_assert!(!(one.speaks(version + 1) && two.speaks(version + 1)), "a higher common version exists");
+                prop_assert!(one.supports(version) && two.supports(version) && version >= agreed);
+                prop_assert!(!(one.supports(version + 1) && two.supports(version + 1)), "a higher common version exists");
             }
         }
     }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::lab::{DEADLINE, Host, label, red, say, sees, until, write};
+use crate::lab::{DEADLINE, Host, label, red, until, wait_for_liveness, write, write_fact};
 use membership::claim::{Claim, ClaimError};
 use membership::id::NodeId;
-use membership::service::{DecreeError, Liveness, Membership, Outcome, SetupError, TokenError, join};
+use membership::service::{ConfigChangeError, Liveness, Membership, Outcome, SetupError, TokenError, join};
 
 pub(crate) fn anchors(peer: &Membership) -> Vec<NodeId> {
     peer.cluster().anchors.nodes
@@ -18,17 +18,17 @@ fn sorted(peers: &[&Membership]) -> Vec<NodeId> {
 }
 
 /// Starts three nodes and waits until all are anchors and hold the CA key.
-pub(crate) async fn three() -> ([Host; 3], [Membership; 3]) {
-    three_at(membership::wire::Versions::OWN.max()).await
+pub(crate) async fn three_anchors() -> ([Host; 3], [Membership; 3]) {
+    three_anchors_at(membership::wire::Versions::SUPPORTED.max()).await
 }
 
 /// Like `three`, with this initial cluster version.
-pub(crate) async fn three_at(version: u16) -> ([Host; 3], [Membership; 3]) {
-    let (one, a) = Host::found_at("one", version).await;
+pub(crate) async fn three_anchors_at(version: u16) -> ([Host; 3], [Membership; 3]) {
+    let (one, a) = Host::start_first_at("one", version).await;
     let (two, b) = Host::join("two", &a).await;
     let (three, c) = Host::join("three", &a).await;
     for (peer, others) in [(&a, [&b, &c]), (&b, [&a, &c]), (&c, [&a, &b])] {
-        sees(peer, &others.map(|other| (other, Liveness::Live))).await;
+        wait_for_liveness(peer, &others.map(|other| (other, Liveness::Live))).await;
     }
     let all = sorted(&[&a, &b, &c]);
     until("all three nodes list all three as anchors", || {
@@ -50,7 +50,7 @@ async fn tries_to_join(name: &str, anchor: &Membership) -> Result<Outcome, Setup
 }
 
 /// Repeats a claim until it would survive the removal of any one anchor.
-async fn firm(peer: &Membership, key: &str) -> Claim {
+async fn claim_until_firm(peer: &Membership, key: &str) -> Claim {
     let claimed = tokio::time::timeout(DEADLINE, async {
         loop {
             match peer.claim(red(), key).await {
@@ -63,7 +63,7 @@ async fn firm(peer: &Membership, key: &str) -> Claim {
 }
 
 /// Whether the peer accepts the claim's proof.
-fn counts(peer: &Membership, claim: &Claim) -> bool {
+fn is_valid_proof(peer: &Membership, claim: &Claim) -> bool {
     let cluster = peer.cluster();
     let proof = peer.read(|replica| claim.verify(&cluster.anchors, replica.keyring(), cluster.id));
     proof.is_some()
@@ -71,9 +71,9 @@ fn counts(peer: &Membership, claim: &Claim) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn firm_claim_survives_removal_of_its_first_anchor() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let (_two, b) = Host::join("two", &a).await;
-    sees(&a, &[(&b, Liveness::Live)]).await;
+    wait_for_liveness(&a, &[(&b, Liveness::Live)]).await;
     // Acknowledged by the only anchor so far.
     let early = b.claim(red(), "10.0.0.1").await.unwrap();
     assert!(early.is_firm(&b.cluster().anchors));
@@ -83,30 +83,30 @@ async fn firm_claim_survives_removal_of_its_first_anchor() {
     })
     .await;
     assert!(!early.is_firm(&b.cluster().anchors) && b.lacks_witnesses(&early));
-    let firm = firm(&b, "10.0.0.1").await;
+    let firm = claim_until_firm(&b, "10.0.0.1").await;
     b.remove_node("one").await.unwrap();
     until("c applies the removal", || anchors(&c).len() == 2).await;
     for peer in [&b, &c] {
-        assert!(counts(peer, &firm) && !counts(peer, &early));
+        assert!(is_valid_proof(peer, &firm) && !is_valid_proof(peer, &early));
     }
 }
 
 /// Claims a key and asserts success. The claim may wait for a new anchor's ledger handover.
-async fn claims(peer: &Membership, key: &str) {
+async fn assert_claim(peer: &Membership, key: &str) {
     let claimed = peer.claim(red(), key).await;
     assert!(claimed.is_ok(), "{key}: {claimed:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_grows_from_one_anchor_to_three() {
-    let (one, a) = Host::found("one").await;
+    let (one, a) = Host::start_first("one").await;
     let (two, b) = Host::join("two", &a).await;
-    sees(&a, &[(&b, Liveness::Live)]).await;
+    wait_for_liveness(&a, &[(&b, Liveness::Live)]).await;
     // A claim granted by the single anchor must stay valid once there are three.
     let held = b.claim(red(), "10.0.0.1").await.unwrap();
     assert_eq!((anchors(&a), a.anchors().majority), (vec![a.id()], 1));
     assert!(matches!(b.create_token(1, DEADLINE).await, Err(TokenError::NotAnchor(of)) if of == [a.id()]));
-    assert!(matches!(b.add_anchor("two").await, Err(DecreeError::NotAnchor(of)) if of == [a.id()]));
+    assert!(matches!(b.add_anchor("two").await, Err(ConfigChangeError::NotAnchor(of)) if of == [a.id()]));
     assert!(!two.file("authority.key").exists());
 
     let (three, c) = Host::join("three", &a).await;
@@ -128,7 +128,7 @@ async fn cluster_grows_from_one_anchor_to_three() {
         .permissions()
         .mode();
     assert_eq!(mode & 0o777, 0o600);
-    let firm = firm(&b, "10.0.0.1").await;
+    let firm = claim_until_firm(&b, "10.0.0.1").await;
     assert_eq!((held.witnesses.len(), firm.witnesses.len()), (1, 3));
     assert_eq!(
         b.claim(red(), "10.0.0.1").await,
@@ -140,9 +140,9 @@ async fn cluster_grows_from_one_anchor_to_three() {
         holder: b.id(),
     };
     // The two new anchors form a quorum by themselves, and know the first anchor's grants.
-    claims(&c, "10.0.0.2").await;
+    assert_claim(&c, "10.0.0.2").await;
     a.shutdown().await;
-    sees(&c, &[(&a, Liveness::Dead), (&b, Liveness::Live)]).await;
+    wait_for_liveness(&c, &[(&a, Liveness::Dead), (&b, Liveness::Live)]).await;
     assert_eq!(c.claim(red(), "10.0.0.1").await, Err(taken));
     let joined = tries_to_join("four", &c).await;
     assert!(matches!(joined, Ok(Outcome::Made { .. })), "{joined:?}");
@@ -150,7 +150,7 @@ async fn cluster_grows_from_one_anchor_to_three() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn join_waits_for_restarting_anchor() {
-    let (hosts, [a, b, c]) = three().await;
+    let (hosts, [a, b, c]) = three_anchors().await;
     let token = a.create_token(1, DEADLINE).await.unwrap();
     b.shutdown().await;
     c.shutdown().await;
@@ -161,12 +161,12 @@ async fn join_waits_for_restarting_anchor() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_quorum_blocks_joins_and_claims_but_not_writes() {
-    let (hosts, [a, b, c]) = three().await;
-    claims(&c, "10.0.0.1").await;
+    let (hosts, [a, b, c]) = three_anchors().await;
+    assert_claim(&c, "10.0.0.1").await;
     let early = a.create_token(1, DEADLINE).await.unwrap();
     b.shutdown().await;
     c.shutdown().await;
-    sees(&a, &[(&b, Liveness::Dead), (&c, Liveness::Dead)]).await;
+    wait_for_liveness(&a, &[(&b, Liveness::Dead), (&c, Liveness::Dead)]).await;
     let fourth = Host::new();
     let refused = join(&fourth.config, label("four"), &early).await;
     assert!(
@@ -179,16 +179,16 @@ async fn lost_quorum_blocks_joins_and_claims_but_not_writes() {
     ));
     let alone = a.drop_anchor(c.id().as_str()).await;
     assert!(
-        matches!(alone, Err(DecreeError::NoMajority { agreed: 1, .. })),
+        matches!(alone, Err(ConfigChangeError::NoMajority { agreed: 1, .. })),
         "{alone:?}"
     );
     let intent = write(&a, "net", "1").await;
-    let fact = say(&a, "port", "here").await;
+    let fact = write_fact(&a, "port", "here").await;
     assert!(a.holds(&intent) && a.holds(&fact), "writing needs no anchor");
 
     let c = hosts[2].start().await;
-    sees(&c, &[(&a, Liveness::Live), (&b, Liveness::Dead)]).await;
-    sees(&a, &[(&c, Liveness::Live), (&b, Liveness::Dead)]).await;
+    wait_for_liveness(&c, &[(&a, Liveness::Live), (&b, Liveness::Dead)]).await;
+    wait_for_liveness(&a, &[(&c, Liveness::Live), (&b, Liveness::Dead)]).await;
     until("the writes replicate", || c.holds(&intent) && c.holds(&fact)).await;
     // The token was not spent by the refusal.
     let joined = join(&fourth.config, label("four"), &early).await;
@@ -196,7 +196,7 @@ async fn lost_quorum_blocks_joins_and_claims_but_not_writes() {
     // Dropping c would leave a and the dead b, which have no quorum.
     let blind = a.drop_anchor("three").await;
     assert!(
-        matches!(&blind, Err(DecreeError::Stranded(lost)) if *lost == [b.id()]),
+        matches!(&blind, Err(ConfigChangeError::Stranded(lost)) if *lost == [b.id()]),
         "{blind:?}"
     );
     // A demoted anchor also loses the CA key.
@@ -212,15 +212,15 @@ async fn lost_quorum_blocks_joins_and_claims_but_not_writes() {
     a.add_anchor("two").await.unwrap();
     until("b fetches the CA key again", || hosts[1].file("authority.key").exists()).await;
     let again = a.add_anchor("two").await;
-    assert!(matches!(again, Err(DecreeError::Illegal(_))), "{again:?}");
+    assert!(matches!(again, Err(ConfigChangeError::Illegal(_))), "{again:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_keeps_working_without_any_anchor() {
-    let (hosts, [a, b, c]) = three().await;
+    let (hosts, [a, b, c]) = three_anchors().await;
     let (four, d) = Host::join("four", &b).await;
     let (_five, e) = Host::join("five", &c).await;
-    sees(
+    wait_for_liveness(
         &d,
         &[
             (&a, Liveness::Live),
@@ -232,11 +232,11 @@ async fn cluster_keeps_working_without_any_anchor() {
     .await;
     assert_eq!(anchors(&e).len(), 3, "automatic promotion stops at three anchors");
     until("d knows all three anchors", || anchors(&d).len() == 3).await;
-    claims(&d, "10.0.0.1").await;
+    assert_claim(&d, "10.0.0.1").await;
     for peer in [&a, &b, &c] {
         peer.shutdown().await;
     }
-    sees(
+    wait_for_liveness(
         &d,
         &[
             (&a, Liveness::Dead),
@@ -268,7 +268,7 @@ async fn cluster_keeps_working_without_any_anchor() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_anchor_changes_are_serialized() {
-    let (_hosts, [a, b, c]) = three().await;
+    let (_hosts, [a, b, c]) = three_anchors().await;
     let (_four, _d) = Host::join("four", &a).await;
     let (_five, _e) = Host::join("five", &b).await;
     until("a and b are connected to all members", || {
@@ -296,7 +296,7 @@ async fn concurrent_anchor_changes_are_serialized() {
 /// Two anchors must not admit two nodes with the same name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_name_is_unique_across_anchors() {
-    let (_hosts, [a, b, _c]) = three().await;
+    let (_hosts, [a, b, _c]) = three_anchors().await;
     let tokens = [
         a.create_token(1, DEADLINE).await.unwrap(),
         b.create_token(1, DEADLINE).await.unwrap(),
@@ -315,10 +315,10 @@ async fn node_name_is_unique_across_anchors() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unreachable_quorum_raises_alarm() {
-    let (_hosts, [a, b, c]) = three().await;
+    let (_hosts, [a, b, c]) = three_anchors().await;
     let alarm = || a.alarms().into_iter().find(|alarm| alarm.name == "anchors-unreachable");
     c.shutdown().await;
-    sees(&a, &[(&b, Liveness::Live), (&c, Liveness::Dead)]).await;
+    wait_for_liveness(&a, &[(&b, Liveness::Live), (&c, Liveness::Dead)]).await;
     assert_eq!(alarm(), None, "two of three are enough");
     b.shutdown().await;
     until("the alarm is raised", || alarm().is_some()).await;

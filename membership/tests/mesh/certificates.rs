@@ -7,7 +7,7 @@ use membership::id::NodeId;
 use membership::pki::Leaf;
 use membership::service::{Liveness, Membership, init, join};
 
-use crate::lab::{DEADLINE, Host, counter, label, sees, until, write};
+use crate::lab::{DEADLINE, Host, counter, label, until, wait_for_liveness, write};
 use crate::strangers::now;
 
 /// A certificate lifetime short enough to observe renewals.
@@ -21,7 +21,7 @@ pub(crate) fn host(life: Duration) -> Host {
 }
 
 /// Starts the first node of a cluster.
-pub(crate) async fn found(name: &str, life: Duration) -> (Host, Membership) {
+pub(crate) async fn start_first(name: &str, life: Duration) -> (Host, Membership) {
     let host = host(life);
     init(&host.config, label(name), label("lab")).await.unwrap();
     let peer = host.start().await;
@@ -29,7 +29,7 @@ pub(crate) async fn found(name: &str, life: Duration) -> (Host, Membership) {
 }
 
 /// Joins and starts another node.
-pub(crate) async fn joined(name: &str, anchor: &Membership, life: Duration) -> (Host, Membership) {
+pub(crate) async fn start_joined(name: &str, anchor: &Membership, life: Duration) -> (Host, Membership) {
     let host = host(life);
     let token = anchor.create_token(1, DEADLINE).await.unwrap();
     join(&host.config, label(name), &token).await.unwrap();
@@ -56,7 +56,7 @@ fn alarm(peer: &Membership, name: &str) -> Option<String> {
 }
 
 /// Fixes the listen address, so that peers find the node after a restart.
-fn pin(host: &mut Host, peer: &Membership) {
+fn pin_address(host: &mut Host, peer: &Membership) {
     let own = peer.members().into_iter().find(|member| member.id == peer.id());
     host.config.listen = own.unwrap().record.addresses[0];
 }
@@ -74,7 +74,7 @@ pub(crate) async fn restart(host: &Host) -> Membership {
     started.await.unwrap()
 }
 
-async fn ended(leaf: &Leaf) {
+async fn wait_for_expiry(leaf: &Leaf) {
     until("the certificate has expired", || {
         now() > leaf.not_after + Duration::from_secs(1)
     })
@@ -83,9 +83,9 @@ async fn ended(leaf: &Leaf) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn renewal_under_traffic_drops_no_connection() {
-    let (_one, a) = found("one", SHORT).await;
-    let (_two, b) = joined("two", &a, SHORT).await;
-    let (three, c) = joined("three", &a, SHORT).await;
+    let (_one, a) = start_first("one", SHORT).await;
+    let (_two, b) = start_joined("two", &a, SHORT).await;
+    let (three, c) = start_joined("three", &a, SHORT).await;
     let all = [&a, &b, &c];
     until("all are connected", || all.iter().all(|peer| connected(peer) == 2)).await;
     let first = all.map(|peer| leaf(peer, peer.id()));
@@ -113,7 +113,7 @@ async fn renewal_under_traffic_drops_no_connection() {
     changed.mark_unchanged();
     // The initial certificates have expired, so a new node can connect only if the renewed ones are in use.
     assert!(first.iter().all(|leaf| leaf.not_after < now()));
-    let (_four, d) = joined("four", &a, SHORT).await;
+    let (_four, d) = start_joined("four", &a, SHORT).await;
     until("the fourth node connects to all members", || connected(&d) == 3).await;
     c.shutdown().await;
     let c = restart(&three).await;
@@ -123,18 +123,18 @@ async fn renewal_under_traffic_drops_no_connection() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expired_member_renews_through_join_listener() {
     // The anchor's own certificate has the normal lifetime.
-    let (mut one, a) = Host::found("one").await;
+    let (mut one, a) = Host::start_first("one").await;
     a.shutdown().await;
     one.config.certificate_life = Duration::from_secs(3);
     let a = restart(&one).await;
-    let (two, b) = joined("two", &a, SHORT).await;
-    sees(&a, &[(&b, Liveness::Live)]).await;
+    let (two, b) = start_joined("two", &a, SHORT).await;
+    wait_for_liveness(&a, &[(&b, Liveness::Live)]).await;
     // A host that joined but never started.
     let (never, token) = (Host::new(), a.create_token(1, DEADLINE).await.unwrap());
     join(&never.config, label("never"), &token).await.unwrap();
     // A node that will be removed while it is offline.
-    let (three, c) = joined("three", &a, SHORT).await;
-    sees(&c, &[(&a, Liveness::Live), (&b, Liveness::Live)]).await;
+    let (three, c) = start_joined("three", &a, SHORT).await;
+    wait_for_liveness(&c, &[(&a, Liveness::Live), (&b, Liveness::Live)]).await;
     let gone = c.id();
     c.shutdown().await;
     b.shutdown().await;
@@ -145,7 +145,7 @@ async fn expired_member_renews_through_join_listener() {
         Leaf::parse(&std::fs::read(three.file("node.der")).unwrap()).unwrap(),
     ];
     let last = last.into_iter().max_by_key(|leaf| leaf.not_after).unwrap();
-    ended(&last).await;
+    wait_for_expiry(&last).await;
 
     let b = two.start().await;
     until("b reconnects", || connected(&a) == 1 && connected(&b) == 1).await;
@@ -172,19 +172,19 @@ async fn expired_member_renews_through_join_listener() {
 /// The only anchor that the member knows has been demoted, and the current one joined while it was offline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expired_member_finds_anchors_that_changed_while_offline() {
-    let (_one, a) = found("one", SHORT).await;
-    let (two, b) = joined("two", &a, SHORT).await;
+    let (_one, a) = start_first("one", SHORT).await;
+    let (two, b) = start_joined("two", &a, SHORT).await;
     until("both are connected", || connected(&a) == 1 && connected(&b) == 1).await;
     b.shutdown().await;
     until("b is disconnected", || connected(&a) == 0).await;
     let last = leaf(&a, b.id());
-    let (three, c) = joined("three", &a, SHORT).await;
+    let (three, c) = start_joined("three", &a, SHORT).await;
     until("c is connected", || connected(&a) == 1 && connected(&c) == 1).await;
     a.add_anchor("three").await.unwrap();
     until("c holds the CA key", || three.file("authority.key").exists()).await;
     c.drop_anchor("one").await.unwrap();
     until("c is the only anchor", || a.cluster().anchors.nodes == [c.id()]).await;
-    ended(&last).await;
+    wait_for_expiry(&last).await;
 
     let b = restart(&two).await;
     until("b reconnects", || connected(&b) == 2).await;
@@ -194,16 +194,16 @@ async fn expired_member_finds_anchors_that_changed_while_offline() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_recovers_when_half_the_certificates_expire() {
-    let (_one, a) = found("one", SHORT).await;
-    let (_two, b) = joined("two", &a, SHORT).await;
-    let (three, c) = joined("three", &a, SHORT).await;
+    let (_one, a) = start_first("one", SHORT).await;
+    let (_two, b) = start_joined("two", &a, SHORT).await;
+    let (three, c) = start_joined("three", &a, SHORT).await;
     until("all three nodes are anchors", || {
         [&a, &b, &c].iter().all(|peer| peer.cluster().anchors.nodes.len() == 3)
     })
     .await;
-    let (four, d) = joined("four", &a, SHORT).await;
-    let (five, e) = joined("five", &a, SHORT).await;
-    let (_six, f) = joined("six", &a, SHORT).await;
+    let (four, d) = start_joined("four", &a, SHORT).await;
+    let (five, e) = start_joined("five", &a, SHORT).await;
+    let (_six, f) = start_joined("six", &a, SHORT).await;
     until("three are anchors, and all are connected", || {
         [&a, &b, &c, &d, &e, &f]
             .iter()
@@ -216,7 +216,7 @@ async fn cluster_recovers_when_half_the_certificates_expire() {
         peer.shutdown().await;
     }
     let last = ends.into_iter().max_by_key(|leaf| leaf.not_after).unwrap();
-    ended(&last).await;
+    wait_for_expiry(&last).await;
     let mark = write(&a, "net", "while they were away").await;
     let (c, d, e) = (restart(&three).await, restart(&four).await, restart(&five).await);
     let all = [&a, &b, &c, &d, &e, &f];
@@ -234,18 +234,18 @@ async fn cluster_recovers_when_half_the_certificates_expire() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_restarts_after_all_certificates_expire() {
-    let (mut one, a) = found("one", SHORT).await;
-    let (mut two, b) = joined("two", &a, SHORT).await;
+    let (mut one, a) = start_first("one", SHORT).await;
+    let (mut two, b) = start_joined("two", &a, SHORT).await;
     until("both are connected", || connected(&a) == 1 && connected(&b) == 1).await;
     for (host, peer) in [(&mut one, &a), (&mut two, &b)] {
-        pin(host, peer);
+        pin_address(host, peer);
     }
     let ends = [leaf(&a, a.id()), leaf(&b, b.id())];
     for peer in [a, b] {
         peer.shutdown().await;
     }
     let last = ends.into_iter().max_by_key(|leaf| leaf.not_after).unwrap();
-    ended(&last).await;
+    wait_for_expiry(&last).await;
     let b = restart(&two).await;
     until("b reports its expired certificate", || {
         alarm(&b, "certificate-expired").is_some()

@@ -4,8 +4,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::lab::{Host, counter, label, red, say, sees, shown, until, write};
-use crate::restoring::{again, stop};
+use crate::lab::{Host, counter, label, red, until, visible_body, wait_for_liveness, write, write_fact};
+use crate::restoring::{restart_on_same_port, stop};
 use membership::id::{NodeId, Scope};
 use membership::record::Key;
 use membership::service::{IntentWrite, Liveness, Membership, Outcome, join};
@@ -28,7 +28,7 @@ fn refused(peer: &Membership) -> u64 {
 }
 
 /// Whether the peer has a `peer-refused` alarm that mentions this address.
-fn names(peer: &Membership, place: SocketAddr) -> bool {
+fn reports_refusal_of(peer: &Membership, place: SocketAddr) -> bool {
     let alarms = peer.alarms();
     let mut named = alarms.iter().filter(|alarm| alarm.name == "peer-refused");
     named.any(|alarm| alarm.message.contains(&place.to_string()))
@@ -57,15 +57,15 @@ async fn join_at(place: SocketAddr, name: &str, anchor: &Membership) -> (Host, M
     let token = anchor.create_token(1, Duration::from_secs(60)).await.unwrap();
     let outcome = join(&host.config, label(name), &token).await.unwrap();
     assert!(matches!(outcome, Outcome::Made { .. }));
-    let peer = again(&host).await;
+    let peer = restart_on_same_port(&host).await;
     (host, peer)
 }
 
 /// Writes on each peer and waits until all of them converge.
-async fn goes_on(peers: &[&Membership], text: &str) {
+async fn check_replication(peers: &[&Membership], text: &str) {
     for (n, peer) in peers.iter().enumerate() {
         let name = format!("{text}-{n}");
-        let marks = [write(peer, &name, text).await, say(peer, &name, text).await];
+        let marks = [write(peer, &name, text).await, write_fact(peer, &name, text).await];
         for other in peers {
             until("the writes replicate", || marks.iter().all(|mark| other.holds(mark))).await;
         }
@@ -80,13 +80,13 @@ async fn goes_on(peers: &[&Membership], text: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clusters_sharing_addresses_stay_isolated() {
     let live = Liveness::Live;
-    let (_h1, a1) = Host::found("one").await;
+    let (_h1, a1) = Host::start_first("one").await;
     let (mut h2, a2) = Host::join("two", &a1).await;
     let (mut h3, a3) = Host::join("three", &a1).await;
-    let (_g1, b1) = Host::found("one").await;
+    let (_g1, b1) = Host::start_first("one").await;
     let (mut g2, b2) = Host::join("two", &b1).await;
-    sees(&a1, &[(&a2, live), (&a3, live)]).await;
-    sees(&b1, &[(&b2, live)]).await;
+    wait_for_liveness(&a1, &[(&a2, live), (&a3, live)]).await;
+    wait_for_liveness(&b1, &[(&b2, live)]).await;
     // Write the same key in both clusters, with values that identify the cluster.
     for (peer, text) in [(&a1, "a"), (&b1, "b")] {
         write(peer, "lan", text).await;
@@ -98,7 +98,7 @@ async fn clusters_sharing_addresses_stay_isolated() {
     stop(a2).await;
     let (_g3, b3) = join_at(place, "three", &b1).await;
     until("dials to the reused address are refused", || {
-        refused(&b3) > 0 && names(&a1, place) && names(&a3, place)
+        refused(&b3) > 0 && reports_refusal_of(&a1, place) && reports_refusal_of(&a3, place)
     })
     .await;
     assert!(counter(&a1, "refused_certificate") > 0, "{:?}", a1.counters());
@@ -110,19 +110,22 @@ async fn clusters_sharing_addresses_stay_isolated() {
         stop(peer).await;
         host.config.listen = own;
         host.config.advertise = vec![wrong, own];
-        let peer = again(host).await;
+        let peer = restart_on_same_port(host).await;
         until("the wrong address is published", || address(first, id) == Some(wrong)).await;
         stop(peer).await;
-        until("the dial to the wrong address is refused", || names(first, wrong)).await;
+        until("the dial to the wrong address is refused", || {
+            reports_refusal_of(first, wrong)
+        })
+        .await;
     }
     until("both clusters count refusals", || refused(&a1) > 1 && refused(&b1) > 1).await;
-    let (a3, b2) = (again(&h3).await, again(&g2).await);
+    let (a3, b2) = (restart_on_same_port(&h3).await, restart_on_same_port(&g2).await);
 
     // Both clusters keep replicating internally.
     let blue: [&Membership; 3] = [&b1, &b2, &b3];
-    goes_on(&[&a1, &a3], "amid").await;
-    goes_on(&blue, "amid").await;
-    sees(&b1, &[(&b2, live), (&b3, live)]).await;
+    check_replication(&[&a1, &a3], "amid").await;
+    check_replication(&blue, "amid").await;
+    wait_for_liveness(&b1, &[(&b2, live), (&b3, live)]).await;
     h2.config.listen = "127.0.0.1:0".parse().unwrap();
     let a2 = h2.start().await;
     let crimson = [&a1, &a2, &a3];
@@ -132,10 +135,10 @@ async fn clusters_sharing_addresses_stay_isolated() {
             .filter(|other| other.id() != peer.id())
             .map(|other| (*other, live))
             .collect();
-        sees(peer, &others).await;
+        wait_for_liveness(peer, &others).await;
     }
-    goes_on(&crimson, "after").await;
-    goes_on(&blue, "after").await;
+    check_replication(&crimson, "after").await;
+    check_replication(&blue, "after").await;
 
     let of_b = [b1.id(), b2.id(), b3.id()];
     for (peers, own, other, text) in [(&crimson, of_a, of_b, "a"), (&blue, of_b, of_a, "b")] {
@@ -149,7 +152,7 @@ async fn clusters_sharing_addresses_stay_isolated() {
                     .iter()
                     .all(|id| peer.read(|replica| replica.keyring().key(*id).is_none()))
             );
-            assert_eq!(shown(peer, "lan").as_deref(), Some(text));
+            assert_eq!(visible_body(peer, "lan").as_deref(), Some(text));
             assert_eq!(peer.cluster().id, peers[0].cluster().id);
             let seen = ["bad_frames", "gossip_invalid"].map(|name| counter(peer, name));
             assert_eq!(seen, [0; 2], "no foreign traffic passed the handshake");
@@ -166,5 +169,10 @@ async fn clusters_sharing_addresses_stay_isolated() {
         crimson.iter().all(|peer| peer.holds(&mark))
     })
     .await;
-    assert!(shown(&a1, "lan").is_none() && blue.iter().all(|peer| shown(peer, "lan").as_deref() == Some("b")));
+    assert!(
+        visible_body(&a1, "lan").is_none()
+            && blue
+                .iter()
+                .all(|peer| visible_body(peer, "lan").as_deref() == Some("b"))
+    );
 }

@@ -2,41 +2,48 @@
 
 use std::time::Duration;
 
-use crate::lab::{Host, label, sees, until};
+use crate::lab::{Host, label, until, wait_for_liveness};
 use membership::service::{Liveness, Membership, SetupError, join};
 
-fn says(peer: &Membership, alarm: &str) -> bool {
-    peer.alarms().iter().any(|said| said.name == alarm)
+fn has_alarm(peer: &Membership, alarm: &str) -> bool {
+    peer.alarms().iter().any(|raised| raised.name == alarm)
 }
 
 /// Whether the peer considers the other members' liveness reliable.
-fn certain(peer: &Membership) -> bool {
+fn is_liveness_reliable(peer: &Membership) -> bool {
     let mut others = peer.members().into_iter().filter(|member| member.id != peer.id());
     others.all(|member| member.certain)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn losing_all_peers_at_once_suspends_liveness_decisions() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let (_two, b) = Host::join("two", &a).await;
     let (_three, c) = Host::join("three", &a).await;
     for (peer, others) in [(&a, [&b, &c]), (&b, [&a, &c]), (&c, [&a, &b])] {
-        sees(peer, &others.map(|other| (other, Liveness::Live))).await;
+        wait_for_liveness(peer, &others.map(|other| (other, Liveness::Live))).await;
     }
-    until("liveness is reliable", || a.may_act_on_liveness() && certain(&a)).await;
+    until("liveness is reliable", || {
+        a.may_act_on_liveness() && is_liveness_reliable(&a)
+    })
+    .await;
     tokio::join!(b.shutdown(), c.shutdown());
     until("liveness becomes unreliable", || {
-        !a.may_act_on_liveness() && !certain(&a)
+        !a.may_act_on_liveness() && !is_liveness_reliable(&a)
     })
     .await;
     // On a busy machine its timers may also fire late, and that alarm takes precedence.
-    assert!(says(&a, "mass-death") || says(&a, "ticks-late"), "{:?}", a.alarms());
-    sees(&a, &[(&b, Liveness::Dead), (&c, Liveness::Dead)]).await;
+    assert!(
+        has_alarm(&a, "mass-death") || has_alarm(&a, "ticks-late"),
+        "{:?}",
+        a.alarms()
+    );
+    wait_for_liveness(&a, &[(&b, Liveness::Dead), (&c, Liveness::Dead)]).await;
     until("liveness becomes reliable again", || {
-        a.may_act_on_liveness() && certain(&a)
+        a.may_act_on_liveness() && is_liveness_reliable(&a)
     })
     .await;
-    assert!(!says(&a, "mass-death"));
+    assert!(!has_alarm(&a, "mass-death"));
     // A dead node is still a member and keeps its name.
     let token = a.create_token(1, Duration::from_secs(60)).await.unwrap();
     let host = Host::new();
@@ -53,11 +60,11 @@ async fn losing_all_peers_at_once_suspends_liveness_decisions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn losing_one_of_three_nodes_raises_no_mass_death_alarm() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let (_two, b) = Host::join("two", &a).await;
     let (_three, c) = Host::join("three", &a).await;
-    sees(&a, &[(&b, Liveness::Live), (&c, Liveness::Live)]).await;
+    wait_for_liveness(&a, &[(&b, Liveness::Live), (&c, Liveness::Live)]).await;
     c.shutdown().await;
-    sees(&a, &[(&b, Liveness::Live), (&c, Liveness::Dead)]).await;
-    assert!(!says(&a, "mass-death"), "{:?}", a.alarms());
+    wait_for_liveness(&a, &[(&b, Liveness::Live), (&c, Liveness::Dead)]).await;
+    assert!(!has_alarm(&a, "mass-death"), "{:?}", a.alarms());
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::lab::{Host, counter, red, shown, write};
-use crate::restoring::{again, copy, stop};
+use crate::lab::{Host, counter, red, visible_body, write};
+use crate::restoring::{copy, restart_on_same_port, stop};
 use membership::record::Key;
 use membership::service::{IntentWrite, Membership};
 
@@ -19,13 +19,13 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
     assert!(met.await.is_ok(), "timed out: {what}");
 }
 
-fn is_forgotten(peer: &Membership, name: &str) -> bool {
+fn is_collected(peer: &Membership, name: &str) -> bool {
     peer.read(|replica| replica.intent(&red(), &Key::new("Network", name)).is_none())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restored_disk_does_not_revive_collected_object() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let (mut two, b) = Host::join("two", &a).await;
     write(&a, "kept", "1").await;
     let mark = write(&a, "gone", "1").await;
@@ -36,36 +36,36 @@ async fn restored_disk_does_not_revive_collected_object() {
     let backup = tempfile::tempdir().unwrap();
     copy(&two.config.data, backup.path());
 
-    let b = again(&two).await;
+    let b = restart_on_same_port(&two).await;
     let delete = IntentWrite {
         key: Key::new("Network", "gone"),
         body: None,
     };
     a.write_intent(red(), "tester", vec![delete]).await.unwrap();
     until("the tombstone is collected", || {
-        is_forgotten(&a, "gone") && is_forgotten(&b, "gone")
+        is_collected(&a, "gone") && is_collected(&b, "gone")
     })
     .await;
     assert_eq!(a.tombstones().count, 0);
     stop(b).await;
     copy(backup.path(), &two.config.data);
 
-    let b = again(&two).await;
+    let b = restart_on_same_port(&two).await;
     until("b drops the stale version", || {
-        is_forgotten(&b, "gone") && counter(&b, "versions_given_up") == 1
+        is_collected(&b, "gone") && counter(&b, "versions_given_up") == 1
     })
     .await;
     let same = || a.read(|replica| replica.root(&red())) == b.read(|replica| replica.root(&red()));
     until("the peers converge", same).await;
-    assert!(is_forgotten(&a, "gone") && is_forgotten(&b, "gone"));
-    assert_eq!(shown(&b, "kept").as_deref(), Some("1"));
+    assert!(is_collected(&a, "gone") && is_collected(&b, "gone"));
+    assert_eq!(visible_body(&b, "kept").as_deref(), Some("1"));
     stop(b).await;
     stop(a).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_member_blocking_collection_is_reported() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let (_two, b) = Host::join("two", &a).await;
     let mark = write(&a, "gone", "1").await;
     until("the write replicates", || b.holds(&mark)).await;

@@ -31,9 +31,9 @@ impl Host {
             data: dir.path().join("data"),
             listen: "127.0.0.1:0".parse().unwrap(),
             advertise: Vec::new(),
-            certificate_life: membership::pki::LEAF_LIFE,
+            certificate_life: membership::pki::LEAF_LIFETIME,
             intent: true,
-            wire: membership::wire::Versions::OWN,
+            wire: membership::wire::Versions::SUPPORTED,
         };
         Self { config, _dir: dir }
     }
@@ -63,12 +63,12 @@ impl Host {
     }
 
     /// Starts the first node of a cluster.
-    pub(crate) async fn found(name: &str) -> (Self, Membership) {
-        Self::found_at(name, membership::wire::Versions::OWN.max()).await
+    pub(crate) async fn start_first(name: &str) -> (Self, Membership) {
+        Self::start_first_at(name, membership::wire::Versions::SUPPORTED.max()).await
     }
 
     /// Starts the first node of a cluster with this initial cluster version.
-    pub(crate) async fn found_at(name: &str, version: u16) -> (Self, Membership) {
+    pub(crate) async fn start_first_at(name: &str, version: u16) -> (Self, Membership) {
         let host = Self::new();
         let wire = membership::wire::Versions::up_to(version).unwrap();
         let founding = Config {
@@ -84,11 +84,11 @@ impl Host {
     /// Joins and starts another node.
     pub(crate) async fn join(name: &str, anchor: &Membership) -> (Self, Membership) {
         let token = anchor.create_token(1, Duration::from_secs(60)).await.unwrap();
-        Self::join_by(name, &token).await
+        Self::join_with_token(name, &token).await
     }
 
     /// Like `join`, with an existing token.
-    pub(crate) async fn join_by(name: &str, token: &str) -> (Self, Membership) {
+    pub(crate) async fn join_with_token(name: &str, token: &str) -> (Self, Membership) {
         let host = Self::new();
         let outcome = join(&host.config, label(name), token).await.unwrap();
         assert!(matches!(outcome, Outcome::Made { .. }));
@@ -108,8 +108,8 @@ pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 /// Waits until the peer lists exactly these other members, with this liveness.
-pub(crate) async fn sees(peer: &Membership, wanted: &[(&Membership, Liveness)]) {
-    let mut wanted: Vec<_> = wanted.iter().map(|(other, looks)| (other.id(), *looks)).collect();
+pub(crate) async fn wait_for_liveness(peer: &Membership, wanted: &[(&Membership, Liveness)]) {
+    let mut wanted: Vec<_> = wanted.iter().map(|(other, liveness)| (other.id(), *liveness)).collect();
     wanted.push((peer.id(), Liveness::Live));
     wanted.sort();
     until("the members have the expected liveness", || {
@@ -140,7 +140,7 @@ pub(crate) async fn write(peer: &Membership, name: &str, text: &str) -> Mark {
     peer.write_intent(red(), "tester", vec![write]).await.unwrap()
 }
 
-pub(crate) async fn say(peer: &Membership, name: &str, text: &str) -> Mark {
+pub(crate) async fn write_fact(peer: &Membership, name: &str, text: &str) -> Mark {
     let write = FactWrite {
         key: Key::new("Attachment", name),
         body: body(text),
@@ -149,9 +149,9 @@ pub(crate) async fn say(peer: &Membership, name: &str, text: &str) -> Mark {
 }
 
 /// The visible body of an object on a peer.
-pub(crate) fn shown(peer: &Membership, name: &str) -> Option<String> {
+pub(crate) fn visible_body(peer: &Membership, name: &str) -> Option<String> {
     peer.read(|replica| {
-        let intent = replica.intent(&red(), &Key::new("Network", name))?.shown();
+        let intent = replica.intent(&red(), &Key::new("Network", name))?.visible();
         Some(String::from_utf8(intent.body.clone()?.bytes.to_vec()).unwrap())
     })
 }

@@ -1,43 +1,48 @@
 //! Tests removing and leaving nodes, and what happens to their facts, objects and claims.
 
-use crate::anchors::{anchors, three};
-use crate::lab::{DEADLINE, Host, body, label, red, say, sees, shown, until, write};
+use crate::anchors::{anchors, three_anchors};
+use crate::lab::{DEADLINE, Host, body, label, red, until, visible_body, wait_for_liveness, write, write_fact};
 use membership::claim::ClaimError;
 use membership::id::NodeId;
 use membership::record::Key;
-use membership::service::{DecreeError, IntentWrite, Liveness, Mark, Membership, SetupError, Void, WriteError, join};
+use membership::service::{
+    ConfigChangeError, IntentWrite, InvalidatedWrite, Liveness, Mark, Membership, SetupError, WriteError, join,
+};
 
 fn ids(peer: &Membership) -> Vec<NodeId> {
     peer.members().into_iter().map(|member| member.id).collect()
 }
 
-fn says(peer: &Membership, node: NodeId) -> usize {
+fn fact_count(peer: &Membership, node: NodeId) -> usize {
     peer.read(|replica| replica.facts_from(&red(), node).count())
 }
 
-fn alarmed(peer: &Membership, name: &str) -> bool {
+fn has_alarm(peer: &Membership, name: &str) -> bool {
     peer.alarms().iter().any(|alarm| alarm.name == name)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removal_disconnects_node_and_drops_its_facts_and_claims() {
-    let (_hosts, [a, b, c]) = three().await;
+    let (_hosts, [a, b, c]) = three_anchors().await;
     let first = a.create_token(1, DEADLINE).await.unwrap();
-    let (four, d) = Host::join_by("four", &first).await;
-    sees(&d, &[(&a, Liveness::Live), (&b, Liveness::Live), (&c, Liveness::Live)]).await;
+    let (four, d) = Host::join_with_token("four", &first).await;
+    wait_for_liveness(&d, &[(&a, Liveness::Live), (&b, Liveness::Live), (&c, Liveness::Live)]).await;
     let wrote = write(&d, "net", "of four").await;
-    let said = say(&d, "port", "on four").await;
+    let fact = write_fact(&d, "port", "on four").await;
     let claimed = d.claim(red(), "10.0.0.1").await;
     assert!(claimed.is_ok(), "{claimed:?}");
     until("the writes replicate", || {
-        [&a, &b, &c].iter().all(|peer| peer.holds(&wrote) && peer.holds(&said))
+        [&a, &b, &c].iter().all(|peer| peer.holds(&wrote) && peer.holds(&fact))
     })
     .await;
     assert!(
-        matches!(d.remove_node("one").await, Err(DecreeError::NotAnchor(_))),
+        matches!(d.remove_node("one").await, Err(ConfigChangeError::NotAnchor(_))),
         "only anchors can remove nodes"
     );
-    assert!(matches!(a.remove_node("none").await, Err(DecreeError::Unknown(_))));
+    assert!(matches!(
+        a.remove_node("none").await,
+        Err(ConfigChangeError::Unknown(_))
+    ));
     let blocked = b.claim(red(), "10.0.0.1").await;
     assert!(
         matches!(blocked, Err(ClaimError::Held { holder, .. }) if holder == d.id()),
@@ -47,14 +52,14 @@ async fn removal_disconnects_node_and_drops_its_facts_and_claims() {
     assert_eq!(a.remove_node("four").await.ok(), Some(d.id()));
     for peer in [&a, &b, &c] {
         until("d leaves the member list", || !ids(peer).contains(&d.id())).await;
-        until("d's facts are dropped", || says(peer, d.id()) == 0).await;
+        until("d's facts are dropped", || fact_count(peer, d.id()) == 0).await;
         assert_eq!(
-            shown(peer, "net").as_deref(),
+            visible_body(peer, "net").as_deref(),
             Some("of four"),
             "its earlier objects remain"
         );
     }
-    until("d reports its removal", || alarmed(&d, "node-removed")).await;
+    until("d reports its removal", || has_alarm(&d, "node-removed")).await;
     assert!(matches!(d.check_member(), Err(WriteError::Removed)));
     until("d has no connections", || {
         d.members().iter().all(|member| member.rtt.is_none())
@@ -62,9 +67,9 @@ async fn removal_disconnects_node_and_drops_its_facts_and_claims() {
     .await;
     for gone in [d.id().as_str(), "four"] {
         let again = a.remove_node(gone).await;
-        assert!(matches!(again, Err(DecreeError::Gone(_))), "{again:?}");
+        assert!(matches!(again, Err(ConfigChangeError::Gone(_))), "{again:?}");
     }
-    free_again(&b).await;
+    claim_once_released(&b).await;
 
     // Its key is refused from now on, under any name and token.
     d.shutdown().await;
@@ -74,9 +79,9 @@ async fn removal_disconnects_node_and_drops_its_facts_and_claims() {
         body: body("from outside"),
     };
     let wrote = back.write_intent(red(), "tester", vec![wrote]).await;
-    let again = say(&back, "port", "from outside").await;
+    let again = write_fact(&back, "port", "from outside").await;
     until("the restarted node reports its removal", || {
-        alarmed(&back, "node-removed")
+        has_alarm(&back, "node-removed")
     })
     .await;
     let hears = |mark: &Mark| [&a, &b, &c].iter().any(|peer| peer.holds(mark));
@@ -103,7 +108,7 @@ async fn removal_disconnects_node_and_drops_its_facts_and_claims() {
 /// The removal is slow here, because the anchors first have to complete a ledger handover.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_acknowledged_during_removal_stay_valid() {
-    let (_hosts, [a, b, c]) = three().await;
+    let (_hosts, [a, b, c]) = three_anchors().await;
     let (_four, d) = Host::join("four", &a).await;
     until("all anchors list d", || {
         [&a, &b, &c].iter().all(|peer| ids(peer).len() == 4)
@@ -140,21 +145,21 @@ async fn writes_acknowledged_during_removal_stay_valid() {
     .await;
     let shown = a.read(|replica| replica.intents(&red()).count());
     assert_eq!(shown, taken.len());
-    assert_eq!(a.void_records().await, Ok(Vec::new()));
+    assert_eq!(a.invalidated_writes().await, Ok(Vec::new()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_removal_resumes_writes() {
-    let (one, a) = Host::found("one").await;
+    let (one, a) = Host::start_first("one").await;
     let refused = a.leave().await;
-    assert!(matches!(refused, Err(DecreeError::Illegal(_))), "{refused:?}");
+    assert!(matches!(refused, Err(ConfigChangeError::Illegal(_))), "{refused:?}");
     write(&a, "net", "1").await;
     drop(one);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disowning_invalidates_writes_and_restores_replaced_versions() {
-    let (_hosts, [a, b, c]) = three().await;
+    let (_hosts, [a, b, c]) = three_anchors().await;
     let (_four, d) = Host::join("four", &a).await;
     until("all anchors list d", || {
         [&a, &b, &c].iter().all(|peer| ids(peer).len() == 4)
@@ -168,22 +173,22 @@ async fn disowning_invalidates_writes_and_restores_replaced_versions() {
     assert_eq!(a.disown_node("four").await.ok(), Some(d.id()));
     for peer in [&a, &b, &c] {
         until("d's writes are invalidated", || {
-            shown(peer, "net").as_deref() == Some("good") && shown(peer, "other").is_none()
+            visible_body(peer, "net").as_deref() == Some("good") && visible_body(peer, "other").is_none()
         })
         .await;
     }
-    let void = kept_void(&b, 2).await;
-    assert!(void.iter().all(|it| it.record.value().dot.writer == d.id()));
+    let invalidated = wait_for_invalidated(&b, 2).await;
+    assert!(invalidated.iter().all(|it| it.record.value().dot.writer == d.id()));
 }
 
 /// The ledger handover to the new anchor list must not restore the removed anchor's claims.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_anchors_claims_are_released() {
-    let (_hosts, [a, b, c]) = three().await;
+    let (_hosts, [a, b, c]) = three_anchors().await;
     let claimed = c.claim(red(), "10.0.0.1").await;
     assert!(claimed.is_ok(), "{claimed:?}");
     a.remove_node("three").await.unwrap();
-    free_again(&b).await;
+    claim_once_released(&b).await;
     let held = a.claim(red(), "10.0.0.1").await;
     assert!(
         matches!(&held, Err(ClaimError::Held { holder, .. }) if *holder == b.id()),
@@ -193,7 +198,7 @@ async fn removed_anchors_claims_are_released() {
 
 /// Waits until the peer can claim the removed node's address, which each anchor frees when it applies the removal. A
 /// failed attempt must itself be freed before the next one.
-async fn free_again(peer: &Membership) {
+async fn claim_once_released(peer: &Membership) {
     let freed = tokio::time::timeout(DEADLINE, async {
         while !matches!(peer.free(&red(), "10.0.0.1").await, Ok(true)) || peer.claim(red(), "10.0.0.1").await.is_err() {
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
@@ -204,7 +209,7 @@ async fn free_again(peer: &Membership) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_in_minority_partition_are_invalidated_everywhere() {
-    let (mut hosts, [a, b, c]) = three().await;
+    let (mut hosts, [a, b, c]) = three_anchors().await;
     for (host, peer) in hosts.iter_mut().zip([&a, &b, &c]) {
         // All three will be down at once, so they must keep their addresses.
         let own = peer.members().into_iter().find(|member| member.id == peer.id());
@@ -213,7 +218,7 @@ async fn writes_in_minority_partition_are_invalidated_everywhere() {
     let (four, d) = Host::join("four", &a).await;
     let (five, e) = Host::join("five", &a).await;
     let (six, f) = Host::join("six", &a).await;
-    sees(
+    wait_for_liveness(
         &d,
         &[
             (&a, Liveness::Live),
@@ -255,11 +260,17 @@ async fn writes_in_minority_partition_are_invalidated_everywhere() {
     a.remove_node("four").await.unwrap();
     let e = five.start().await;
     until("e drops d from its members", || !ids(&e).contains(&d.id())).await;
-    until("e applies the removal to its replica", || e.read(|r| r.is_out(d.id()))).await;
-    let void = kept_void(&e, 2).await;
-    let names: Vec<&str> = void.iter().map(|it| it.record.value().key.name.as_ref()).collect();
+    until("e applies the removal to its replica", || {
+        e.read(|r| r.is_removed(d.id()))
+    })
+    .await;
+    let invalidated = wait_for_invalidated(&e, 2).await;
+    let names: Vec<&str> = invalidated
+        .iter()
+        .map(|it| it.record.value().key.name.as_ref())
+        .collect();
     assert_eq!(names, ["net", "other"]);
-    for it in &void {
+    for it in &invalidated {
         assert_eq!(it.record.value().dot.writer, d.id());
         assert_eq!(it.writer.as_ref().map(|name| name.as_str()), Some("four"));
         assert!(it.record.value().body.is_some(), "the invalidated body is kept");
@@ -269,11 +280,14 @@ async fn writes_in_minority_partition_are_invalidated_everywhere() {
         [&b, &c, &e].iter().all(|peer| peer.read(|r| r.root(&red())) == root)
     })
     .await;
-    assert_eq!((shown(&e, "net").as_deref(), shown(&e, "other")), (Some("1"), None));
+    assert_eq!(
+        (visible_body(&e, "net").as_deref(), visible_body(&e, "other")),
+        (Some("1"), None)
+    );
     // A node that was offline throughout learns of the removal first, and then receives the records.
     let f = six.start().await;
     until("f catches up", || {
-        f.read(|r| r.root(&red())) == a.read(|r| r.root(&red())) && f.read(|r| r.is_out(d.id()))
+        f.read(|r| r.root(&red())) == a.read(|r| r.root(&red())) && f.read(|r| r.is_removed(d.id()))
     })
     .await;
     drop(four);
@@ -292,21 +306,21 @@ async fn restart(host: &Host) -> Membership {
     started.await.unwrap()
 }
 
-async fn kept_void(peer: &Membership, wanted: usize) -> Vec<Void> {
-    let mut void = Vec::new();
+async fn wait_for_invalidated(peer: &Membership, wanted: usize) -> Vec<InvalidatedWrite> {
+    let mut invalidated = Vec::new();
     let kept = tokio::time::timeout(DEADLINE, async {
-        while void.len() < wanted {
-            void = peer.void_records().await.unwrap();
+        while invalidated.len() < wanted {
+            invalidated = peer.invalidated_writes().await.unwrap();
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
     });
-    assert!(kept.await.is_ok(), "{void:?}");
-    void
+    assert!(kept.await.is_ok(), "{invalidated:?}");
+    invalidated
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mutual_removal_removes_exactly_one_anchor() {
-    let (_hosts, [a, b, c]) = three().await;
+    let (_hosts, [a, b, c]) = three_anchors().await;
     let (first, second) = tokio::join!(a.remove_node("two"), b.remove_node("one"));
     let (stays, goes) = match (&first, &second) {
         (Ok(_), Err(_)) => (&a, &b),
@@ -319,16 +333,19 @@ async fn mutual_removal_removes_exactly_one_anchor() {
         anchors(&c).len() == 2 && anchors(stays).len() == 2
     })
     .await;
-    until("the removed node reports its removal", || alarmed(goes, "node-removed")).await;
+    until("the removed node reports its removal", || {
+        has_alarm(goes, "node-removed")
+    })
+    .await;
     let mark = write(stays, "net", "1").await;
     until("the remaining nodes keep replicating", || c.holds(&mark)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_and_anchors_can_leave() {
-    let (_hosts, [a, b, c]) = three().await;
+    let (_hosts, [a, b, c]) = three_anchors().await;
     let (_four, d) = Host::join("four", &a).await;
-    sees(&d, &[(&a, Liveness::Live), (&b, Liveness::Live), (&c, Liveness::Live)]).await;
+    wait_for_liveness(&d, &[(&a, Liveness::Live), (&b, Liveness::Live), (&c, Liveness::Live)]).await;
     d.leave().await.unwrap();
     assert!(
         matches!(d.check_member(), Err(WriteError::Removed)),
@@ -346,5 +363,5 @@ async fn members_and_anchors_can_leave() {
     assert_eq!(anchors(&a).len(), 2);
     c.leave().await.unwrap();
     let last = a.leave().await;
-    assert!(matches!(last, Err(DecreeError::Illegal(_))), "{last:?}");
+    assert!(matches!(last, Err(ConfigChangeError::Illegal(_))), "{last:?}");
 }

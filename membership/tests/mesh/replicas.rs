@@ -2,27 +2,31 @@
 
 use std::time::Duration;
 
-use crate::lab::{DEADLINE, Host, label, red, sees, write};
-use membership::service::{Keepers, Liveness, Mark, join};
+use crate::lab::{DEADLINE, Host, label, red, wait_for_liveness, write};
+use membership::service::{Liveness, Mark, ReplicaPeers, join};
 use membership::store::Store;
 use membership::wire::Versions;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peers_confirm_that_write_is_synced() {
-    let (_one, a) = Host::found_at("one", 1).await;
+    let (_one, a) = Host::start_first_at("one", 1).await;
     let (two, b) = Host::join("two", &a).await;
     let mut old = Host::new();
     old.config.wire = Versions::up_to(1).unwrap();
     let token = a.create_token(1, DEADLINE).await.unwrap();
     join(&old.config, label("old"), &token).await.unwrap();
     let c = old.start().await;
-    sees(&a, &[(&b, Liveness::Live), (&c, Liveness::Live)]).await;
-    let keepers = Keepers {
+    wait_for_liveness(&a, &[(&b, Liveness::Live), (&c, Liveness::Live)]).await;
+    let keepers = ReplicaPeers {
         able: vec![b.id()],
         too_old: vec![c.id()],
     };
-    assert_eq!(a.keepers(), keepers);
-    assert_eq!(c.keepers().able, [], "a version 1 node cannot request confirmations");
+    assert_eq!(a.replica_peers(), keepers);
+    assert_eq!(
+        c.replica_peers().able,
+        [],
+        "a version 1 node cannot request confirmations"
+    );
 
     let mark = write(&a, "net", "1").await;
     assert_eq!(a.replicated(std::slice::from_ref(&mark), 1, DEADLINE).await, 1);

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::lab::{DEADLINE, Host, body, counter, label, red, say, shown, until, write};
+use crate::lab::{DEADLINE, Host, body, counter, label, red, until, visible_body, write, write_fact};
 use membership::claim::ClaimError;
 use membership::hlc::Stamp;
 use membership::record::Key;
@@ -22,7 +22,7 @@ fn alarms(peer: &Membership) -> Vec<String> {
 }
 
 /// Restarts a node, retrying until the previous instance has released the port.
-pub(crate) async fn again(host: &Host) -> Membership {
+pub(crate) async fn restart_on_same_port(host: &Host) -> Membership {
     let started = tokio::time::timeout(DEADLINE, async {
         loop {
             match host.try_start().await {
@@ -40,9 +40,9 @@ pub(crate) async fn stop(peer: Membership) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restored_node_recovers_facts_before_writing() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let (mut two, b) = Host::join("two", &a).await;
-    say(&b, "early", "1").await;
+    write_fact(&b, "early", "1").await;
     // Keep the address, or each start would publish a new node record.
     let own = b.members().into_iter().find(|member| member.id == b.id());
     two.config.listen = own.unwrap().record.addresses[0];
@@ -50,16 +50,16 @@ async fn restored_node_recovers_facts_before_writing() {
     let backup = tempfile::tempdir().unwrap();
     copy(&two.config.data, backup.path());
 
-    let b = again(&two).await;
-    let late = say(&b, "late", "2").await;
+    let b = restart_on_same_port(&two).await;
+    let late = write_fact(&b, "late", "2").await;
     until("the fact replicates", || a.holds(&late)).await;
     stop(b).await;
     copy(backup.path(), &two.config.data);
 
     // Write immediately, as a starting daemon does.
-    let b = again(&two).await;
+    let b = restart_on_same_port(&two).await;
     assert!(!b.holds(&late), "the copy is older");
-    let after = say(&b, "after", "3").await;
+    let after = write_fact(&b, "after", "3").await;
     until("a has both facts", || a.holds(&late) && a.holds(&after)).await;
     until("the peers converge", || {
         a.read(|r| r.root(&red())) == b.read(|r| r.root(&red()))
@@ -75,13 +75,13 @@ async fn restored_node_recovers_facts_before_writing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restored_disk_does_not_free_reclaimed_key() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let (mut two, b) = Host::join("two", &a).await;
     let (scope, key, other) = (red(), "10.0.0.1", "10.0.0.2");
-    say(&b, "early", "1").await;
+    write_fact(&b, "early", "1").await;
     b.claim(scope.clone(), key).await.unwrap();
     b.claim(scope.clone(), other).await.unwrap();
-    b.give_up(&scope, key).await.unwrap();
+    b.begin_release(&scope, key).await.unwrap();
     let own = b.members().into_iter().find(|member| member.id == b.id());
     two.config.listen = own.unwrap().record.addresses[0];
     stop(b).await;
@@ -89,18 +89,18 @@ async fn restored_disk_does_not_free_reclaimed_key() {
     copy(&two.config.data, backup.path());
 
     // After the backup, b frees and reclaims one key, and frees the other for a to claim.
-    let b = again(&two).await;
+    let b = restart_on_same_port(&two).await;
     assert!(b.free(&scope, key).await.unwrap());
     b.claim(scope.clone(), key).await.unwrap();
-    b.give_up(&scope, other).await.unwrap();
+    b.begin_release(&scope, other).await.unwrap();
     assert!(b.free(&scope, other).await.unwrap());
     a.claim(scope.clone(), other).await.unwrap();
-    let late = say(&b, "late", "2").await;
+    let late = write_fact(&b, "late", "2").await;
     until("the fact replicates", || a.holds(&late)).await;
     stop(b).await;
     copy(backup.path(), &two.config.data);
 
-    let b = again(&two).await;
+    let b = restart_on_same_port(&two).await;
     assert!(b.free(&scope, key).await.unwrap(), "there is nothing to free");
     let held = |holder: &Membership, key: &str| {
         let (key, holder) = (key.into(), holder.id());
@@ -126,28 +126,28 @@ async fn restored_disk_does_not_free_reclaimed_key() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn first_write_after_start_is_not_blocked_by_absent_peers() {
-    let (one, a) = Host::found("one").await;
+    let (one, a) = Host::start_first("one").await;
     let short = Duration::from_secs(2);
-    tokio::time::timeout(short, say(&a, "alone", "1"))
+    tokio::time::timeout(short, write_fact(&a, "alone", "1"))
         .await
         .expect("a lone node does not wait");
     let (two, b) = Host::join("two", &a).await;
     b.shutdown().await;
     let b = two.start().await;
-    tokio::time::timeout(short, say(&b, "met", "1"))
+    tokio::time::timeout(short, write_fact(&b, "met", "1"))
         .await
         .expect("a healthy restart does not wait long");
     a.shutdown().await;
     b.shutdown().await;
     // Its only peer stays down, so the write proceeds after the timeout.
     let a = one.start().await;
-    let mark = say(&a, "alone", "2").await;
+    let mark = write_fact(&a, "alone", "2").await;
     assert!(a.holds(&mark));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_keeps_exactly_the_acknowledged_writes() {
-    let (one, a) = Host::found("one").await;
+    let (one, a) = Host::start_first("one").await;
     let writer = a.clone();
     let writes = tokio::spawn(async move {
         let mut acknowledged = Vec::new();
@@ -198,7 +198,7 @@ async fn cluster_created_from_backup_has_its_objects() {
     assert!(matches!(again, Err(SetupError::NotRestored(_))), "{again:?}");
 
     let a = host.start().await;
-    assert_eq!(shown(&a, "net").as_deref(), Some("1"));
+    assert_eq!(visible_body(&a, "net").as_deref(), Some("1"));
     let torn = Key::new("Network", "torn");
     let versions = a.read(|replica| {
         let all = replica.intent(&red(), &torn).unwrap().all();
@@ -214,7 +214,11 @@ async fn cluster_created_from_backup_has_its_objects() {
     let (_two, b) = Host::join("two", &a).await;
     let mark = write(&b, "torn", "3").await;
     until("the resolving write replicates", || a.holds(&mark)).await;
-    until("the restored objects reach b", || shown(&b, "net").is_some()).await;
-    assert!([&a, &b].iter().all(|peer| shown(peer, "torn").as_deref() == Some("3")));
+    until("the restored objects reach b", || visible_body(&b, "net").is_some()).await;
+    assert!(
+        [&a, &b]
+            .iter()
+            .all(|peer| visible_body(peer, "torn").as_deref() == Some("3"))
+    );
     assert_eq!(alarms(&a), Vec::<String>::new());
 }

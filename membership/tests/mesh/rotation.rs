@@ -1,18 +1,18 @@
 //! Tests CA rotation: with offline members, with failed anchors, forced and cancelled.
 
 use membership::id::NodeId;
-use membership::service::{DecreeError, Liveness, Membership, RotateError, SetupError, join};
+use membership::service::{ConfigChangeError, Liveness, Membership, RotateError, SetupError, join};
 
-use crate::anchors::three;
+use crate::anchors::three_anchors;
 use crate::certificates::{connected, restart};
-use crate::lab::{DEADLINE, Host, label, sees, shown, until, write};
+use crate::lab::{DEADLINE, Host, label, until, visible_body, wait_for_liveness, write};
 
 fn roots(peer: &Membership) -> usize {
     peer.ca().roots.len()
 }
 
 /// Waits until all peers report exactly these members as lacking a certificate from the issuing root.
-async fn pending(peers: &[&Membership], wanted: &[NodeId]) {
+async fn wait_for_pending(peers: &[&Membership], wanted: &[NodeId]) {
     let mut wanted = wanted.to_vec();
     wanted.sort();
     until("only the expected members have not renewed", || {
@@ -37,10 +37,10 @@ fn rotating(peer: &Membership) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rotation_completes_with_offline_member_and_lost_anchor() {
-    let ([one, two, _three], [a, b, c]) = three().await;
+    let ([one, two, _three], [a, b, c]) = three_anchors().await;
     let (four, d) = Host::join("four", &a).await;
     let (five, e) = Host::join("five", &a).await;
-    sees(
+    wait_for_liveness(
         &e,
         &[
             (&a, Liveness::Live),
@@ -55,7 +55,7 @@ async fn rotation_completes_with_offline_member_and_lost_anchor() {
     for peer in [&c, &e] {
         peer.shutdown().await;
     }
-    sees(
+    wait_for_liveness(
         &a,
         &[
             (&b, Liveness::Live),
@@ -67,7 +67,7 @@ async fn rotation_completes_with_offline_member_and_lost_anchor() {
     .await;
     assert!(matches!(
         d.rotate_ca().await,
-        Err(RotateError::Decree(DecreeError::NotAnchor(_)))
+        Err(RotateError::Decree(ConfigChangeError::NotAnchor(_)))
     ));
     assert!(matches!(
         a.finish_ca_rotation(true).await,
@@ -76,13 +76,13 @@ async fn rotation_completes_with_offline_member_and_lost_anchor() {
 
     a.rotate_ca().await.unwrap();
     assert!(matches!(a.rotate_ca().await, Err(RotateError::UnderWay)));
-    pending(&[&a, &b, &d], &[c.id(), e.id()]).await;
+    wait_for_pending(&[&a, &b, &d], &[c.id(), e.id()]).await;
     let ca = a.ca();
     let leaves: Vec<usize> = ca.roots.iter().map(|root| root.leaves).collect();
     assert_eq!((ca.members, leaves), (5, vec![2, 3]));
-    let told: Vec<_> = ca.roots.iter().map(|root| (root.issues, root.held)).collect();
-    assert_eq!(told, [(false, true), (true, true)]);
-    assert!(ca.roots[0].certificate == former && ca.roots[1].not_before > former_validity(&former));
+    let root_flags: Vec<_> = ca.roots.iter().map(|root| (root.issues, root.held)).collect();
+    assert_eq!(root_flags, [(false, true), (true, true)]);
+    assert!(ca.roots[0].certificate == former && ca.roots[1].not_before > not_before(&former));
     let words = rotating(&a).unwrap();
     assert!(words.contains("3 of 5") && words.contains("three"), "{words}");
     let refused = b.finish_ca_rotation(false).await;
@@ -105,11 +105,11 @@ async fn rotation_completes_with_offline_member_and_lost_anchor() {
     let mark = write(&a, "net", "meanwhile").await;
     let e = five.start().await;
     until("e reconnects and catches up", || connected(&e) == 4 && e.holds(&mark)).await;
-    pending(&[&a, &b, &d, &e, &f], &[c.id()]).await;
+    wait_for_pending(&[&a, &b, &d, &e, &f], &[c.id()]).await;
 
     // Removing the lost anchor unblocks the rotation.
     a.remove_node("three").await.unwrap();
-    pending(&[&b], &[]).await;
+    wait_for_pending(&[&b], &[]).await;
     assert_eq!(b.finish_ca_rotation(false).await.unwrap(), []);
     let all = [&a, &b, &d, &e, &f];
     until("one root is left", || all.iter().all(|peer| roots(peer) == 1)).await;
@@ -122,13 +122,13 @@ async fn rotation_completes_with_offline_member_and_lost_anchor() {
     until("a new node connects to all members", || connected(&g) == 5).await;
 }
 
-fn former_validity(root: &[u8]) -> std::time::Duration {
+fn not_before(root: &[u8]) -> std::time::Duration {
     membership::pki::root_validity(root).unwrap().0
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_that_missed_forced_rotation_reconnects() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let (two, b) = Host::join("two", &a).await;
     let net = write(&b, "net", "of two").await;
     until("b is connected and its write replicates", || {
@@ -138,7 +138,7 @@ async fn member_that_missed_forced_rotation_reconnects() {
     b.shutdown().await;
     until("b is disconnected", || connected(&a) == 0).await;
     a.rotate_ca().await.unwrap();
-    pending(&[&a], &[b.id()]).await;
+    wait_for_pending(&[&a], &[b.id()]).await;
     assert!(matches!(a.finish_ca_rotation(false).await, Err(RotateError::Pending(of)) if of == [b.id()]));
     assert_eq!(a.finish_ca_rotation(true).await.unwrap(), [b.id()]);
     // A node that joins afterwards accepts records written under the dropped root.
@@ -151,15 +151,15 @@ async fn member_that_missed_forced_rotation_reconnects() {
         connected(&b) == 2 && roots(&b) == 1
     })
     .await;
-    pending(&[&a, &b, &c], &[]).await;
+    wait_for_pending(&[&a, &b, &c], &[]).await;
     let again = write(&b, "net", "again").await;
     until("b's write replicates", || a.holds(&again) && c.holds(&again)).await;
-    assert_eq!(shown(&c, "net").as_deref(), Some("again"));
+    assert_eq!(visible_body(&c, "net").as_deref(), Some("again"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rotation_survives_loss_of_initiating_anchor() {
-    let (hosts, [a, b, c]) = three().await;
+    let (hosts, [a, b, c]) = three_anchors().await;
     let (_four, d) = Host::join("four", &b).await;
     until("d connects", || connected(&d) == 3).await;
     a.rotate_ca().await.unwrap();
@@ -177,7 +177,7 @@ async fn rotation_survives_loss_of_initiating_anchor() {
     .await;
     let lost = hosts[0].start().await;
     until("the restarted anchor reconnects", || connected(&lost) == 3).await;
-    pending(&[&b, &c, &d, &lost], &[]).await;
+    wait_for_pending(&[&b, &c, &d, &lost], &[]).await;
     assert_eq!(c.finish_ca_rotation(false).await.unwrap(), []);
     until("one root is left", || {
         [&b, &c, &d, &lost].iter().all(|peer| roots(peer) == 1)
@@ -188,7 +188,7 @@ async fn rotation_survives_loss_of_initiating_anchor() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rotation_needs_quorum_and_can_be_cancelled() {
-    let (hosts, [a, b, c]) = three().await;
+    let (hosts, [a, b, c]) = three_anchors().await;
     for peer in [&b, &c] {
         peer.shutdown().await;
     }
@@ -211,7 +211,7 @@ async fn rotation_needs_quorum_and_can_be_cancelled() {
     until("the anchors reconnect", || all.iter().all(|peer| connected(peer) == 2)).await;
     let former = a.ca().roots.remove(0).certificate;
     a.rotate_ca().await.unwrap();
-    pending(&all, &[]).await;
+    wait_for_pending(&all, &[]).await;
     b.cancel_ca_rotation().await.unwrap();
     until("only the old root is trusted", || {
         all.iter().all(|peer| {

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use crate::lab::{DEADLINE, Host, body, counter, label, red, say, sees, shown, until, write};
+use crate::lab::{
+    DEADLINE, Host, body, counter, label, red, until, visible_body, wait_for_liveness, write, write_fact,
+};
 use futures::future::join_all;
 use membership::claim::ClaimError;
 use membership::history::Timeline;
@@ -11,24 +13,24 @@ use membership::id::Scope;
 use membership::record::Key;
 use membership::replica::Siblings;
 use membership::service::{
-    CallError, IntentWrite, Liveness, Saw, SetupError, StartError, WriteError, hold, init, join,
+    CallError, ExpectedVersions, IntentWrite, Liveness, SetupError, StartError, WriteError, init, join, lock_data_dir,
 };
 use membership::store::Store;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_peers_replicate_and_persist_writes() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let early = write(&a, "early", "1").await;
     let (two, b) = Host::join("two", &a).await;
-    sees(&a, &[(&b, Liveness::Live)]).await;
-    sees(&b, &[(&a, Liveness::Live)]).await;
+    wait_for_liveness(&a, &[(&b, Liveness::Live)]).await;
+    wait_for_liveness(&b, &[(&a, Liveness::Live)]).await;
     assert_eq!((a.cluster(), a.cluster().anchors.nodes), (b.cluster(), vec![a.id()]));
 
     until("the write from before the join arrives", || b.holds(&early)).await;
     let intent = write(&b, "net", "1").await;
-    let fact = say(&b, "port", "here").await;
+    let fact = write_fact(&b, "port", "here").await;
     until("an object and a fact arrive", || a.holds(&intent) && a.holds(&fact)).await;
-    assert_eq!(shown(&a, "net").as_deref(), Some("1"));
+    assert_eq!(visible_body(&a, "net").as_deref(), Some("1"));
     until("roots are equal", || {
         a.read(|r| r.root(&red())) == b.read(|r| r.root(&red()))
     })
@@ -39,8 +41,8 @@ async fn two_peers_replicate_and_persist_writes() {
     let b = two.start().await;
     assert!(b.holds(&intent) && b.holds(&fact), "both records are persisted");
     until("the missed write arrives", || b.holds(&missed)).await;
-    assert_eq!(shown(&b, "net").as_deref(), Some("2"));
-    let after = say(&b, "port", "there").await;
+    assert_eq!(visible_body(&b, "net").as_deref(), Some("2"));
+    let after = write_fact(&b, "port", "there").await;
     until("b's next fact replicates", || a.holds(&after)).await;
     assert_eq!(
         (a.alarms(), b.alarms()),
@@ -51,11 +53,11 @@ async fn two_peers_replicate_and_persist_writes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peers_detect_failure_and_recovery() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let (_two, b) = Host::join("two", &a).await;
     let (three, c) = Host::join("three", &a).await;
     for (peer, others) in [(&a, [&b, &c]), (&b, [&a, &c]), (&c, [&a, &b])] {
-        sees(peer, &others.map(|other| (other, Liveness::Live))).await;
+        wait_for_liveness(peer, &others.map(|other| (other, Liveness::Live))).await;
     }
     let connected = |peer: &membership::service::Membership| peer.members().iter().filter(|m| m.rtt.is_some()).count();
     assert_eq!([connected(&a), connected(&b), connected(&c)], [2, 2, 2]);
@@ -64,22 +66,22 @@ async fn peers_detect_failure_and_recovery() {
 
     c.shutdown().await;
     for (peer, other) in [(&a, &b), (&b, &a)] {
-        sees(peer, &[(other, Liveness::Live), (&c, Liveness::Dead)]).await;
+        wait_for_liveness(peer, &[(other, Liveness::Live), (&c, Liveness::Dead)]).await;
     }
     let mark = write(&a, "net", "2").await;
     until("the remaining peers keep replicating", || b.holds(&mark)).await;
     let c = three.start().await;
     for (peer, others) in [(&a, [&b, &c]), (&b, [&a, &c]), (&c, [&a, &b])] {
-        sees(peer, &others.map(|other| (other, Liveness::Live))).await;
+        wait_for_liveness(peer, &others.map(|other| (other, Liveness::Live))).await;
     }
     until("c catches up", || c.holds(&mark)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_key_is_unclaimable_until_all_anchors_free_it() {
-    let (one, a) = Host::found("one").await;
+    let (one, a) = Host::start_first("one").await;
     let (two, b) = Host::join("two", &a).await;
-    sees(&b, &[(&a, Liveness::Live)]).await;
+    wait_for_liveness(&b, &[(&a, Liveness::Live)]).await;
     until("the anchor lists b", || a.members().len() == 2).await;
     let (scope, key) = (red(), "10.0.0.1");
     let held = |holder: &membership::service::Membership| {
@@ -89,7 +91,7 @@ async fn released_key_is_unclaimable_until_all_anchors_free_it() {
     b.claim(scope.clone(), key).await.unwrap();
     assert_eq!(b.keys_held().await.unwrap(), [(scope.clone(), key.to_owned())]);
 
-    b.give_up(&scope, key).await.unwrap();
+    b.begin_release(&scope, key).await.unwrap();
     assert_eq!(b.keys_held().await.unwrap(), []);
     assert_eq!(b.claim(scope.clone(), key).await, held(&b), "b cannot claim it again");
     assert_eq!(a.claim(scope.clone(), key).await, held(&b), "a cannot claim it either");
@@ -97,18 +99,21 @@ async fn released_key_is_unclaimable_until_all_anchors_free_it() {
     // The release stays pending across restarts of the node and of the anchor.
     b.shutdown().await;
     let b = two.start().await;
-    sees(&b, &[(&a, Liveness::Live)]).await;
+    wait_for_liveness(&b, &[(&a, Liveness::Live)]).await;
     a.shutdown().await;
     assert!(!b.free(&scope, key).await.unwrap(), "the anchor is down");
-    assert_eq!(b.keys_given_up().await.unwrap(), [(scope.clone(), key.to_owned())]);
+    assert_eq!(
+        b.keys_being_released().await.unwrap(),
+        [(scope.clone(), key.to_owned())]
+    );
     assert_eq!(b.claim(scope.clone(), key).await, held(&b));
     // An unanswered claim may still have been granted, so it is listed as held.
     assert!(b.claim(scope.clone(), "10.0.0.2").await.is_err());
     assert_eq!(b.keys_held().await.unwrap(), [(scope.clone(), "10.0.0.2".to_owned())]);
-    b.give_up(&scope, "10.0.0.2").await.unwrap();
+    b.begin_release(&scope, "10.0.0.2").await.unwrap();
 
     let a = one.start().await;
-    sees(&b, &[(&a, Liveness::Live)]).await;
+    wait_for_liveness(&b, &[(&a, Liveness::Live)]).await;
     for key in [key, "10.0.0.2"] {
         assert!(b.free(&scope, key).await.unwrap());
         assert!(
@@ -117,15 +122,15 @@ async fn released_key_is_unclaimable_until_all_anchors_free_it() {
         );
         assert_eq!(a.claim(scope.clone(), key).await.unwrap().holder, a.id());
     }
-    assert_eq!(b.keys_given_up().await.unwrap(), []);
+    assert_eq!(b.keys_being_released().await.unwrap(), []);
     assert_eq!(b.claim(scope.clone(), key).await, held(&a));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_claims_have_one_winner() {
-    let (one, a) = Host::found("one").await;
+    let (one, a) = Host::start_first("one").await;
     let (_two, b) = Host::join("two", &a).await;
-    sees(&b, &[(&a, Liveness::Live)]).await;
+    wait_for_liveness(&b, &[(&a, Liveness::Live)]).await;
     until("the anchor lists b", || a.members().len() == 2).await;
 
     let (first, second) = tokio::join!(a.claim(red(), "10.0.0.1"), b.claim(red(), "10.0.0.1"));
@@ -145,11 +150,11 @@ async fn concurrent_claims_have_one_winner() {
     let given_up = [(red(), "10.0.0.1".to_owned())];
     let (winner, loser) = if held.0 == a.id() { (&a, &b) } else { (&b, &a) };
     assert_eq!(
-        loser.keys_given_up().await.unwrap(),
+        loser.keys_being_released().await.unwrap(),
         given_up,
         "the loser releases its partial claim"
     );
-    assert_eq!(winner.keys_given_up().await.unwrap(), []);
+    assert_eq!(winner.keys_being_released().await.unwrap(), []);
     for no_key in [String::new(), "x".repeat(201)] {
         assert_eq!(b.claim(red(), &no_key).await, Err(ClaimError::Key(no_key.len())));
     }
@@ -171,7 +176,7 @@ async fn concurrent_claims_have_one_winner() {
         Err(ClaimError::NoMajority { answered: 0, .. })
     ));
     let a = one.start().await;
-    sees(&a, &[(&b, Liveness::Live)]).await;
+    wait_for_liveness(&a, &[(&b, Liveness::Live)]).await;
     assert!(
         matches!(a.claim(red(), "10.0.0.2").await, Err(ClaimError::Held { .. })),
         "the ledger is on disk"
@@ -180,9 +185,9 @@ async fn concurrent_claims_have_one_winner() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_are_answered_refused_and_bounded() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let (_two, b) = Host::join("two", &a).await;
-    sees(&a, &[(&b, Liveness::Live)]).await;
+    wait_for_liveness(&a, &[(&b, Liveness::Live)]).await;
     assert_eq!(a.call(b.id(), "hello".into(), DEADLINE).await.unwrap(), "hello");
     assert_eq!(a.call(a.id(), "self".into(), DEADLINE).await.unwrap(), "self");
     let refused = a.call(b.id(), "fail".into(), DEADLINE).await;
@@ -191,16 +196,16 @@ async fn calls_are_answered_refused_and_bounded() {
     assert_eq!(a.call(b.id(), large.clone().into(), DEADLINE).await.unwrap(), large);
     let larger = a.call(b.id(), vec![7; 1024 * 1024 + 1].into(), DEADLINE).await;
     assert!(matches!(larger, Err(CallError::Refused(..))));
-    let nobody = "aaaaaaaaaaaa".parse().unwrap();
+    let unknown = "aaaaaaaaaaaa".parse().unwrap();
     assert!(matches!(
-        a.call(nobody, "x".into(), DEADLINE).await,
+        a.call(unknown, "x".into(), DEADLINE).await,
         Err(CallError::NotConnected(_))
     ));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn start_init_and_join_check_the_data_directory() {
-    let (one, a) = Host::found("one").await;
+    let (one, a) = Host::start_first("one").await;
     let echo = std::sync::Arc::new(|_, request| -> futures::future::BoxFuture<'static, _> {
         Box::pin(std::future::ready(Ok(request)))
     });
@@ -217,7 +222,7 @@ async fn start_init_and_join_check_the_data_directory() {
     let token = a.create_token(1, Duration::from_secs(60)).await.unwrap();
     let again = join(&one.config, label("one"), &token).await;
     assert!(matches!(again, Ok(membership::service::Outcome::Already { node, .. }) if node == a.id()));
-    let (two, b) = Host::found("two").await;
+    let (two, b) = Host::start_first("two").await;
     let foreign = join(&two.config, label("two"), &token).await;
     assert!(matches!(foreign, Err(SetupError::OtherCluster { .. })));
     assert_ne!(a.cluster().id, b.cluster().id);
@@ -234,24 +239,24 @@ async fn start_init_and_join_check_the_data_directory() {
 /// Single-threaded, so that all writes are queued before the first is processed.
 #[tokio::test]
 async fn queued_writes_share_commits_and_apply_in_order() {
-    let (one, a) = Host::found("one").await;
+    let (one, a) = Host::start_first("one").await;
     let before = counter(&a, "own_commits");
     let names: Vec<String> = (0..64).map(|n| n.to_string()).collect();
     let wrote = join_all(names.iter().map(|name| write(&a, name, "x")));
-    let said = join_all(names.iter().map(|name| say(&a, name, "x")));
+    let facts = join_all(names.iter().map(|name| write_fact(&a, name, "x")));
     let again = join_all(["1", "2", "3"].map(|text| write(&a, "same", text)));
     let once = join_all([(); 3].map(|()| {
         let key = Key::new("Network", "once");
         let (write, versions) = (body("x"), None);
-        let saw = Saw {
+        let precondition = ExpectedVersions {
             key: key.clone(),
             versions,
         };
         let write = IntentWrite { key, body: write };
-        a.write_intent_if(red(), "tester", vec![write], vec![saw])
+        a.write_intent_if(red(), "tester", vec![write], vec![precondition])
     }));
-    let (wrote, said, again, once) = tokio::join!(wrote, said, again, once);
-    assert!(wrote.iter().chain(&said).chain(&again).all(|mark| a.holds(mark)));
+    let (wrote, facts, again, once) = tokio::join!(wrote, facts, again, once);
+    assert!(wrote.iter().chain(&facts).chain(&again).all(|mark| a.holds(mark)));
     let commits = counter(&a, "own_commits") - before;
     assert!(commits < 32, "{commits} commits for 134 writes");
     let refused = once
@@ -279,13 +284,13 @@ async fn queued_writes_share_commits_and_apply_in_order() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_without_intent_refuses_objects_and_names_another() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let mut two = Host::new();
     two.config.intent = false;
     let token = a.create_token(1, DEADLINE).await.unwrap();
     join(&two.config, label("two"), &token).await.unwrap();
     let b = two.start().await;
-    sees(&b, &[(&a, Liveness::Live)]).await;
+    wait_for_liveness(&b, &[(&a, Liveness::Live)]).await;
     let write = IntentWrite {
         key: Key::new("Network", "lan"),
         body: body("x"),
@@ -295,8 +300,8 @@ async fn node_without_intent_refuses_objects_and_names_another() {
         matches!(&refused, Err(error @ WriteError::NotHere(_)) if error.to_string().ends_with("make them on one")),
         "{refused:?}"
     );
-    let said = say(&b, "port", "facts go on").await;
-    until("the fact replicates", || a.holds(&said)).await;
+    let fact = write_fact(&b, "port", "facts go on").await;
+    until("the fact replicates", || a.holds(&fact)).await;
     let takes = |member: membership::service::Member| (member.id, member.record.intent);
     let takers: std::collections::BTreeMap<_, _> = a.members().into_iter().map(takes).collect();
     assert_eq!((takers[&a.id()], takers[&b.id()]), (true, false));
@@ -304,7 +309,7 @@ async fn node_without_intent_refuses_objects_and_names_another() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_refuses_to_start_without_its_store() {
-    let (one, a) = Host::found("one").await;
+    let (one, a) = Host::start_first("one").await;
     a.claim(red(), "10.0.0.1").await.unwrap();
     a.shutdown().await;
     let kept = std::fs::read(one.file("store.redb")).unwrap();
@@ -317,11 +322,11 @@ async fn node_refuses_to_start_without_its_store() {
         );
         // An empty file is refused too, even after an unconfirmed `reset` has opened it.
         std::fs::write(one.file("store.redb"), "").unwrap();
-        drop(hold(&one.config.data).unwrap());
+        drop(lock_data_dir(&one.config.data).unwrap());
     }
     std::fs::write(one.file("store.redb"), kept).unwrap();
     let a = one.start().await;
-    assert!(matches!(hold(&one.config.data), Err(StartError::InUse(data)) if data == one.config.data));
+    assert!(matches!(lock_data_dir(&one.config.data), Err(StartError::InUse(data)) if data == one.config.data));
     let held = a.keys_held().await.unwrap();
     assert_eq!(
         held,
@@ -332,7 +337,7 @@ async fn node_refuses_to_start_without_its_store() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_refuses_another_nodes_store() {
-    let (one, a) = Host::found("one").await;
+    let (one, a) = Host::start_first("one").await;
     let (two, b) = Host::join("two", &a).await;
     let other = b.id();
     a.shutdown().await;
@@ -368,7 +373,7 @@ fn killed_peer_is_detected_and_rejoins() {
             .unwrap()
     };
     let (ours, theirs) = (runtime(), runtime());
-    let (_one, a) = ours.block_on(Host::found("one"));
+    let (_one, a) = ours.block_on(Host::start_first("one"));
     let mut two = Host::new();
     // Use a fixed port, so that packets for the dead peer reach its replacement.
     two.config.listen = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -376,13 +381,13 @@ fn killed_peer_is_detected_and_rejoins() {
     ours.block_on(join(&two.config, label("two"), &token)).unwrap();
     let b = theirs.block_on(two.start());
     let mark = ours.block_on(async {
-        sees(&a, &[(&b, Liveness::Live)]).await;
+        wait_for_liveness(&a, &[(&b, Liveness::Live)]).await;
         let mark = write(&a, "net", "1").await;
         until("the write reaches b", || b.holds(&mark)).await;
         mark
     });
     theirs.shutdown_background();
-    ours.block_on(sees(&a, &[(&b, Liveness::Dead)]));
+    ours.block_on(wait_for_liveness(&a, &[(&b, Liveness::Dead)]));
     drop(b);
     ours.block_on(async {
         let mut started = two.try_start().await;
@@ -395,7 +400,7 @@ fn killed_peer_is_detected_and_rejoins() {
         opened.await.unwrap();
         let b = started.unwrap();
         assert!(b.holds(&mark), "the merged write is persisted");
-        sees(&a, &[(&b, Liveness::Live)]).await;
+        wait_for_liveness(&a, &[(&b, Liveness::Live)]).await;
         let mark = write(&b, "net", "2").await;
         until("the write reaches a", || a.holds(&mark)).await;
     });
@@ -403,30 +408,33 @@ fn killed_peer_is_detected_and_rejoins() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn conditional_write_fails_if_object_changed() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let key = Key::new("Network", "net");
-    let saw = || Saw {
+    let precondition = || ExpectedVersions {
         key: key.clone(),
         versions: a.read(|replica| replica.intent(&red(), &key).map(Siblings::digest)),
     };
-    let wants = |text: &str, saw: Saw| {
+    let wants = |text: &str, precondition: ExpectedVersions| {
         let write = IntentWrite {
             key: key.clone(),
             body: body(text),
         };
         let a = a.clone();
-        async move { a.write_intent_if(red(), "tester", vec![write], vec![saw]).await }
+        async move {
+            a.write_intent_if(red(), "tester", vec![write], vec![precondition])
+                .await
+        }
     };
-    let nothing = saw();
+    let nothing = precondition();
     wants("1", nothing.clone()).await.unwrap();
-    let first = saw();
+    let first = precondition();
     wants("2", first.clone()).await.unwrap();
     for stale in [nothing, first] {
         assert!(matches!(wants("3", stale).await, Err(WriteError::Changed(of)) if of == key));
     }
-    assert_eq!(shown(&a, "net").as_deref(), Some("2"));
-    wants("3", saw()).await.unwrap();
-    let texts: Vec<_> = Timeline::of(a.history(&red()).await.unwrap())
+    assert_eq!(visible_body(&a, "net").as_deref(), Some("2"));
+    wants("3", precondition()).await.unwrap();
+    let texts: Vec<_> = Timeline::new(a.history(&red()).await.unwrap())
         .entries()
         .iter()
         .filter_map(|entry| Some(entry.version.value().body.clone()?.bytes))

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::anchors::three;
-use crate::lab::{DEADLINE, Host, counter, label, sees, until};
+use crate::anchors::three_anchors;
+use crate::lab::{DEADLINE, Host, counter, label, until, wait_for_liveness};
 use futures::future::join_all;
 use membership::id::ClusterId;
 use membership::identity::NodeKey;
 use membership::pki::{self, Authority};
 use membership::service::{
-    Liveness, Membership, Outcome, SetupError, StartError, TokenError, UserError, hold, init, join, node_of,
+    Liveness, Membership, Outcome, SetupError, StartError, TokenError, UserError, init, join, lock_data_dir, node_of,
 };
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, ConnectionError, Endpoint, VarInt};
@@ -33,7 +33,7 @@ async fn refused(host: &Host, name: &str, token: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn token_use_count_and_expiry_are_enforced() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let minute = Duration::from_secs(60);
     let token = a.create_token(1, minute).await.unwrap();
     let two = Host::new();
@@ -78,7 +78,7 @@ async fn token_use_count_and_expiry_are_enforced() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn join_with_name_in_use_is_refused() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let token = a.create_token(1, Duration::from_secs(60)).await.unwrap();
     let two = Host::new();
     let why = refused(&two, "one", &token).await;
@@ -94,7 +94,7 @@ async fn join_with_name_in_use_is_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_joins_cannot_share_name_or_last_token_use() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let minute = Duration::from_secs(60);
     let token = a.create_token(2, minute).await.unwrap();
     let hosts = [Host::new(), Host::new(), Host::new()];
@@ -123,7 +123,7 @@ async fn concurrent_joins_cannot_share_name_or_last_token_use() {
 /// Like provisioning a fleet with one command.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hundred_hosts_join_concurrently_with_one_token() {
-    let (_hosts, [a, b, c]) = three().await;
+    let (_hosts, [a, b, c]) = three_anchors().await;
     let token = a.create_token(100, 10 * DEADLINE).await.unwrap();
     let hosts: Vec<Host> = (0..100).map(|_| Host::new()).collect();
     let joins = hosts.iter().enumerate();
@@ -155,7 +155,7 @@ async fn hundred_hosts_join_concurrently_with_one_token() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_setups_of_one_directory_create_one_node() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let token = a.create_token(2, Duration::from_secs(60)).await.unwrap();
     let two = Host::new();
     assert!(matches!(node_of(&two.config.data), Err(StartError::NoNode(_))));
@@ -182,8 +182,8 @@ async fn concurrent_setups_of_one_directory_create_one_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn join_fails_if_seed_belongs_to_another_cluster() {
-    let (_one, a) = Host::found("one").await;
-    let (_two, b) = Host::found("two").await;
+    let (_one, a) = Host::start_first("one").await;
+    let (_two, b) = Host::start_first("two").await;
     let mut token: membership::token::Token = a
         .create_token(1, Duration::from_secs(60))
         .await
@@ -202,7 +202,11 @@ async fn join_fails_if_seed_belongs_to_another_cluster() {
 }
 
 /// Connects to a peer's mesh endpoint and returns the error with which the connection ends.
-async fn knock(peer: &Membership, alpn: &[u8], identity: Option<(&NodeKey, Vec<u8>)>) -> ConnectionError {
+async fn connect_until_closed(
+    peer: &Membership,
+    alpn: &[u8],
+    identity: Option<(&NodeKey, Vec<u8>)>,
+) -> ConnectionError {
     let cluster = peer.cluster();
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from(cluster.roots[0].to_vec())).unwrap();
@@ -239,7 +243,7 @@ async fn knock(peer: &Membership, alpn: &[u8], identity: Option<(&NodeKey, Vec<u
 }
 
 /// A certificate from the cluster's CA whose node ID does not match its key.
-fn misnamed(anchor: &Host, peer: &Membership, key: &NodeKey) -> Vec<u8> {
+fn certificate_with_wrong_id(anchor: &Host, peer: &Membership, key: &NodeKey) -> Vec<u8> {
     let pem = std::fs::read_to_string(anchor.file("authority.key")).unwrap();
     let root = CertificateDer::from(std::fs::read(anchor.file("authority.der")).unwrap());
     let issuer = Issuer::from_ca_cert_der(&root, KeyPair::from_pem(&pem).unwrap()).unwrap();
@@ -252,10 +256,10 @@ fn misnamed(anchor: &Host, peer: &Membership, key: &NodeKey) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unauthenticated_connections_are_closed_and_counted() {
-    let (one, a) = Host::found("one").await;
+    let (one, a) = Host::start_first("one").await;
     let key = NodeKey::generate();
 
-    let ended = knock(&a, b"fabric/1", None).await;
+    let ended = connect_until_closed(&a, b"fabric/1", None).await;
     assert!(
         matches!(&ended, ConnectionError::ApplicationClosed(close) if close.error_code == VarInt::from_u32(3)),
         "{ended}"
@@ -266,8 +270,8 @@ async fn unauthenticated_connections_are_closed_and_counted() {
     for id in [ClusterId::from_random([9; 16]), a.cluster().id] {
         let before = counter(&a, "refused_certificate");
         let foreign = Authority::create(id, NodeKey::generate(), now()).unwrap();
-        let certificate = foreign.issue(None, &key.public(), pki::LEAF_LIFE, now()).unwrap();
-        let ended = knock(&a, b"fabric/1", Some((&key, certificate.to_vec()))).await;
+        let certificate = foreign.issue(None, &key.public(), pki::LEAF_LIFETIME, now()).unwrap();
+        let ended = connect_until_closed(&a, b"fabric/1", Some((&key, certificate.to_vec()))).await;
         assert!(matches!(ended, ConnectionError::ConnectionClosed(_)), "{ended}");
         until("the refusal is counted", || {
             counter(&a, "refused_certificate") == before + 1
@@ -275,7 +279,7 @@ async fn unauthenticated_connections_are_closed_and_counted() {
         .await;
     }
 
-    knock(&a, b"fabric/99", None).await;
+    connect_until_closed(&a, b"fabric/99", None).await;
     until("the refusal is counted", || counter(&a, "refused_protocol") == 1).await;
     assert!(
         a.alarms()
@@ -284,11 +288,11 @@ async fn unauthenticated_connections_are_closed_and_counted() {
     );
 
     // An idle join connection is closed after a short timeout.
-    knock(&a, b"fabric-join/1", None).await;
+    connect_until_closed(&a, b"fabric-join/1", None).await;
     until("the refusal is counted", || counter(&a, "refused_join") == 1).await;
 
     // Signed by the cluster's CA, but with a node ID that does not match the key.
-    let ended = knock(&a, b"fabric/1", Some((&key, misnamed(&one, &a, &key)))).await;
+    let ended = connect_until_closed(&a, b"fabric/1", Some((&key, certificate_with_wrong_id(&one, &a, &key)))).await;
     assert!(
         matches!(&ended, ConnectionError::ApplicationClosed(close) if close.error_code == VarInt::from_u32(4)),
         "{ended}"
@@ -303,7 +307,7 @@ async fn unauthenticated_connections_are_closed_and_counted() {
     let user = a
         .issue_user(&label("alice"), &request, Duration::from_secs(60))
         .unwrap();
-    let ended = knock(&a, b"fabric/1", Some((&key, user.certificate.to_vec()))).await;
+    let ended = connect_until_closed(&a, b"fabric/1", Some((&key, user.certificate.to_vec()))).await;
     assert!(
         matches!(&ended, ConnectionError::ApplicationClosed(close) if close.error_code == VarInt::from_u32(4)),
         "{ended}"
@@ -316,12 +320,12 @@ async fn unauthenticated_connections_are_closed_and_counted() {
 
     // A legitimate node can still join.
     let (_two, b) = Host::join("two", &a).await;
-    sees(&a, &[(&b, Liveness::Live)]).await;
+    wait_for_liveness(&a, &[(&b, Liveness::Live)]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_anchors_issue_user_certificates() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let (_two, b) = Host::join("two", &a).await;
     let (key, name) = (NodeKey::generate(), label("alice"));
     let request = pki::request::make(&key, &name).unwrap();
@@ -347,11 +351,11 @@ async fn only_anchors_issue_user_certificates() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn directory_lock_and_running_node_exclude_each_other() {
-    let (one, a) = Host::found("one").await;
-    assert!(matches!(hold(&one.config.data), Err(StartError::InUse(_))));
+    let (one, a) = Host::start_first("one").await;
+    assert!(matches!(lock_data_dir(&one.config.data), Err(StartError::InUse(_))));
     a.shutdown().await;
     drop(a);
-    let held = hold(&one.config.data).unwrap();
+    let held = lock_data_dir(&one.config.data).unwrap();
     assert!(matches!(one.try_start().await, Err(StartError::InUse(_))));
     drop(held);
     one.start().await.shutdown().await;

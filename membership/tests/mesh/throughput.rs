@@ -12,7 +12,7 @@ use crate::lab::{Host, write};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "benchmark: run it alone, and compare results only within one run"]
 async fn acknowledged_writes_of_one_writer_and_of_many() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     for _ in 0..5 {
         for writers in [1, 64] {
             let rate = rate(&a, writers).await;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::anchors::three_at;
-use crate::lab::{DEADLINE, Host, label, red, say, sees, shown, until, write};
-use membership::service::{DecreeError, Liveness, Membership, SetupError, join};
+use crate::anchors::three_anchors_at;
+use crate::lab::{DEADLINE, Host, label, red, until, visible_body, wait_for_liveness, write, write_fact};
+use membership::service::{ConfigChangeError, Liveness, Membership, SetupError, join};
 use membership::wire::Versions;
 
 fn alarm(peer: &Membership, name: &str, words: &[&str]) -> bool {
@@ -26,14 +26,16 @@ async fn restarted(host: &mut Host, peer: Membership, newest: u16) -> Membership
 /// Retries a configuration change until it succeeds, as an operator would. It can fail transiently: the anchor's view
 /// may lag behind the test's, a new anchor may be in its ledger handover, or a member may be suspected briefly on a
 /// busy machine.
-async fn decided<T>(mut decide: impl AsyncFnMut() -> Result<T, DecreeError>) -> T {
+async fn retry_change<T>(mut decide: impl AsyncFnMut() -> Result<T, ConfigChangeError>) -> T {
     let mut last = None;
     let tries = async {
         loop {
             match decide().await {
                 Ok(what) => return what,
                 Err(
-                    why @ (DecreeError::NoMajority { .. } | DecreeError::Refused(_) | DecreeError::Unspoken { .. }),
+                    why @ (ConfigChangeError::NoMajority { .. }
+                    | ConfigChangeError::Refused(_)
+                    | ConfigChangeError::Unspoken { .. }),
                 ) => {
                     last = Some(why);
                 }
@@ -48,14 +50,14 @@ async fn decided<T>(mut decide: impl AsyncFnMut() -> Result<T, DecreeError>) -> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_version_works_until_upgrade_then_is_refused() {
-    let (_hosts, [a, b, c]) = three_at(1).await;
+    let (_hosts, [a, b, c]) = three_anchors_at(1).await;
     let mut old = Host::new();
     old.config.wire = Versions::up_to(1).unwrap();
     let token = a.create_token(1, DEADLINE).await.unwrap();
     join(&old.config, label("old"), &token).await.unwrap();
     let d = old.start().await;
     let all = [(&a, Liveness::Live), (&b, Liveness::Live), (&c, Liveness::Live)];
-    sees(&d, &all).await;
+    wait_for_liveness(&d, &all).await;
     until("all anchors see the old node as live", || {
         let seen = |peer: &Membership| {
             let it = peer.members().into_iter().find(|member| member.id == d.id());
@@ -65,7 +67,7 @@ async fn old_version_works_until_upgrade_then_is_refused() {
     })
     .await;
     // Writes replicate in both directions between versions.
-    let (down, up) = (write(&a, "net", "from 2").await, say(&d, "port", "from 1").await);
+    let (down, up) = (write(&a, "net", "from 2").await, write_fact(&d, "port", "from 1").await);
     until("both writes replicate", || {
         d.holds(&down) && [&a, &b, &c].iter().all(|peer| peer.holds(&up))
     })
@@ -81,10 +83,13 @@ async fn old_version_works_until_upgrade_then_is_refused() {
     assert_eq!(obstacles, [(d.id(), "speaks 1".to_owned())]);
     assert_eq!(d.upgrade().next, None, "the old node supports no newer version");
     let refused = a.finish_upgrade().await.unwrap_err();
-    assert!(matches!(refused, DecreeError::Unspoken { version: 2, .. }), "{refused}");
+    assert!(
+        matches!(refused, ConfigChangeError::Unspoken { version: 2, .. }),
+        "{refused}"
+    );
     let words = refused.to_string();
     assert!(words.contains(&format!("old ({}) speaks 1", d.id())), "{words}");
-    assert!(matches!(d.finish_upgrade().await, Err(DecreeError::NotAnchor(_))));
+    assert!(matches!(d.finish_upgrade().await, Err(ConfigChangeError::NotAnchor(_))));
 
     // The node is upgraded, but then goes offline.
     let d = restarted(&mut old, d, 2).await;
@@ -108,14 +113,14 @@ async fn old_version_works_until_upgrade_then_is_refused() {
         a.upgrade().nodes.iter().all(|node| node.obstacle.is_none())
     })
     .await;
-    assert_eq!(decided(|| a.finish_upgrade()).await, 2);
+    assert_eq!(retry_change(|| a.finish_upgrade()).await, 2);
     until("all use version 2", || {
         [&a, &b, &c, &d].iter().all(|peer| agreed(peer) == 2)
     })
     .await;
     assert!(matches!(
         a.finish_upgrade().await,
-        Err(DecreeError::Unspoken { version: 3, .. })
+        Err(ConfigChangeError::Unspoken { version: 3, .. })
     ));
     let after = write(&d, "net", "agreed").await;
     until("d's write replicates", || {
@@ -153,14 +158,14 @@ async fn old_version_works_until_upgrade_then_is_refused() {
 
     let d = restarted(&mut old, d, 2).await;
     until("the upgraded node catches up", || d.holds(&missed)).await;
-    assert_eq!(shown(&d, "net").as_deref(), Some("unheard"));
+    assert_eq!(visible_body(&d, "net").as_deref(), Some("unheard"));
     assert_eq!(agreed(&d), 2);
     assert!(d.read(|replica| replica.facts_from(&red(), d.id()).count()) == 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removing_dead_member_unblocks_upgrade() {
-    let (_hosts, [a, b, c]) = three_at(1).await;
+    let (_hosts, [a, b, c]) = three_anchors_at(1).await;
     until("no member blocks the upgrade", || {
         a.upgrade().nodes.iter().all(|node| node.obstacle.is_none())
     })
@@ -172,20 +177,23 @@ async fn removing_dead_member_unblocks_upgrade() {
         a.upgrade().nodes.iter().any(|node| node.obstacle.is_some())
     })
     .await;
-    assert!(matches!(a.finish_upgrade().await, Err(DecreeError::Unspoken { .. })));
-    assert_eq!(decided(|| a.remove_node("three")).await, gone);
+    assert!(matches!(
+        a.finish_upgrade().await,
+        Err(ConfigChangeError::Unspoken { .. })
+    ));
+    assert_eq!(retry_change(|| a.remove_node("three")).await, gone);
     until("c leaves the member list", || a.upgrade().nodes.len() == 2).await;
-    assert_eq!(decided(|| a.finish_upgrade()).await, 2);
-    for next in 3..=Versions::OWN.max() {
+    assert_eq!(retry_change(|| a.finish_upgrade()).await, 2);
+    for next in 3..=Versions::SUPPORTED.max() {
         until("b applies the previous upgrade", || agreed(&b) == next - 1).await;
-        assert_eq!(decided(|| a.finish_upgrade()).await, next);
+        assert_eq!(retry_change(|| a.finish_upgrade()).await, next);
     }
-    assert!(matches!(a.finish_upgrade().await, Err(DecreeError::Newest(_))));
+    assert!(matches!(a.finish_upgrade().await, Err(ConfigChangeError::Newest(_))));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_cluster_starts_at_the_newest_version() {
-    let (_one, a) = Host::found("one").await;
+    let (_one, a) = Host::start_first("one").await;
     let (_two, b) = Host::join("two", &a).await;
-    assert_eq!([agreed(&a), agreed(&b)], [Versions::OWN.max(); 2]);
+    assert_eq!([agreed(&a), agreed(&b)], [Versions::SUPPORTED.max(); 2]);
 }

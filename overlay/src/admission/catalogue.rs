@@ -97,7 +97,7 @@ impl Catalogue {
         self.domains.remove(domain);
         replica
             .intents(&scope)
-            .for_each(|(_, siblings)| self.see(siblings.shown()));
+            .for_each(|(_, siblings)| self.see(siblings.visible()));
         self.claim(domain, &replica.facts(&scope).collect::<Vec<_>>(), verify);
     }
 
@@ -114,7 +114,7 @@ impl Catalogue {
             contents.forget(kind, &name);
         }
         for siblings in touched.iter().filter_map(|key| replica.intent(&scope, key)) {
-            self.see(siblings.shown());
+            self.see(siblings.visible());
         }
         true
     }

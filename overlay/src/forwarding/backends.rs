@@ -79,7 +79,7 @@ impl Health {
         let checked = edge.balancers.iter().filter(|(_, it)| it.spec.health_check.is_some());
         let checks = checked.map(|(name, _)| {
             let key = Checks::key(name);
-            let facts = replica.facts_about(&scope, &key);
+            let facts = replica.facts_with_key(&scope, &key);
             (
                 name.clone(),
                 facts

@@ -78,7 +78,7 @@ impl Cluster {
         let shown = scopes
             .iter()
             .flat_map(|scope| replica.intents(scope))
-            .map(|(_, siblings)| siblings.shown());
+            .map(|(_, siblings)| siblings.visible());
         Self::of(names, replica.facts(&Scope::System), shown, verify)
     }
 }

@@ -107,7 +107,7 @@ pub(super) fn check_cluster_version(store: &ObjectStore, documents: &[Document])
     };
     let refused: Vec<Detail> = documents
         .iter()
-        .filter(|_| cluster.agreed < Versions::OWN.max())
+        .filter(|_| cluster.agreed < Versions::SUPPORTED.max())
         .filter_map(too_new)
         .take(manifest::ERRORS_MAX)
         .collect();

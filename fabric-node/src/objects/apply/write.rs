@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use membership::id::Scope;
 use membership::record::BATCH_RECORDS_MAX;
-use membership::service::{IntentWrite, Mark, Saw};
+use membership::service::{ExpectedVersions, IntentWrite, Mark};
 use overlay::admission::Outcome;
 use overlay::manifest::Document;
 
@@ -43,7 +43,7 @@ pub(super) async fn write(
     store: &ObjectStore,
     author: &str,
     plans: &mut [Plan],
-    (guarded, saw): (&[Guarded], Vec<Saw>),
+    (guarded, saw): (&[Guarded], Vec<ExpectedVersions>),
     id: Option<u32>,
 ) -> Result<Vec<Mark>, ApiError> {
     let mut saw: BTreeMap<_, _> = guarded

@@ -81,7 +81,7 @@ impl Codec {
     }
 
     /// Submits bytes for decoding; [`Codec::decoded`] returns the result. Not cancel-safe.
-    pub(crate) async fn begin(&self, bytes: &[u8]) -> anyhow::Result<()> {
+    pub(crate) async fn submit(&self, bytes: &[u8]) -> anyhow::Result<()> {
         self.ours.send(bytes).await?;
         self.ours.send(&self.sentinel).await?;
         Ok(())
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     async fn read(codec: &mut Codec, bytes: &[u8]) -> Option<ChitchatEnvelope> {
-        codec.begin(bytes).await.unwrap();
+        codec.submit(bytes).await.unwrap();
         let first = codec.decoded().await.unwrap();
         if first.is_some() {
             assert_eq!(codec.decoded().await.unwrap(), None, "the sentinel follows");

@@ -8,7 +8,7 @@ use chitchat::{ChitchatConfig, ChitchatId, FailureDetectorConfig, ProtocolVersio
 use super::address;
 use crate::id::{ClusterId, NodeId};
 
-/// The time between gossip rounds. Clusters above [`super::pace::FULL`] members skip some exchanges.
+/// The time between gossip rounds. Clusters above [`super::pace::UNPACED_MEMBERS_MAX`] members skip some exchanges.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(250);
 /// How long chitchat keeps a dead node's state.
 const DEAD_GRACE: Duration = Duration::from_secs(120);

@@ -31,28 +31,28 @@ const SYN_ACK: u8 = 1;
 const ACK: u8 = 2;
 
 const END: u8 = 0;
-const PACKED: u8 = 1;
+const COMPRESSED: u8 = 1;
 const PLAIN: u8 = 2;
 
 /// Maximum decompressed size of one block.
 const BLOCK_MAX: usize = u16::MAX as usize;
 /// Maximum decompressed size of a digest: enough for 800 nodes with five generations each.
-const UNPACKED_MAX: usize = 256 * 1024;
+const DECOMPRESSED_MAX: usize = 256 * 1024;
 /// The size of a re-encoded entry, which has a 12-character node ID and an IPv6 address.
-const ENTRY: usize = 2 + 12 + 8 + 17 + 2 + 24;
+const ENTRY_LEN: usize = 2 + 12 + 8 + 17 + 2 + 24;
 /// Space reserved for the message header, block headers and cluster ID.
-const AROUND: usize = 256;
+const OVERHEAD: usize = 256;
 /// Maximum entries in a re-encoded message.
-const ENTRIES_MAX: usize = (GOSSIP_MAX - AROUND) / ENTRY;
+const ENTRIES_MAX: usize = (GOSSIP_MAX - OVERHEAD) / ENTRY_LEN;
 
 /// Why a gossip message is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
-pub(crate) enum Poison {
+pub(crate) enum InvalidGossip {
     /// It is not a valid gossip message.
     #[error("it cannot be read")]
     Malformed,
     /// It decompresses to more than the largest cluster needs.
-    #[error("it unpacks to more than {UNPACKED_MAX} bytes")]
+    #[error("it unpacks to more than {DECOMPRESSED_MAX} bytes")]
     TooLarge,
     /// It has another cluster's ID.
     #[error("it belongs to another cluster")]
@@ -64,7 +64,7 @@ pub(crate) enum Poison {
 
 /// A node's heartbeat within one generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Beat {
+pub(crate) struct Heartbeat {
     /// Increases with each start of the node.
     pub(crate) generation: u64,
     /// A counter that only the node itself increments.
@@ -73,7 +73,7 @@ pub(crate) struct Beat {
 
 /// A filtered message.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Sieved {
+pub(crate) struct Filtered {
     /// The re-encoded message for chitchat.
     pub(crate) message: Bytes,
     /// The number of entries that were invalid, rejected by `keep`, or did not fit.
@@ -82,29 +82,29 @@ pub(crate) struct Sieved {
 
 /// Parses and re-encodes a message. `keep` gets the latest generation of each node in it, and returns the heartbeat to
 /// pass on, if any.
-pub(crate) fn sieve(
+pub(crate) fn filter_message(
     message: &[u8],
     cluster: &str,
-    mut keep: impl FnMut(NodeId, Beat) -> Option<Beat>,
-) -> Result<Sieved, Poison> {
+    mut keep: impl FnMut(NodeId, Heartbeat) -> Option<Heartbeat>,
+) -> Result<Filtered, InvalidGossip> {
     let mut rest = Reader(message);
     if rest.u16()? != MAGIC || rest.u8()? != VERSION {
-        return Err(Poison::Malformed);
+        return Err(InvalidGossip::Malformed);
     }
     let kind = rest.u8()?;
     let (digest, mut dropped) = match kind {
         SYN | SYN_ACK => entries(&rest.blocks()?)?,
         ACK => (BTreeMap::new(), 0),
-        _ => return Err(Poison::Malformed),
+        _ => return Err(InvalidGossip::Malformed),
     };
     match kind {
-        SYN if rest.string()? != cluster => return Err(Poison::OtherCluster),
+        SYN if rest.string()? != cluster => return Err(InvalidGossip::OtherCluster),
         SYN => {}
-        _ if !rest.blocks()?.is_empty() => return Err(Poison::Keys),
+        _ if !rest.blocks()?.is_empty() => return Err(InvalidGossip::Keys),
         _ => {}
     }
     if !rest.0.is_empty() {
-        return Err(Poison::Malformed);
+        return Err(InvalidGossip::Malformed);
     }
     let mut kept = Vec::new();
     for (node, beat) in digest {
@@ -114,11 +114,11 @@ pub(crate) fn sieve(
         }
     }
     let message = write(kind, cluster, &kept);
-    Ok(Sieved { message, dropped })
+    Ok(Filtered { message, dropped })
 }
 
 /// The latest generation of each node in a digest, and the number of entries with an invalid ID or address.
-fn entries(digest: &[u8]) -> Result<(BTreeMap<NodeId, Beat>, u64), Poison> {
+fn entries(digest: &[u8]) -> Result<(BTreeMap<NodeId, Heartbeat>, u64), InvalidGossip> {
     let (mut rest, mut latest, mut nobodys) = (Reader(digest), BTreeMap::new(), 0);
     while !rest.0.is_empty() {
         let (node, beat) = rest.entry()?;
@@ -133,15 +133,19 @@ fn entries(digest: &[u8]) -> Result<(BTreeMap<NodeId, Beat>, u64), Poison> {
     Ok((latest, nobodys))
 }
 
-fn write(kind: u8, cluster: &str, kept: &[(NodeId, Beat)]) -> Bytes {
-    let mut out = Vec::with_capacity(AROUND + kept.len() * ENTRY);
+fn write(kind: u8, cluster: &str, kept: &[(NodeId, Heartbeat)]) -> Bytes {
+    let mut out = Vec::with_capacity(OVERHEAD + kept.len() * ENTRY_LEN);
     out.extend(MAGIC.to_le_bytes());
     out.extend([VERSION, kind]);
     if kind != ACK {
-        for entries in kept.chunks(BLOCK_MAX / ENTRY) {
+        for entries in kept.chunks(BLOCK_MAX / ENTRY_LEN) {
             out.push(PLAIN);
             // A chunk fits in one block, so its length fits in a u16.
-            out.extend(u16::try_from(entries.len() * ENTRY).unwrap_or(u16::MAX).to_le_bytes());
+            out.extend(
+                u16::try_from(entries.len() * ENTRY_LEN)
+                    .unwrap_or(u16::MAX)
+                    .to_le_bytes(),
+            );
             entries
                 .iter()
                 .for_each(|(node, beat)| write_entry(&mut out, *node, *beat));
@@ -156,7 +160,7 @@ fn write(kind: u8, cluster: &str, kept: &[(NodeId, Beat)]) -> Bytes {
     out.into()
 }
 
-fn write_entry(out: &mut Vec<u8>, node: NodeId, beat: Beat) {
+fn write_entry(out: &mut Vec<u8>, node: NodeId, beat: Heartbeat) {
     let address = address::of(node);
     write_string(out, node.as_str());
     out.extend(beat.generation.to_le_bytes());
@@ -186,55 +190,55 @@ fn write_string(out: &mut Vec<u8>, text: &str) {
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
-    fn take(&mut self, length: usize) -> Result<&'a [u8], Poison> {
-        let (taken, rest) = self.0.split_at_checked(length).ok_or(Poison::Malformed)?;
+    fn take(&mut self, length: usize) -> Result<&'a [u8], InvalidGossip> {
+        let (taken, rest) = self.0.split_at_checked(length).ok_or(InvalidGossip::Malformed)?;
         self.0 = rest;
         Ok(taken)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Poison> {
-        self.take(N)?.try_into().map_err(|_| Poison::Malformed)
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], InvalidGossip> {
+        self.take(N)?.try_into().map_err(|_| InvalidGossip::Malformed)
     }
 
-    fn u8(&mut self) -> Result<u8, Poison> {
+    fn u8(&mut self) -> Result<u8, InvalidGossip> {
         Ok(u8::from_le_bytes(self.array()?))
     }
 
-    fn u16(&mut self) -> Result<u16, Poison> {
+    fn u16(&mut self) -> Result<u16, InvalidGossip> {
         Ok(u16::from_le_bytes(self.array()?))
     }
 
-    fn u64(&mut self) -> Result<u64, Poison> {
+    fn u64(&mut self) -> Result<u64, InvalidGossip> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
-    fn string(&mut self) -> Result<&'a str, Poison> {
+    fn string(&mut self) -> Result<&'a str, InvalidGossip> {
         let length = self.u16()?;
-        std::str::from_utf8(self.take(length.into())?).map_err(|_| Poison::Malformed)
+        std::str::from_utf8(self.take(length.into())?).map_err(|_| InvalidGossip::Malformed)
     }
 
-    fn address(&mut self) -> Result<SocketAddr, Poison> {
+    fn address(&mut self) -> Result<SocketAddr, InvalidGossip> {
         let ip: IpAddr = match self.u8()? {
             4 => self.array::<4>()?.into(),
             6 => self.array::<16>()?.into(),
-            _ => return Err(Poison::Malformed),
+            _ => return Err(InvalidGossip::Malformed),
         };
         Ok(SocketAddr::new(ip, self.u16()?))
     }
 
     /// Reads an entry. The node is `None` if its ID is invalid or does not match its address.
-    fn entry(&mut self) -> Result<(Option<NodeId>, Beat), Poison> {
+    fn entry(&mut self) -> Result<(Option<NodeId>, Heartbeat), InvalidGossip> {
         let (name, generation, address) = (self.string()?, self.u64()?, self.address()?);
         let (heartbeat, collected, newest) = (self.u64()?, self.u64()?, self.u64()?);
         if (collected, newest) != (0, 0) {
-            return Err(Poison::Keys);
+            return Err(InvalidGossip::Keys);
         }
         let node = name.parse().ok().filter(|node| address::of(*node) == address);
-        Ok((node, Beat { generation, heartbeat }))
+        Ok((node, Heartbeat { generation, heartbeat }))
     }
 
     /// Reads and decompresses blocks up to the end marker.
-    fn blocks(&mut self) -> Result<Vec<u8>, Poison> {
+    fn blocks(&mut self) -> Result<Vec<u8>, InvalidGossip> {
         let mut unpacked = Vec::new();
         loop {
             let kind = self.u8()?;
@@ -245,11 +249,13 @@ impl<'a> Reader<'a> {
             let block = self.take(length.into())?;
             match kind {
                 PLAIN => unpacked.extend_from_slice(block),
-                PACKED => unpacked.extend(zstd::bulk::decompress(block, BLOCK_MAX).map_err(|_| Poison::Malformed)?),
-                _ => return Err(Poison::Malformed),
+                COMPRESSED => {
+                    unpacked.extend(zstd::bulk::decompress(block, BLOCK_MAX).map_err(|_| InvalidGossip::Malformed)?)
+                }
+                _ => return Err(InvalidGossip::Malformed),
             }
-            if unpacked.len() > UNPACKED_MAX {
-                return Err(Poison::TooLarge);
+            if unpacked.len() > DECOMPRESSED_MAX {
+                return Err(InvalidGossip::TooLarge);
             }
         }
     }
@@ -266,8 +272,8 @@ pub(crate) mod tests {
         NodeId::of_key(&[n; 32])
     }
 
-    fn beat(generation: u64, heartbeat: u64) -> Beat {
-        Beat { generation, heartbeat }
+    fn beat(generation: u64, heartbeat: u64) -> Heartbeat {
+        Heartbeat { generation, heartbeat }
     }
 
     /// An uncompressed SYN message with these (node, generation, heartbeat) entries.
@@ -289,7 +295,7 @@ pub(crate) mod tests {
         entries
             .iter()
             .for_each(|(id, beat)| write_entry(&mut plain, *id, *beat));
-        let packed = block(PACKED, &zstd::bulk::compress(&plain, 0).unwrap());
+        let packed = block(COMPRESSED, &zstd::bulk::compress(&plain, 0).unwrap());
         let mut all: Vec<_> = [SYN, SYN_ACK, ACK]
             .iter()
             .map(|kind| write(*kind, "cluster", &entries).to_vec())
@@ -298,9 +304,9 @@ pub(crate) mod tests {
         all
     }
 
-    fn read(message: &[u8]) -> Result<Vec<(NodeId, Beat)>, Poison> {
+    fn read(message: &[u8]) -> Result<Vec<(NodeId, Heartbeat)>, InvalidGossip> {
         let mut read = Vec::new();
-        sieve(message, CLUSTER, |node, beat| {
+        filter_message(message, CLUSTER, |node, beat| {
             read.push((node, beat));
             Some(beat)
         })?;
@@ -327,20 +333,20 @@ pub(crate) mod tests {
 
     #[test]
     fn output_round_trips_and_keeps_only_latest_generation() {
-        let said = [(node(1), 7, 3), (node(2), 1, 1), (node(1), 6, 900)];
-        let sieved = sieve(&syn(&said), CLUSTER, |_, beat| Some(beat)).unwrap();
-        let mut kept = read(&sieved.message).unwrap();
+        let entries = [(node(1), 7, 3), (node(2), 1, 1), (node(1), 6, 900)];
+        let filtered = filter_message(&syn(&entries), CLUSTER, |_, beat| Some(beat)).unwrap();
+        let mut kept = read(&filtered.message).unwrap();
         kept.sort_by_key(|(_, beat)| beat.generation);
         assert_eq!(kept, [(node(2), beat(1, 1)), (node(1), beat(7, 3))]);
-        assert_eq!(sieved.dropped, 0);
+        assert_eq!(filtered.dropped, 0);
     }
 
     #[test]
     fn callback_can_drop_and_modify_entries() {
         let message = syn(&[(node(1), 1, 10), (node(2), 1, 10)]);
-        let sieved = sieve(&message, CLUSTER, |id, _| (id == node(1)).then_some(beat(1, 5))).unwrap();
-        assert_eq!(sieved.dropped, 1);
-        assert_eq!(read(&sieved.message).unwrap(), [(node(1), beat(1, 5))]);
+        let filtered = filter_message(&message, CLUSTER, |id, _| (id == node(1)).then_some(beat(1, 5))).unwrap();
+        assert_eq!(filtered.dropped, 1);
+        assert_eq!(read(&filtered.message).unwrap(), [(node(1), beat(1, 5))]);
     }
 
     #[test]
@@ -351,9 +357,9 @@ pub(crate) mod tests {
         let body = [block(PLAIN, &stolen), block(PLAIN, &entry(node(2), 0)), vec![END]].concat();
         let mut id = Vec::new();
         write_string(&mut id, CLUSTER);
-        let sieved = sieve(&message(SYN, &[&body, &id]), CLUSTER, |_, beat| Some(beat)).unwrap();
-        assert_eq!(sieved.dropped, 1);
-        assert_eq!(read(&sieved.message).unwrap(), [(node(2), beat(1, 1))]);
+        let filtered = filter_message(&message(SYN, &[&body, &id]), CLUSTER, |_, beat| Some(beat)).unwrap();
+        assert_eq!(filtered.dropped, 1);
+        assert_eq!(read(&filtered.message).unwrap(), [(node(2), beat(1, 1))]);
     }
 
     #[test]
@@ -362,26 +368,26 @@ pub(crate) mod tests {
         write_string(&mut id, "another");
         let whole = syn(&[(node(1), 1, 1)]);
         let bad = [
-            (message(SYN, &[&[END], &id]), Poison::OtherCluster),
-            (message(ACK, &[&block(PLAIN, b"keys"), &[END]]), Poison::Keys),
+            (message(SYN, &[&[END], &id]), InvalidGossip::OtherCluster),
+            (message(ACK, &[&block(PLAIN, b"keys"), &[END]]), InvalidGossip::Keys),
             (
                 message(SYN_ACK, &[&[END], &block(PLAIN, b"keys"), &[END]]),
-                Poison::Keys,
+                InvalidGossip::Keys,
             ),
             (
                 message(SYN_ACK, &[&block(PLAIN, &entry(node(1), 9)), &[END, END]]),
-                Poison::Keys,
+                InvalidGossip::Keys,
             ),
-            (message(ACK, &[&[END, END]]), Poison::Malformed),
-            (message(ACK, &[&block(9, b""), &[END]]), Poison::Malformed),
+            (message(ACK, &[&[END, END]]), InvalidGossip::Malformed),
+            (message(ACK, &[&block(9, b""), &[END]]), InvalidGossip::Malformed),
             (
-                message(SYN_ACK, &[&block(PACKED, b"no zstd"), &[END, END]]),
-                Poison::Malformed,
+                message(SYN_ACK, &[&block(COMPRESSED, b"no zstd"), &[END, END]]),
+                InvalidGossip::Malformed,
             ),
-            (message(3, &[]), Poison::Malformed),
-            ([&whole[..], &[0]].concat(), Poison::Malformed),
-            (whole[..whole.len() - 1].to_vec(), Poison::Malformed),
-            (Vec::new(), Poison::Malformed),
+            (message(3, &[]), InvalidGossip::Malformed),
+            ([&whole[..], &[0]].concat(), InvalidGossip::Malformed),
+            (whole[..whole.len() - 1].to_vec(), InvalidGossip::Malformed),
+            (Vec::new(), InvalidGossip::Malformed),
         ];
         for (message, poison) in bad {
             assert_eq!(read(&message), Err(poison), "{message:?}");
@@ -393,9 +399,9 @@ pub(crate) mod tests {
     #[test]
     fn decompression_bomb_is_rejected() {
         let bomb = zstd::bulk::compress(&[0; BLOCK_MAX], 19).unwrap();
-        let blocks = block(PACKED, &bomb).repeat(GOSSIP_MAX / (bomb.len() + 3) - 1);
+        let blocks = block(COMPRESSED, &bomb).repeat(GOSSIP_MAX / (bomb.len() + 3) - 1);
         assert!(blocks.len() > 40_000 && blocks.len() < GOSSIP_MAX);
-        assert_eq!(read(&message(ACK, &[&blocks, &[END]])), Err(Poison::TooLarge));
+        assert_eq!(read(&message(ACK, &[&blocks, &[END]])), Err(InvalidGossip::TooLarge));
     }
 
     #[test]
@@ -412,14 +418,14 @@ pub(crate) mod tests {
         all.iter().for_each(|(id, beat)| write_entry(&mut plain, *id, *beat));
         let blocks: Vec<u8> = plain
             .chunks(16_384)
-            .flat_map(|chunk| block(PACKED, &zstd::bulk::compress(chunk, 0).unwrap()))
+            .flat_map(|chunk| block(COMPRESSED, &zstd::bulk::compress(chunk, 0).unwrap()))
             .collect();
-        let sieved = sieve(&message(SYN_ACK, &[&blocks, &[END, END]]), CLUSTER, |_, beat| {
+        let filtered = filter_message(&message(SYN_ACK, &[&blocks, &[END, END]]), CLUSTER, |_, beat| {
             Some(beat)
         })
         .unwrap();
-        assert!(sieved.message.len() <= GOSSIP_MAX);
-        assert_eq!(read(&sieved.message).unwrap().len(), ENTRIES_MAX);
+        assert!(filtered.message.len() <= GOSSIP_MAX);
+        assert_eq!(read(&filtered.message).unwrap().len(), ENTRIES_MAX);
         const { assert!(ENTRIES_MAX > 800) };
     }
 }

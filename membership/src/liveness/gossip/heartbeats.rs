@@ -7,16 +7,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::filter::{Beat, Poison};
+use super::filter::{Heartbeat, InvalidGossip};
 use super::pace::Pace;
 use crate::id::NodeId;
 
-/// How far a relayed heartbeat may exceed the node's own last one, plus `AHEAD_PER_SECOND` for each second since. A
+/// How far a relayed heartbeat may exceed the node's own last one, plus `HEARTBEAT_LEAD_PER_SECOND` for each second since. A
 /// node increments its heartbeat with every round and every message.
-const AHEAD: u64 = 1_000;
-const AHEAD_PER_SECOND: u64 = 200;
+const HEARTBEAT_LEAD_MAX: u64 = 1_000;
+const HEARTBEAT_LEAD_PER_SECOND: u64 = 200;
 /// How long an offence stays visible to operators.
-const SHOWN: Duration = Duration::from_secs(600);
+const OFFENCE_RETENTION: Duration = Duration::from_secs(600);
 /// Maximum offences kept.
 const OFFENCES_MAX: usize = 32;
 
@@ -25,7 +25,7 @@ const OFFENCES_MAX: usize = 32;
 pub(crate) enum Offence {
     /// It sent a message that was rejected.
     #[error("sent gossip that was refused: {0}")]
-    Poison(Poison),
+    InvalidMessage(InvalidGossip),
     /// Its heartbeat for this node contradicts the node's own. The peer may only have relayed the forgery.
     #[error("relays gossip about node {0} that contradicts that node's own")]
     Forged(NodeId),
@@ -33,8 +33,8 @@ pub(crate) enum Offence {
 
 /// The last heartbeat received directly from a node.
 #[derive(Debug, Clone, Copy)]
-struct Own {
-    said: Beat,
+struct DirectHeartbeat {
+    heartbeat: Heartbeat,
     at: Instant,
     /// Whether it arrived over the current connection.
     current: bool,
@@ -42,25 +42,25 @@ struct Own {
 
 /// Tracks which peers' gossip is accepted, and each node's own heartbeats. Initially no peer is accepted.
 #[derive(Debug, Default)]
-pub(crate) struct Hearing {
+pub(crate) struct HeartbeatValidator {
     members: BTreeSet<NodeId>,
     connected: BTreeSet<NodeId>,
     muted: BTreeMap<NodeId, Instant>,
-    selves: BTreeMap<NodeId, Own>,
+    direct: BTreeMap<NodeId, DirectHeartbeat>,
     /// Per node, the highest relayed heartbeat that its own heartbeats do not support, and the peer that sent it.
-    claims: BTreeMap<NodeId, (Beat, NodeId)>,
+    suspicious: BTreeMap<NodeId, (Heartbeat, NodeId)>,
     offences: BTreeMap<(NodeId, Offence), Instant>,
     /// The sender of the last message passed to chitchat.
-    last: Option<NodeId>,
+    last_sender: Option<NodeId>,
     pace: Pace,
     poked: BTreeSet<NodeId>,
 }
 
-impl Hearing {
+impl HeartbeatValidator {
     /// Sets the members, excluding this node.
-    pub(crate) fn members(&mut self, members: BTreeSet<NodeId>) {
-        self.selves.retain(|node, _| members.contains(node));
-        self.claims.retain(|node, _| members.contains(node));
+    pub(crate) fn set_members(&mut self, members: BTreeSet<NodeId>) {
+        self.direct.retain(|node, _| members.contains(node));
+        self.suspicious.retain(|node, _| members.contains(node));
         self.poked.retain(|node| members.contains(node));
         self.members = members;
     }
@@ -71,13 +71,13 @@ impl Hearing {
     }
 
     /// Records that a connection to a node came up or was lost. Its earlier heartbeats may predate a restart.
-    pub(crate) fn connection(&mut self, node: NodeId, stands: bool) {
-        if stands {
+    pub(crate) fn set_connected(&mut self, node: NodeId, connected: bool) {
+        if connected {
             self.connected.insert(node);
         } else {
             self.connected.remove(&node);
         }
-        if let Some(own) = self.selves.get_mut(&node) {
+        if let Some(own) = self.direct.get_mut(&node) {
             own.current = false;
         }
     }
@@ -94,87 +94,100 @@ impl Hearing {
     }
 
     /// Records the sender of the message that chitchat is processing, or `None` if no peer is to blame for a failure.
-    pub(crate) fn reads(&mut self, from: Option<NodeId>) {
-        self.last = from;
+    pub(crate) fn set_last_sender(&mut self, from: Option<NodeId>) {
+        self.last_sender = from;
     }
 
     /// Returns and clears the sender of the last message passed to chitchat.
-    pub(crate) fn take_last(&mut self) -> Option<NodeId> {
-        self.last.take()
+    pub(crate) fn take_last_sender(&mut self) -> Option<NodeId> {
+        self.last_sender.take()
     }
 
     /// Whether a node's messages are accepted: it is a member and not muted.
-    pub(crate) fn hears(&mut self, node: NodeId, now: Instant) -> bool {
+    pub(crate) fn accepts_from(&mut self, node: NodeId, now: Instant) -> bool {
         self.members.contains(&node) && !self.muted(now).contains(&node)
     }
 
     /// Exempts the next exchange with a node from pacing.
-    pub(crate) fn poked(&mut self, node: NodeId) {
+    pub(crate) fn poke(&mut self, node: NodeId) {
         if self.members.contains(&node) {
             self.poked.insert(node);
         }
     }
 
     /// Whether pacing allows starting an exchange with a node.
-    pub(crate) fn opens(&mut self, node: NodeId) -> bool {
-        self.poked.remove(&node) || self.pace.opens(self.members.len() + 1)
+    pub(crate) fn should_initiate(&mut self, node: NodeId) -> bool {
+        self.poked.remove(&node) || self.pace.should_initiate(self.members.len() + 1)
     }
 
     /// Validates a heartbeat that `from` reports for `node`. Returns the value to accept, possibly capped.
-    pub(crate) fn believes(&mut self, from: NodeId, node: NodeId, said: Beat, now: Instant) -> Option<Beat> {
+    pub(crate) fn validate(
+        &mut self,
+        from: NodeId,
+        node: NodeId,
+        heartbeat: Heartbeat,
+        now: Instant,
+    ) -> Option<Heartbeat> {
         if !self.members.contains(&node) {
             return None;
         }
         if from == node {
-            return self.itself(node, said, now);
+            return self.accept_direct(node, heartbeat, now);
         }
-        let own = match self.selves.get(&node) {
-            None => return Some(said),
+        let own = match self.direct.get(&node) {
+            None => return Some(heartbeat),
             Some(own) => *own,
         };
-        if said.generation < own.said.generation {
+        if heartbeat.generation < own.heartbeat.generation {
             return None;
         }
-        if said.generation > own.said.generation {
+        if heartbeat.generation > own.heartbeat.generation {
             if own.current {
-                self.claim(from, node, said);
+                self.record_suspicious(from, node, heartbeat);
             }
-            return (!own.current).then_some(said);
+            return (!own.current).then_some(heartbeat);
         }
         let seconds = now.saturating_duration_since(own.at).as_secs();
         let most = own
-            .said
             .heartbeat
-            .saturating_add(AHEAD)
-            .saturating_add(AHEAD_PER_SECOND.saturating_mul(seconds));
-        if said.heartbeat > most {
-            self.claim(from, node, said);
+            .heartbeat
+            .saturating_add(HEARTBEAT_LEAD_MAX)
+            .saturating_add(HEARTBEAT_LEAD_PER_SECOND.saturating_mul(seconds));
+        if heartbeat.heartbeat > most {
+            self.record_suspicious(from, node, heartbeat);
         }
-        Some(Beat {
-            heartbeat: said.heartbeat.min(most),
-            ..said
+        Some(Heartbeat {
+            heartbeat: heartbeat.heartbeat.min(most),
+            ..heartbeat
         })
     }
 
-    fn claim(&mut self, from: NodeId, node: NodeId, said: Beat) {
-        let boldest = self.claims.entry(node).or_insert((said, from));
-        if said > boldest.0 {
-            *boldest = (said, from);
+    fn record_suspicious(&mut self, from: NodeId, node: NodeId, heartbeat: Heartbeat) {
+        let boldest = self.suspicious.entry(node).or_insert((heartbeat, from));
+        if heartbeat > boldest.0 {
+            *boldest = (heartbeat, from);
         }
     }
 
     /// Accepts a node's own heartbeat. Heartbeats only rise, so an earlier relayed one that is still far ahead was
     /// forged.
-    fn itself(&mut self, node: NodeId, said: Beat, now: Instant) -> Option<Beat> {
-        let before = self.selves.get(&node);
-        if before.is_some_and(|before| before.current && said < before.said) {
+    fn accept_direct(&mut self, node: NodeId, said: Heartbeat, now: Instant) -> Option<Heartbeat> {
+        let before = self.direct.get(&node);
+        if before.is_some_and(|before| before.current && said < before.heartbeat) {
             // The message was reordered in transit.
             return None;
         }
         let current = self.connected.contains(&node);
-        self.selves.insert(node, Own { said, at: now, current });
-        if let Some((claimed, by)) = self.claims.remove(&node) {
-            let ahead = claimed.heartbeat > said.heartbeat.saturating_add(AHEAD);
+        self.direct.insert(
+            node,
+            DirectHeartbeat {
+                heartbeat: said,
+                at: now,
+                current,
+            },
+        );
+        if let Some((claimed, by)) = self.suspicious.remove(&node) {
+            let ahead = claimed.heartbeat > said.heartbeat.saturating_add(HEARTBEAT_LEAD_MAX);
             if claimed.generation > said.generation || (claimed.generation == said.generation && ahead) {
                 self.report(by, Offence::Forged(node), now);
             }
@@ -184,13 +197,14 @@ impl Hearing {
 
     /// A node's generation, if it reported that itself over the current connection.
     pub(crate) fn generation(&self, node: NodeId) -> Option<u64> {
-        let own = self.selves.get(&node).filter(|own| own.current)?;
-        Some(own.said.generation)
+        let own = self.direct.get(&node).filter(|own| own.current)?;
+        Some(own.heartbeat.generation)
     }
 
     /// Records an offence. Returns true and logs it if it is new.
     pub(crate) fn report(&mut self, node: NodeId, offence: Offence, now: Instant) -> bool {
-        self.offences.retain(|_, at| now.saturating_duration_since(*at) < SHOWN);
+        self.offences
+            .retain(|_, at| now.saturating_duration_since(*at) < OFFENCE_RETENTION);
         let key = (node, offence);
         if self.offences.len() >= OFFENCES_MAX && !self.offences.contains_key(&key) {
             return false;
@@ -204,7 +218,7 @@ impl Hearing {
 
     /// The offences of the last ten minutes.
     pub(crate) fn offences(&self, now: Instant) -> Vec<(NodeId, Offence)> {
-        let fresh = |at: Instant| now.saturating_duration_since(at) < SHOWN;
+        let fresh = |at: Instant| now.saturating_duration_since(at) < OFFENCE_RETENTION;
         let shown = self.offences.iter().filter(|(_, at)| fresh(**at));
         shown.map(|(offence, _)| *offence).collect()
     }
@@ -215,8 +229,8 @@ mod tests {
     use super::*;
     use crate::liveness::gossip::filter::tests::node;
 
-    fn beat(generation: u64, heartbeat: u64) -> Beat {
-        Beat { generation, heartbeat }
+    fn beat(generation: u64, heartbeat: u64) -> Heartbeat {
+        Heartbeat { generation, heartbeat }
     }
 
     #[expect(clippy::disallowed_methods, reason = "a test needs some point in time to count from")]
@@ -225,22 +239,25 @@ mod tests {
     }
 
     /// Node 0's validator, with members 1 to 3. Member 1 is connected and has sent its own heartbeat `said`.
-    fn hearing(said: Beat, now: Instant) -> Hearing {
-        let mut hearing = Hearing::default();
-        hearing.members((1..=3).map(node).collect());
-        hearing.connection(node(1), true);
-        assert_eq!(hearing.believes(node(1), node(1), said, now), Some(said));
-        hearing
+    fn validator(heartbeat: Heartbeat, now: Instant) -> HeartbeatValidator {
+        let mut heartbeat_validator = HeartbeatValidator::default();
+        heartbeat_validator.set_members((1..=3).map(node).collect());
+        heartbeat_validator.set_connected(node(1), true);
+        assert_eq!(
+            heartbeat_validator.validate(node(1), node(1), heartbeat, now),
+            Some(heartbeat)
+        );
+        heartbeat_validator
     }
 
     #[test]
     fn heartbeats_of_non_members_and_self_are_dropped() {
         let now = start();
-        let mut hearing = hearing(beat(1, 1), now);
-        assert_eq!(hearing.believes(node(1), node(9), beat(1, 1), now), None);
-        assert_eq!(hearing.believes(node(1), node(0), beat(1, 1), now), None);
+        let mut heartbeat_validator = validator(beat(1, 1), now);
+        assert_eq!(heartbeat_validator.validate(node(1), node(9), beat(1, 1), now), None);
+        assert_eq!(heartbeat_validator.validate(node(1), node(0), beat(1, 1), now), None);
         assert_eq!(
-            hearing.believes(node(1), node(2), beat(5, 5), now),
+            heartbeat_validator.validate(node(1), node(2), beat(5, 5), now),
             Some(beat(5, 5)),
             "a relayed heartbeat is accepted until the node sends its own"
         );
@@ -249,56 +266,72 @@ mod tests {
     #[test]
     fn forged_generation_is_dropped_and_reported() {
         let now = start();
-        let mut hearing = hearing(beat(7, 1), now);
-        assert_eq!(hearing.believes(node(2), node(1), beat(8, 1), now), None);
-        assert_eq!(hearing.generation(node(1)), Some(7));
-        assert_eq!(hearing.offences(now), [], "the node may just have restarted");
-        hearing.believes(node(1), node(1), beat(7, 2), now);
-        assert_eq!(hearing.offences(now), [(node(2), Offence::Forged(node(1)))]);
-        assert_eq!(hearing.offences(now + SHOWN), []);
+        let mut heartbeat_validator = validator(beat(7, 1), now);
+        assert_eq!(heartbeat_validator.validate(node(2), node(1), beat(8, 1), now), None);
+        assert_eq!(heartbeat_validator.generation(node(1)), Some(7));
+        assert_eq!(
+            heartbeat_validator.offences(now),
+            [],
+            "the node may just have restarted"
+        );
+        heartbeat_validator.validate(node(1), node(1), beat(7, 2), now);
+        assert_eq!(heartbeat_validator.offences(now), [(node(2), Offence::Forged(node(1)))]);
+        assert_eq!(heartbeat_validator.offences(now + OFFENCE_RETENTION), []);
     }
 
     #[test]
     fn relayed_restart_is_accepted_after_disconnect() {
         let now = start();
-        let mut hearing = hearing(beat(7, 1), now);
-        hearing.connection(node(1), false);
-        assert_eq!(hearing.believes(node(2), node(1), beat(8, 1), now), Some(beat(8, 1)));
-        assert_eq!(hearing.generation(node(1)), None);
-        hearing.connection(node(1), true);
-        assert_eq!(hearing.believes(node(2), node(1), beat(8, 2), now), Some(beat(8, 2)));
-        hearing.believes(node(1), node(1), beat(8, 3), now);
-        assert_eq!(hearing.generation(node(1)), Some(8));
+        let mut heartbeat_validator = validator(beat(7, 1), now);
+        heartbeat_validator.set_connected(node(1), false);
         assert_eq!(
-            hearing.believes(node(2), node(1), beat(7, 900), now),
+            heartbeat_validator.validate(node(2), node(1), beat(8, 1), now),
+            Some(beat(8, 1))
+        );
+        assert_eq!(heartbeat_validator.generation(node(1)), None);
+        heartbeat_validator.set_connected(node(1), true);
+        assert_eq!(
+            heartbeat_validator.validate(node(2), node(1), beat(8, 2), now),
+            Some(beat(8, 2))
+        );
+        heartbeat_validator.validate(node(1), node(1), beat(8, 3), now);
+        assert_eq!(heartbeat_validator.generation(node(1)), Some(8));
+        assert_eq!(
+            heartbeat_validator.validate(node(2), node(1), beat(7, 900), now),
             None,
             "the earlier generation is obsolete"
         );
-        assert_eq!(hearing.offences(now), []);
+        assert_eq!(heartbeat_validator.offences(now), []);
     }
 
     #[test]
     fn restart_first_learned_from_a_relay_is_not_reported_as_forged() {
         let now = start();
-        let mut hearing = hearing(beat(7, 1), now);
-        assert_eq!(hearing.believes(node(2), node(1), beat(8, 1), now), None);
-        hearing.believes(node(1), node(1), beat(8, 2), now);
-        assert_eq!(hearing.offences(now), []);
+        let mut heartbeat_validator = validator(beat(7, 1), now);
+        assert_eq!(heartbeat_validator.validate(node(2), node(1), beat(8, 1), now), None);
+        heartbeat_validator.validate(node(1), node(1), beat(8, 2), now);
+        assert_eq!(heartbeat_validator.offences(now), []);
     }
 
     #[test]
     fn heartbeats_far_ahead_are_capped() {
         let now = start();
-        let mut hearing = hearing(beat(1, 100), now);
-        let fresh = beat(1, 100 + AHEAD);
-        assert_eq!(hearing.believes(node(2), node(1), fresh, now), Some(fresh));
-        assert_eq!(hearing.believes(node(2), node(1), beat(1, u64::MAX), now), Some(fresh));
-        let later = now + Duration::from_secs(10);
-        let most = beat(1, 100 + AHEAD + 10 * AHEAD_PER_SECOND);
-        assert_eq!(hearing.believes(node(3), node(1), beat(1, u64::MAX), later), Some(most));
-        hearing.believes(node(1), node(1), beat(1, 500), later);
+        let mut heartbeat_validator = validator(beat(1, 100), now);
+        let fresh = beat(1, 100 + HEARTBEAT_LEAD_MAX);
+        assert_eq!(heartbeat_validator.validate(node(2), node(1), fresh, now), Some(fresh));
         assert_eq!(
-            hearing.offences(later),
+            heartbeat_validator.validate(node(2), node(1), beat(1, u64::MAX), now),
+            Some(fresh)
+        );
+        let later = now + Duration::from_secs(10);
+        let most = beat(1, 100 + HEARTBEAT_LEAD_MAX + 10 * HEARTBEAT_LEAD_PER_SECOND);
+        assert_eq!(
+            heartbeat_validator.validate(node(3), node(1), beat(1, u64::MAX), later),
+            Some(most)
+        );
+        heartbeat_validator.validate(node(1), node(1), beat(1, 500), later);
+        assert_eq!(
+            heartbeat_validator.offences(later),
             [(node(2), Offence::Forged(node(1)))],
             "the first sender of the highest value is reported"
         );
@@ -307,53 +340,66 @@ mod tests {
     #[test]
     fn reordered_direct_heartbeats_are_not_reported_as_forged() {
         let now = start();
-        let mut hearing = hearing(beat(1, 100), now);
-        assert_eq!(hearing.believes(node(1), node(1), beat(1, 99), now), None);
+        let mut heartbeat_validator = validator(beat(1, 100), now);
+        assert_eq!(heartbeat_validator.validate(node(1), node(1), beat(1, 99), now), None);
         assert_eq!(
-            hearing.believes(node(1), node(1), beat(1, 101), now),
+            heartbeat_validator.validate(node(1), node(1), beat(1, 101), now),
             Some(beat(1, 101))
         );
-        assert_eq!(hearing.offences(now), []);
+        assert_eq!(heartbeat_validator.offences(now), []);
         // A node that started with a full disk may have a lower generation, which a new connection allows.
-        hearing.connection(node(1), true);
-        assert_eq!(hearing.believes(node(1), node(1), beat(0, 1), now), Some(beat(0, 1)));
-        assert_eq!(hearing.generation(node(1)), Some(0));
+        heartbeat_validator.set_connected(node(1), true);
+        assert_eq!(
+            heartbeat_validator.validate(node(1), node(1), beat(0, 1), now),
+            Some(beat(0, 1))
+        );
+        assert_eq!(heartbeat_validator.generation(node(1)), Some(0));
     }
 
     #[test]
     fn muting_affects_one_peer_and_expires() {
         let now = start();
-        let mut hearing = hearing(beat(1, 1), now);
-        let until = now + super::super::MUTED;
-        hearing.reads(Some(node(1)));
-        assert_eq!((hearing.take_last(), hearing.take_last()), (Some(node(1)), None));
-        hearing.mute(node(1), until);
-        assert!(!hearing.hears(node(1), now) && hearing.hears(node(2), now) && !hearing.hears(node(9), now));
-        assert_eq!(hearing.muted(now), BTreeSet::from([node(1)]));
-        assert!(hearing.hears(node(1), until));
-        assert_eq!(hearing.muted(until), BTreeSet::new());
+        let mut heartbeat_validator = validator(beat(1, 1), now);
+        let until = now + super::super::MUTE_DURATION;
+        heartbeat_validator.set_last_sender(Some(node(1)));
+        assert_eq!(
+            (
+                heartbeat_validator.take_last_sender(),
+                heartbeat_validator.take_last_sender()
+            ),
+            (Some(node(1)), None)
+        );
+        heartbeat_validator.mute(node(1), until);
+        assert!(
+            !heartbeat_validator.accepts_from(node(1), now)
+                && heartbeat_validator.accepts_from(node(2), now)
+                && !heartbeat_validator.accepts_from(node(9), now)
+        );
+        assert_eq!(heartbeat_validator.muted(now), BTreeSet::from([node(1)]));
+        assert!(heartbeat_validator.accepts_from(node(1), until));
+        assert_eq!(heartbeat_validator.muted(until), BTreeSet::new());
     }
 
     #[test]
     fn requested_exchange_bypasses_pacing() {
-        let mut hearing = Hearing::default();
+        let mut heartbeat_validator = HeartbeatValidator::default();
         let many: BTreeSet<_> = (0..=255).map(node).collect();
-        hearing.members(many);
-        assert!((0..100).all(|_| hearing.opens(node(1))));
-        hearing.poked(node(2));
-        assert_eq!(hearing.poked.len(), 1);
-        assert!(hearing.opens(node(2)) && hearing.poked.is_empty());
-        hearing.poked(NodeId::of_key(&[1u8, 2].repeat(16).try_into().unwrap()));
-        assert!(hearing.poked.is_empty(), "a non-member cannot be poked");
+        heartbeat_validator.set_members(many);
+        assert!((0..100).all(|_| heartbeat_validator.should_initiate(node(1))));
+        heartbeat_validator.poke(node(2));
+        assert_eq!(heartbeat_validator.poked.len(), 1);
+        assert!(heartbeat_validator.should_initiate(node(2)) && heartbeat_validator.poked.is_empty());
+        heartbeat_validator.poke(NodeId::of_key(&[1u8, 2].repeat(16).try_into().unwrap()));
+        assert!(heartbeat_validator.poked.is_empty(), "a non-member cannot be poked");
     }
 
     #[test]
     fn offences_are_bounded() {
         let now = start();
-        let mut hearing = hearing(beat(1, 1), now);
+        let mut heartbeat_validator = validator(beat(1, 1), now);
         for n in 0..=255 {
-            hearing.report(node(n), Offence::Poison(Poison::Keys), now);
+            heartbeat_validator.report(node(n), Offence::InvalidMessage(InvalidGossip::Keys), now);
         }
-        assert_eq!(hearing.offences(now).len(), OFFENCES_MAX);
+        assert_eq!(heartbeat_validator.offences(now).len(), OFFENCES_MAX);
     }
 }

@@ -27,27 +27,27 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use self::backoff::Backoff;
-use self::heartbeats::{Hearing, Offence};
-use self::socket::Wire;
+use self::heartbeats::{HeartbeatValidator, Offence};
+use self::socket::MeshTransport;
 use crate::counter::{Counter, Counters};
 use crate::id::{ClusterId, NodeId};
 use crate::mesh::queue::Queue;
-use crate::store::data_dir::Home;
+use crate::store::data_dir::DataDir;
 use crate::wallclock;
 
 /// How often to gossip with members that are not live, so that long partitions heal.
-const POKE_EVERY: Duration = Duration::from_secs(5);
+const POKE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the peer whose message crashed the task stays muted.
-const MUTED: Duration = Duration::from_secs(600);
+const MUTE_DURATION: Duration = Duration::from_secs(600);
 /// Capacity of the queue of pokes: requests to gossip with a node immediately.
-const POKES: usize = 64;
+const POKE_QUEUE_LEN: usize = 64;
 
 /// The identity and transport of the gossip task.
 pub(crate) struct Settings {
     pub(crate) own: NodeId,
     pub(crate) cluster: ClusterId,
     /// The data directory, which persists the generation.
-    pub(crate) home: Home,
+    pub(crate) data_dir: DataDir,
     /// Messages received from peers.
     pub(crate) inbox: Arc<Queue<(NodeId, Bytes)>>,
     /// Sends a message to a peer.
@@ -66,7 +66,7 @@ impl std::fmt::Debug for Settings {
 /// A running gossip task. Clones are handles to the same one.
 #[derive(Debug, Clone)]
 pub(crate) struct Gossip {
-    wire: Wire,
+    transport: MeshTransport,
     live: watch::Receiver<BTreeSet<NodeId>>,
     pokes: mpsc::Sender<NodeId>,
     ended: watch::Receiver<Option<String>>,
@@ -78,32 +78,32 @@ impl Gossip {
         let Settings {
             own,
             cluster,
-            home,
+            data_dir: home,
             inbox,
             send,
             counters,
         } = settings;
-        let hearing = Arc::new(Mutex::new(Hearing::default()));
-        let wire = Wire {
+        let hearing = Arc::new(Mutex::new(HeartbeatValidator::default()));
+        let wire = MeshTransport {
             own,
             cluster,
             inbox,
             send,
-            hearing,
+            validator: hearing,
             counters,
         };
         let (live_tx, live) = watch::channel(BTreeSet::new());
         let (ended_tx, ended) = watch::channel(None);
-        let (pokes, pokes_rx) = mpsc::channel(POKES);
+        let (pokes, pokes_rx) = mpsc::channel(POKE_QUEUE_LEN);
         let gossip = Self {
-            wire: wire.clone(),
+            transport: wire.clone(),
             live,
             pokes,
             ended,
         };
         let task = Task {
-            wire,
-            home,
+            transport: wire,
+            data_dir: home,
             live: live_tx,
             ended: ended_tx,
             pokes: pokes_rx,
@@ -114,21 +114,21 @@ impl Gossip {
     }
 
     /// Sets the members. Gossip from other nodes is ignored.
-    pub(crate) fn members(&self, mut members: BTreeSet<NodeId>) {
-        members.remove(&self.wire.own);
-        self.wire.hearing().members(members);
+    pub(crate) fn set_members(&self, mut members: BTreeSet<NodeId>) {
+        members.remove(&self.transport.own);
+        self.transport.validator().set_members(members);
     }
 
     /// Records a new connection to a node, and schedules an exchange with it.
     pub(crate) fn connected(&self, node: NodeId) {
-        self.wire.hearing().connection(node, true);
+        self.transport.validator().set_connected(node, true);
         // If the queue is full, the periodic retry reaches the node soon enough.
         let _full = self.pokes.try_send(node);
     }
 
     /// Records that the connection to a node was lost.
     pub(crate) fn disconnected(&self, node: NodeId) {
-        self.wire.hearing().connection(node, false);
+        self.transport.validator().set_connected(node, false);
     }
 
     /// The nodes that gossip considers alive, excluding this one.
@@ -143,18 +143,18 @@ impl Gossip {
 
     /// The peers' recent gossip offences.
     pub(crate) fn offences(&self) -> Vec<(NodeId, Offence)> {
-        self.wire.hearing().offences(wallclock::monotonic())
+        self.transport.validator().offences(wallclock::monotonic())
     }
 
     /// The peers whose gossip is being ignored.
     pub(crate) fn muted(&self) -> BTreeSet<NodeId> {
-        self.wire.hearing().muted(wallclock::monotonic())
+        self.transport.validator().muted(wallclock::monotonic())
     }
 }
 
 struct Task {
-    wire: Wire,
-    home: Home,
+    transport: MeshTransport,
+    data_dir: DataDir,
     live: watch::Sender<BTreeSet<NodeId>>,
     ended: watch::Sender<Option<String>>,
     pokes: mpsc::Receiver<NodeId>,
@@ -179,7 +179,7 @@ impl Task {
                 return;
             }
             let ran = wallclock::monotonic().duration_since(started);
-            self.blame(&why, ran);
+            self.handle_exit(&why, ran);
             tokio::select! {
                 () = sleep(backoff.after(ran)) => {}
                 () = self.stop.cancelled() => return,
@@ -187,13 +187,15 @@ impl Task {
         }
     }
 
-    fn blame(&self, why: &str, ran: Duration) {
-        self.wire.counters.add(Counter::GossipRestarts);
+    fn handle_exit(&self, why: &str, ran: Duration) {
+        self.transport.counters.add(Counter::GossipRestarts);
         self.live.send_replace(BTreeSet::new());
-        self.wire.inbox.clear();
-        let last = self.wire.hearing().take_last();
+        self.transport.inbox.clear();
+        let last = self.transport.validator().take_last_sender();
         if let Some(node) = last {
-            self.wire.hearing().mute(node, wallclock::monotonic() + MUTED);
+            self.transport
+                .validator()
+                .mute(node, wallclock::monotonic() + MUTE_DURATION);
         }
         tracing::error!(muted = ?last, ?ran, "gossip ended, it is started again: {why}");
         self.ended.send_replace(Some(why.to_owned()));
@@ -201,15 +203,15 @@ impl Task {
 
     async fn spawn(&self) -> anyhow::Result<ChitchatHandle> {
         let nanos = u64::try_from(wallclock::since_epoch().as_nanos()).unwrap_or(u64::MAX);
-        let home = self.home.clone();
-        let kept = tokio::task::spawn_blocking(move || home.next_generation(nanos)).await?;
+        let data_dir = self.data_dir.clone();
+        let kept = tokio::task::spawn_blocking(move || data_dir.next_generation(nanos)).await?;
         // A full disk must not make the node look dead, and the clock is normally above the last generation.
         let generation = kept.unwrap_or_else(|error| {
             tracing::warn!("cannot save the restart counter: {error}");
             nanos
         });
-        let config = config::of(self.wire.own, self.wire.cluster, generation);
-        spawn_chitchat(config, Vec::new(), &self.wire).await
+        let config = config::of(self.transport.own, self.transport.cluster, generation);
+        spawn_chitchat(config, Vec::new(), &self.transport).await
     }
 
     /// Publishes the running task's live set until the task ends or gossip is stopped. Returns the reason.
@@ -217,7 +219,7 @@ impl Task {
         let chitchat = handle.chitchat();
         let mut changes = chitchat.lock().await.live_nodes_watcher();
         let mut ended = std::pin::pin!(handle.termination_watcher());
-        let mut ticks = interval(POKE_EVERY);
+        let mut ticks = interval(POKE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -228,37 +230,37 @@ impl Task {
                         return "its state is gone".to_owned();
                     }
                     changes.mark_unchanged();
-                    self.look(&*chitchat.lock().await);
+                    self.publish_live(&*chitchat.lock().await);
                 }
                 Some(node) = self.pokes.recv() => self.poke(handle, node),
                 _ = ticks.tick() => {
-                    self.look(&*chitchat.lock().await);
+                    self.publish_live(&*chitchat.lock().await);
                     self.poke_missing(handle);
                 }
             }
         }
     }
 
-    fn look(&self, chitchat: &Chitchat) {
-        let hearing = self.wire.hearing();
+    fn publish_live(&self, chitchat: &Chitchat) {
+        let heartbeat_validator = self.transport.validator();
         let live = view::live(
             chitchat.node_states().keys(),
             chitchat.live_nodes(),
-            self.wire.own,
-            |node| hearing.generation(node),
+            self.transport.own,
+            |node| heartbeat_validator.generation(node),
         );
-        drop(hearing);
+        drop(heartbeat_validator);
         self.live
             .send_if_modified(|before| std::mem::replace(before, live.clone()) != live);
     }
 
     fn poke_missing(&self, handle: &ChitchatHandle) {
-        let missing = self.wire.hearing().missing(&self.live.borrow());
+        let missing = self.transport.validator().missing(&self.live.borrow());
         missing.into_iter().for_each(|node| self.poke(handle, node));
     }
 
     fn poke(&self, handle: &ChitchatHandle, node: NodeId) {
-        self.wire.hearing().poked(node);
+        self.transport.validator().poke(node);
         // This fails only if the task has ended, which `watch` detects.
         let _ended = handle.gossip(address::of(node));
     }
@@ -266,8 +268,8 @@ impl Task {
 
 /// Asserts that filtering is idempotent, and that its output fits in a gossip message.
 #[cfg(any(test, feature = "fuzzing"))]
-pub(crate) fn check_sieve(bytes: &[u8]) {
-    let sift = |bytes: &[u8]| filter::sieve(bytes, "cluster", |_, said| Some(said));
+pub(crate) fn check_filter(bytes: &[u8]) {
+    let sift = |bytes: &[u8]| filter::filter_message(bytes, "cluster", |_, heartbeat| Some(heartbeat));
     if let Ok(first) = sift(bytes) {
         assert!(first.message.len() <= crate::mesh::frame::GOSSIP_MAX);
         let again = sift(&first.message);

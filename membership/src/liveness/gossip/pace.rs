@@ -2,7 +2,7 @@
 //! Above 300 members, some exchanges are skipped to keep the traffic at the level of 300. Replies are always sent.
 
 /// The largest cluster size at which no exchange is skipped.
-pub(crate) const FULL: usize = 300;
+pub(crate) const UNPACED_MEMBERS_MAX: usize = 300;
 
 /// Decides which exchanges to start.
 #[derive(Debug, Default)]
@@ -13,8 +13,8 @@ pub(crate) struct Pace {
 
 impl Pace {
     /// Whether to start the next exchange in a cluster of `members` nodes.
-    pub(crate) fn opens(&mut self, members: usize) -> bool {
-        self.credit = self.credit.min(members) + FULL.min(members);
+    pub(crate) fn should_initiate(&mut self, members: usize) -> bool {
+        self.credit = self.credit.min(members) + UNPACED_MEMBERS_MAX.min(members);
         let opens = self.credit >= members;
         if opens {
             self.credit -= members;
@@ -39,7 +39,7 @@ mod tests {
             (800, 300),
         ] {
             let mut pace = Pace::default();
-            let count = (0..800).filter(|_| pace.opens(members)).count();
+            let count = (0..800).filter(|_| pace.should_initiate(members)).count();
             assert_eq!(count, opened, "{members} members");
         }
     }
@@ -47,8 +47,11 @@ mod tests {
     #[test]
     fn size_change_causes_no_burst_or_stall() {
         let mut pace = Pace::default();
-        assert!((0..1_000).filter(|_| pace.opens(800)).count() > 300);
-        assert!((0..10).all(|_| pace.opens(2)));
-        assert!((0..4).any(|_| pace.opens(800)), "at least every third exchange starts");
+        assert!((0..1_000).filter(|_| pace.should_initiate(800)).count() > 300);
+        assert!((0..10).all(|_| pace.should_initiate(2)));
+        assert!(
+            (0..4).any(|_| pace.should_initiate(800)),
+            "at least every third exchange starts"
+        );
     }
 }

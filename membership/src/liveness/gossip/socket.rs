@@ -13,8 +13,8 @@ use tokio::time::timeout_at;
 
 use super::address;
 use super::codec::Codec;
-use super::filter::{self, Sieved};
-use super::heartbeats::{Hearing, Offence};
+use super::filter::{self, Filtered};
+use super::heartbeats::{HeartbeatValidator, Offence};
 use crate::counter::{Counter, Counters};
 use crate::id::{ClusterId, NodeId};
 use crate::mesh::queue::Queue;
@@ -28,82 +28,82 @@ pub(crate) type Send = dyn Fn(NodeId, Bytes) + std::marker::Send + Sync;
 
 /// The chitchat transport: the state that its sockets share with the rest of gossip.
 #[derive(Clone)]
-pub(crate) struct Wire {
+pub(crate) struct MeshTransport {
     pub(crate) own: NodeId,
     pub(crate) cluster: ClusterId,
     pub(crate) inbox: Arc<Queue<(NodeId, Bytes)>>,
     pub(crate) send: Arc<Send>,
-    pub(crate) hearing: Arc<Mutex<Hearing>>,
+    pub(crate) validator: Arc<Mutex<HeartbeatValidator>>,
     pub(crate) counters: Arc<Counters>,
 }
 
-impl std::fmt::Debug for Wire {
+impl std::fmt::Debug for MeshTransport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Wire").field("own", &self.own).finish_non_exhaustive()
     }
 }
 
-impl Wire {
-    pub(crate) fn hearing(&self) -> MutexGuard<'_, Hearing> {
-        self.hearing.lock().unwrap_or_else(PoisonError::into_inner)
+impl MeshTransport {
+    pub(crate) fn validator(&self) -> MutexGuard<'_, HeartbeatValidator> {
+        self.validator.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[async_trait]
-impl Transport for Wire {
+impl Transport for MeshTransport {
     async fn open(&self, _listen: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let codec = Codec::open().await?;
         Ok(Box::new(MeshSocket {
-            wire: self.clone(),
+            transport: self.clone(),
             codec,
-            reading: Reading::Nothing,
+            decode_state: DecodeState::Idle,
         }))
     }
 }
 
 /// The progress of decoding one message. It is stored in the socket because `recv` may be cancelled at any await.
 #[derive(Debug)]
-enum Reading {
-    Nothing,
+enum DecodeState {
+    Idle,
     /// These bytes have yet to be submitted to the codec.
-    Next(NodeId, Bytes),
+    Pending(NodeId, Bytes),
     /// The bytes were submitted, and the codec's result is due by this deadline.
-    Begun(NodeId, usize, tokio::time::Instant),
+    Submitted(NodeId, usize, tokio::time::Instant),
     /// The decoded message was passed to chitchat. The end marker that the codec sends after it has yet to be read.
-    Told(tokio::time::Instant),
+    AwaitingSentinel(tokio::time::Instant),
 }
 
 #[derive(Debug)]
 struct MeshSocket {
-    wire: Wire,
+    transport: MeshTransport,
     codec: Codec,
-    reading: Reading,
+    decode_state: DecodeState,
 }
 
 impl MeshSocket {
     /// Filters a message, and returns the bytes for chitchat unless it is rejected.
-    fn accepts(&self, from: NodeId, message: &[u8]) -> Option<Bytes> {
-        let (mut hearing, now) = (self.wire.hearing(), wallclock::monotonic());
-        if !hearing.hears(from, now) {
-            self.wire.counters.add(Counter::GossipRefused);
+    fn filter_incoming(&self, from: NodeId, message: &[u8]) -> Option<Bytes> {
+        let (mut heartbeat_validator, now) = (self.transport.validator(), wallclock::monotonic());
+        if !heartbeat_validator.accepts_from(from, now) {
+            self.transport.counters.add(Counter::GossipRefused);
             return None;
         }
-        let cluster = self.wire.cluster.to_string();
+        let cluster = self.transport.cluster.to_string();
         // Every digest has an entry for this node. It is always dropped, so do not count it.
         let mut of_itself = 0;
-        let believes = |node, said| {
-            of_itself += u64::from(node == self.wire.own);
-            hearing.believes(from, node, said, now)
+        let believes = |node, heartbeat| {
+            of_itself += u64::from(node == self.transport.own);
+            heartbeat_validator.validate(from, node, heartbeat, now)
         };
-        match filter::sieve(message, &cluster, believes) {
-            Ok(Sieved { message, dropped }) => {
+        match filter::filter_message(message, &cluster, believes) {
+            Ok(Filtered { message, dropped }) => {
                 let dropped = dropped.saturating_sub(of_itself);
-                self.wire.counters.add_many(Counter::GossipUnbelieved, dropped);
+                self.transport.counters.add_many(Counter::GossipEntriesDropped, dropped);
                 Some(message)
             }
             Err(poison) => {
-                self.wire.counters.add(Counter::GossipInvalid);
-                hearing.report(from, Offence::Poison(poison), now);
+                self.transport.counters.add(Counter::GossipInvalid);
+                heartbeat_validator.report(from, Offence::InvalidMessage(poison), now);
                 None
             }
         }
@@ -116,7 +116,7 @@ impl MeshSocket {
             Err(_) => Err(anyhow::anyhow!("the loopback interface lost a datagram")),
         };
         if decoded.is_err() {
-            self.wire.hearing().reads(None);
+            self.transport.validator().set_last_sender(None);
         }
         decoded
     }
@@ -125,7 +125,7 @@ impl MeshSocket {
 #[async_trait]
 impl Socket for MeshSocket {
     fn local_addr(&self) -> anyhow::Result<SocketAddr> {
-        Ok(address::of(self.wire.own))
+        Ok(address::of(self.transport.own))
     }
 
     async fn send(&mut self, to: SocketAddr, envelope: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
@@ -133,52 +133,53 @@ impl Socket for MeshSocket {
             return Ok(SendOutcome { num_bytes_sent: 0 });
         };
         let opening = matches!(envelope.message, ChitchatMessage::Syn { .. });
-        if opening && !self.wire.hearing().opens(node) {
+        if opening && !self.transport.validator().should_initiate(node) {
             return Ok(SendOutcome { num_bytes_sent: 0 });
         }
         let Some(bytes) = self.codec.encode(envelope).await? else {
             return Ok(SendOutcome { num_bytes_sent: 0 });
         };
         let num_bytes_sent = bytes.len();
-        (self.wire.send)(node, bytes);
+        (self.transport.send)(node, bytes);
         Ok(SendOutcome { num_bytes_sent })
     }
 
     async fn recv(&mut self) -> anyhow::Result<RecvOutcome> {
         loop {
-            match &self.reading {
-                Reading::Nothing => {
-                    let (from, message) = self.wire.inbox.next().await;
-                    if let Some(sieved) = self.accepts(from, &message) {
-                        self.reading = Reading::Next(from, sieved);
+            match &self.decode_state {
+                DecodeState::Idle => {
+                    let (from, message) = self.transport.inbox.next().await;
+                    if let Some(filtered) = self.filter_incoming(from, &message) {
+                        self.decode_state = DecodeState::Pending(from, filtered);
                     }
                 }
-                Reading::Next(from, message) => {
+                DecodeState::Pending(from, message) => {
                     let (from, message) = (*from, message.clone());
                     // If cancelled, this is retried from the start; the codec's end marker separates the results.
-                    self.codec.begin(&message).await?;
-                    self.reading = Reading::Begun(from, message.len(), tokio::time::Instant::now() + LOOPBACK_DEADLINE);
+                    self.codec.submit(&message).await?;
+                    self.decode_state =
+                        DecodeState::Submitted(from, message.len(), tokio::time::Instant::now() + LOOPBACK_DEADLINE);
                 }
-                Reading::Begun(from, num_bytes_received, deadline) => {
+                DecodeState::Submitted(from, num_bytes_received, deadline) => {
                     let (from, num_bytes_received, deadline) = (*from, *num_bytes_received, *deadline);
                     let Some(envelope) = self.decoded(deadline).await? else {
-                        self.wire.counters.add(Counter::GossipInvalid);
-                        self.reading = Reading::Nothing;
+                        self.transport.counters.add(Counter::GossipInvalid);
+                        self.decode_state = DecodeState::Idle;
                         continue;
                     };
-                    self.reading = Reading::Told(deadline);
-                    self.wire.hearing().reads(Some(from));
+                    self.decode_state = DecodeState::AwaitingSentinel(deadline);
+                    self.transport.validator().set_last_sender(Some(from));
                     return Ok(RecvOutcome {
                         from_addr: address::of(from),
                         envelope,
                         num_bytes_received,
                     });
                 }
-                Reading::Told(deadline) => {
+                DecodeState::AwaitingSentinel(deadline) => {
                     let deadline = *deadline;
                     // A message that arrives before the codec's end marker is a duplicate from a retried submission.
                     if self.decoded(deadline).await?.is_none() {
-                        self.reading = Reading::Nothing;
+                        self.decode_state = DecodeState::Idle;
                     }
                 }
             }

@@ -58,8 +58,8 @@ mod tests {
     #[test]
     fn directly_reported_generation_overrides_highest() {
         let known = [id(1, 5), id(1, 9), id(2, 1)];
-        let said = |of: NodeId| (of == node(1)).then_some(5);
-        let seen = |alive: &[ChitchatId]| live(known.iter(), alive.iter(), node(0), said);
+        let reported = |of: NodeId| (of == node(1)).then_some(5);
+        let seen = |alive: &[ChitchatId]| live(known.iter(), alive.iter(), node(0), reported);
         assert_eq!(seen(&[id(1, 5), id(2, 1)]), BTreeSet::from([node(1), node(2)]));
         assert_eq!(seen(&[id(1, 9)]), BTreeSet::new());
     }

@@ -9,24 +9,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use crate::id::NodeId;
 
 /// Maximum concurrent connections per member.
-const SAME_MAX: usize = 4;
+const CONNECTIONS_PER_MEMBER_MAX: usize = 4;
 
 /// Counts the admitted connections of each member.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Places(Arc<Mutex<BTreeMap<NodeId, usize>>>);
+pub(crate) struct ConnectionLimiter(Arc<Mutex<BTreeMap<NodeId, usize>>>);
 
-impl Places {
+impl ConnectionLimiter {
     /// Acquires a permit for one more connection from `peer`, or returns `None` at the limit.
-    pub(crate) fn enter(&self, peer: NodeId) -> Option<Place> {
+    pub(crate) fn try_acquire(&self, peer: NodeId) -> Option<ConnectionPermit> {
         let mut taken = self.lock();
         let of_peer = taken.entry(peer).or_default();
-        if *of_peer >= SAME_MAX {
+        if *of_peer >= CONNECTIONS_PER_MEMBER_MAX {
             return None;
         }
         *of_peer += 1;
         drop(taken);
-        Some(Place {
-            places: self.clone(),
+        Some(ConnectionPermit {
+            limiter: self.clone(),
             peer,
         })
     }
@@ -38,14 +38,14 @@ impl Places {
 
 /// A permit for one connection, released on drop.
 #[derive(Debug)]
-pub(crate) struct Place {
-    places: Places,
+pub(crate) struct ConnectionPermit {
+    limiter: ConnectionLimiter,
     peer: NodeId,
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut taken = self.places.lock();
+        let mut taken = self.limiter.lock();
         if let Some(of_peer) = taken.get_mut(&self.peer) {
             *of_peer -= 1;
             if *of_peer == 0 {
@@ -62,13 +62,16 @@ mod tests {
     #[test]
     fn limit_is_per_member_and_permits_are_released() {
         let (one, two) = (NodeId::of_key(&[1; 32]), NodeId::of_key(&[2; 32]));
-        let places = Places::default();
-        let mut held: Vec<_> = (0..10).filter_map(|_| places.enter(one)).collect();
-        assert_eq!(held.len(), SAME_MAX);
-        assert!(places.enter(two).is_some(), "other members are unaffected");
+        let places = ConnectionLimiter::default();
+        let mut held: Vec<_> = (0..10).filter_map(|_| places.try_acquire(one)).collect();
+        assert_eq!(held.len(), CONNECTIONS_PER_MEMBER_MAX);
+        assert!(places.try_acquire(two).is_some(), "other members are unaffected");
         held.pop();
-        held.extend(places.enter(one));
-        assert_eq!((held.len(), places.enter(one).is_none()), (SAME_MAX, true));
+        held.extend(places.try_acquire(one));
+        assert_eq!(
+            (held.len(), places.try_acquire(one).is_none()),
+            (CONNECTIONS_PER_MEMBER_MAX, true)
+        );
         held.clear();
         assert!(places.lock().is_empty());
     }

@@ -16,48 +16,54 @@ const PEERS_MAX: usize = 2_000;
 
 /// One peer's token bucket.
 #[derive(Debug, Clone, Copy)]
-struct Meter {
-    left: u32,
+struct TokenBucket {
+    tokens: u32,
     /// The time up to which tokens have been added.
-    at: Instant,
+    refilled_at: Instant,
 }
 
-impl Meter {
+impl TokenBucket {
     fn refill(&mut self, now: Instant) {
         let each = Duration::from_secs(1) / PER_SECOND;
-        let gained = now.saturating_duration_since(self.at).as_nanos() / each.as_nanos();
+        let gained = now.saturating_duration_since(self.refilled_at).as_nanos() / each.as_nanos();
         let gained = u32::try_from(gained).unwrap_or(u32::MAX);
-        if self.left.saturating_add(gained) >= BURST {
-            *self = Self { left: BURST, at: now };
+        if self.tokens.saturating_add(gained) >= BURST {
+            *self = Self {
+                tokens: BURST,
+                refilled_at: now,
+            };
         } else {
-            self.left += gained;
-            self.at += each * gained;
+            self.tokens += gained;
+            self.refilled_at += each * gained;
         }
     }
 }
 
 /// The token buckets of all peers.
 #[derive(Debug, Default)]
-pub(crate) struct Meters(BTreeMap<NodeId, Meter>);
+pub(crate) struct GossipRateLimiter(BTreeMap<NodeId, TokenBucket>);
 
-impl Meters {
+impl GossipRateLimiter {
     /// Takes a token for one message from `peer`. Returns false if the peer is over its limit.
-    pub(crate) fn takes(&mut self, peer: NodeId, now: Instant) -> bool {
+    pub(crate) fn try_acquire(&mut self, peer: NodeId, now: Instant) -> bool {
         if self.0.len() >= PEERS_MAX {
-            self.forget_full(now);
+            self.prune_full(now);
         }
-        let meter = self.0.entry(peer).or_insert(Meter { left: BURST, at: now });
+        let meter = self.0.entry(peer).or_insert(TokenBucket {
+            tokens: BURST,
+            refilled_at: now,
+        });
         meter.refill(now);
-        let takes = meter.left > 0;
-        meter.left = meter.left.saturating_sub(1);
+        let takes = meter.tokens > 0;
+        meter.tokens = meter.tokens.saturating_sub(1);
         takes
     }
 
     /// Removes full buckets, which are equivalent to new ones.
-    fn forget_full(&mut self, now: Instant) {
+    fn prune_full(&mut self, now: Instant) {
         self.0.retain(|_, meter| {
             meter.refill(now);
-            meter.left < BURST
+            meter.tokens < BURST
         });
     }
 }
@@ -79,32 +85,32 @@ mod tests {
 
     #[test]
     fn flood_is_cut_off_at_burst_without_affecting_other_peers() {
-        let (mut meters, now) = (Meters::default(), start());
-        let taken = (0..10_000).filter(|_| meters.takes(node(1), now)).count();
+        let (mut meters, now) = (GossipRateLimiter::default(), start());
+        let taken = (0..10_000).filter(|_| meters.try_acquire(node(1), now)).count();
         assert_eq!(taken, BURST as usize);
-        assert!(meters.takes(node(2), now));
+        assert!(meters.try_acquire(node(2), now));
     }
 
     #[test]
     fn sustained_rate_is_always_accepted() {
-        let (mut meters, mut now) = (Meters::default(), start());
-        let taken = (0..10_000).filter(|_| meters.takes(node(1), now)).count();
+        let (mut meters, mut now) = (GossipRateLimiter::default(), start());
+        let taken = (0..10_000).filter(|_| meters.try_acquire(node(1), now)).count();
         assert_eq!(taken, BURST as usize);
         let step = Duration::from_secs(1) / PER_SECOND;
         for n in 0..10_000 {
             now += step;
-            assert!(meters.takes(node(1), now), "{n}");
+            assert!(meters.try_acquire(node(1), now), "{n}");
         }
         let late = now + Duration::from_secs(3_600);
-        let taken = (0..10_000).filter(|_| meters.takes(node(1), late)).count();
+        let taken = (0..10_000).filter(|_| meters.try_acquire(node(1), late)).count();
         assert_eq!(taken, BURST as usize, "tokens are capped at the burst size");
     }
 
     #[test]
     fn idle_peers_are_pruned() {
-        let (mut meters, now) = (Meters::default(), start());
+        let (mut meters, now) = (GossipRateLimiter::default(), start());
         for n in 0..10_000 {
-            meters.takes(node(n), now + Duration::from_millis(n.into()));
+            meters.try_acquire(node(n), now + Duration::from_millis(n.into()));
         }
         assert!(meters.0.len() <= PEERS_MAX);
     }

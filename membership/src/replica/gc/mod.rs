@@ -32,7 +32,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Replica, Survey, writer};
+use super::{Replica, TombstoneSummary, writer};
+pub use crate::compat::replica_gc::*;
 use crate::id::{NodeId, Scope};
 use crate::record::keyring::NODE_NAME;
 use crate::record::node::NODE_KIND;
@@ -46,10 +47,10 @@ pub const SEEN_NAME: &str = "seen";
 /// Maximum number of writing nodes that the garbage collection state ([`Seen`]) tracks, at about 40 bytes each.
 /// Deletions that involve further nodes are never garbage-collected.
 pub const WRITERS_MAX: usize = 256;
-/// Maximum number of removed nodes on whose behalf a member publishes a checksum of their writes ([`Stated`]).
-const ORPHANS_MAX: usize = 64;
+/// Maximum number of removed nodes on whose behalf a member publishes a checksum of their writes ([`Statement`]).
+const REMOVED_WRITERS_MAX: usize = 64;
 /// Maximum number of checksums in one [`Seen`] fact: those for removed nodes, plus two for the publisher's own writes.
-const STATED_MAX: usize = ORPHANS_MAX + 2;
+const STATEMENTS_MAX: usize = REMOVED_WRITERS_MAX + 2;
 /// The version of the format in which [`Seen`] is encoded in a fact.
 const BODY_VERSION: u16 = 1;
 
@@ -66,14 +67,14 @@ pub struct Seen {
     ///
     /// The first covers all writes. A deletion that conflicts with an update cannot be garbage-collected, so a second
     /// checksum then covers only the writes before it. The member with the lowest ID adds those of removed nodes.
-    pub stated: Vec<Stated>,
+    pub stated: Vec<Statement>,
     /// For each node that writes objects, how far its writes are confirmed and how far they need to be.
-    pub columns: BTreeMap<NodeId, Column>,
+    pub columns: BTreeMap<NodeId, WriterCounters>,
 }
 
 /// How far one node's object writes are confirmed as received, in terms of that node's write counter. Zero means none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Column {
+pub struct WriterCounters {
     /// The write counter that all members must confirm before the publisher can garbage-collect its stored deletions.
     pub want: u64,
     /// The write counter up to which the publisher confirms having the writer's versions, as verified by checksum.
@@ -85,7 +86,7 @@ pub struct Column {
 /// A checksum of the current object versions that one node wrote, with which peers verify that they have them all. It
 /// excludes garbage-collected deletions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stated {
+pub struct Statement {
     /// The node that wrote the object versions that the checksum covers.
     pub writer: NodeId,
     /// The highest write counter that the checksum covers.
@@ -118,16 +119,16 @@ impl Seen {
         self.vector(|column| column.seen)
     }
 
-    fn vector(&self, of: impl Fn(&Column) -> u64) -> VersionVector {
+    fn vector(&self, of: impl Fn(&WriterCounters) -> u64) -> VersionVector {
         let counters = self.columns.iter().map(|(&writer, column)| (writer, of(column)));
         VersionVector(counters.filter(|&(_, counter)| counter > 0).collect())
     }
 
-    fn column(&self, writer: NodeId) -> Column {
+    fn column(&self, writer: NodeId) -> WriterCounters {
         self.columns.get(&writer).copied().unwrap_or_default()
     }
 
-    fn is_open(&self) -> bool {
+    fn wants_confirmation(&self) -> bool {
         self.columns.values().any(|column| column.want > 0)
     }
 }
@@ -142,7 +143,7 @@ pub fn key() -> Key {
 #[must_use]
 pub fn members(replica: &Replica) -> BTreeSet<NodeId> {
     let key = Key::new(NODE_KIND, NODE_NAME);
-    let records = replica.facts_about(&Scope::System, &key);
+    let records = replica.facts_with_key(&Scope::System, &key);
     records.map(|fact| fact.origin).collect()
 }
 
@@ -155,7 +156,7 @@ pub fn list_digest(members: &BTreeSet<NodeId>) -> Digest {
 
 /// The garbage collection state that `node` last published, even if a disk restore has invalidated it. Also returns the
 /// epoch (generation) of the fact that carries it.
-fn said(replica: &Replica, scope: &Scope, node: NodeId) -> Option<(u64, Seen)> {
+fn published(replica: &Replica, scope: &Scope, node: NodeId) -> Option<(u64, Seen)> {
     let fact = replica.fact(scope, node, &key())?;
     let body = fact.body.as_ref().filter(|body| body.version == BODY_VERSION)?;
     Some((fact.epoch, postcard::from_bytes(&body.bytes).ok()?))
@@ -164,22 +165,22 @@ fn said(replica: &Replica, scope: &Scope, node: NodeId) -> Option<(u64, Seen)> {
 /// The garbage collection state that `node` has published, unless a disk restore has invalidated it.
 #[must_use]
 pub fn seen(replica: &Replica, scope: &Scope, node: NodeId) -> Option<Seen> {
-    said(replica, scope, node).and_then(|(epoch, seen)| (seen.epoch == epoch).then_some(seen))
+    published(replica, scope, node).and_then(|(epoch, seen)| (seen.epoch == epoch).then_some(seen))
 }
 
 /// Whether the garbage collection state of `node` is invalid, because the node has since republished its facts in a new
 /// epoch (generation), as after a disk restore.
 #[must_use]
-pub fn is_void(replica: &Replica, scope: &Scope, node: NodeId) -> bool {
-    said(replica, scope, node).is_some_and(|(epoch, seen)| seen.epoch != epoch)
+pub fn is_invalidated(replica: &Replica, scope: &Scope, node: NodeId) -> bool {
+    published(replica, scope, node).is_some_and(|(epoch, seen)| seen.epoch != epoch)
 }
 
 /// The peers from which a node can safely fetch all objects again after its disk was restored. Such a peer has
 /// confirmed every write that any member may have garbage-collected.
 #[must_use]
-pub fn authorities(replica: &Replica, scope: &Scope, me: NodeId, members: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+pub fn resync_sources(replica: &Replica, scope: &Scope, me: NodeId, members: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let mut floor = VersionVector::default();
-    for (_, seen) in members.iter().filter_map(|member| said(replica, scope, *member)) {
+    for (_, seen) in members.iter().filter_map(|member| published(replica, scope, *member)) {
         floor.join(&seen.floor());
     }
     let knows = |member: &&NodeId| seen(replica, scope, **member).is_some_and(|seen| seen.seen().covers(&floor));
@@ -190,14 +191,14 @@ pub fn authorities(replica: &Replica, scope: &Scope, me: NodeId, members: &BTree
 /// The latest checksum that the node `writer` published of its own object writes, even if a disk restore has
 /// invalidated it. The node must not reuse the write counters that the checksum covers.
 #[must_use]
-pub fn stated(replica: &Replica, scope: &Scope, writer: NodeId) -> Option<Stated> {
-    let (_, seen) = said(replica, scope, writer)?;
+pub fn own_statement(replica: &Replica, scope: &Scope, writer: NodeId) -> Option<Statement> {
+    let (_, seen) = published(replica, scope, writer)?;
     seen.stated.into_iter().find(|stated| stated.writer == writer)
 }
 
 /// The result of one round of garbage-collecting deleted objects in a domain, or in the cluster-wide data.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Next {
+pub struct GcPlan {
     /// The garbage collection state that this node should publish. `None` if the published one is up to date.
     pub say: Option<Seen>,
     /// Whether another round is needed, because some member still stores deletions to garbage-collect.
@@ -206,7 +207,7 @@ pub struct Next {
 
 /// The inputs from which this node computes the garbage collection state ([`Seen`]) that it publishes.
 #[derive(Debug)]
-pub struct Observer<'a> {
+pub struct GcPlanner<'a> {
     /// This node's copy of the replicated objects and facts.
     pub replica: &'a Replica,
     /// The domain whose deleted objects are to be garbage-collected, or `System` for cluster-wide objects.
@@ -220,21 +221,24 @@ pub struct Observer<'a> {
     pub gathered: bool,
 }
 
-impl Observer<'_> {
+impl GcPlanner<'_> {
     /// Runs one garbage collection round: computes the state that this node should publish, and whether more rounds are
     /// needed.
     #[must_use]
-    pub fn next(&self) -> Next {
-        if is_void(self.replica, self.scope, self.me) {
-            return Next { say: None, open: true };
+    pub fn plan(&self) -> GcPlan {
+        if is_invalidated(self.replica, self.scope, self.me) {
+            return GcPlan { say: None, open: true };
         }
         let own = seen(self.replica, self.scope, self.me);
         let others = self.others();
-        let survey = self.replica.survey(self.scope);
+        let survey = self.replica.tombstone_summary(self.scope);
         let list = list_digest(self.members);
-        let open = !survey.wanted.0.is_empty() || others.values().any(|seen| seen.list == list && seen.is_open());
+        let open = !survey.wanted.0.is_empty()
+            || others
+                .values()
+                .any(|seen| seen.list == list && seen.wants_confirmation());
         if own.is_none() && !open {
-            return Next::default();
+            return GcPlan::default();
         }
         let mut draft = Seen {
             epoch: self.replica.head(self.scope, self.me).map_or(1, |head| head.epoch),
@@ -242,19 +246,22 @@ impl Observer<'_> {
         };
         if self.gathered && open {
             draft.list = list;
-            self.want(&mut draft, &others, &survey);
-            self.vouch(&mut draft, &others, &survey);
+            self.update_wants(&mut draft, &others, &survey);
+            self.confirm(&mut draft, &others, &survey);
         } else if self.gathered {
             draft.columns.values_mut().for_each(|column| column.want = 0);
         }
-        self.raise(&mut draft, &others);
-        let said = own.unwrap_or_default();
-        if draft.columns != said.columns || draft.list != said.list || self.is_asked(&draft, &others) {
-            self.state(&mut draft, &survey);
+        self.raise_floors(&mut draft, &others);
+        let published = own.unwrap_or_default();
+        if draft.columns != published.columns
+            || draft.list != published.list
+            || self.is_statement_needed(&draft, &others)
+        {
+            self.update_statements(&mut draft, &survey);
         }
-        draft.columns.retain(|_, column| *column != Column::default());
-        Next {
-            say: (draft != said).then_some(draft),
+        draft.columns.retain(|_, column| *column != WriterCounters::default());
+        GcPlan {
+            say: (draft != published).then_some(draft),
             open,
         }
     }
@@ -262,8 +269,8 @@ impl Observer<'_> {
     /// The members that block garbage collection, because they have not yet confirmed the deletions that this node
     /// stores.
     #[must_use]
-    pub fn missing(&self) -> BTreeSet<NodeId> {
-        let survey = self.replica.survey(self.scope);
+    pub fn blocking_members(&self) -> BTreeSet<NodeId> {
+        let survey = self.replica.tombstone_summary(self.scope);
         let list = list_digest(self.members);
         let holds_back = |member: &&NodeId| {
             seen(self.replica, self.scope, **member)
@@ -285,7 +292,7 @@ impl Observer<'_> {
 
     /// Records in `draft` how far each node's writes must be confirmed before this node can garbage-collect its
     /// deletions. Also adds an entry for each node whose writes another member needs confirmed.
-    fn want(&self, draft: &mut Seen, others: &BTreeMap<NodeId, Seen>, survey: &Survey) {
+    fn update_wants(&self, draft: &mut Seen, others: &BTreeMap<NodeId, Seen>, survey: &TombstoneSummary) {
         for column in draft.columns.values_mut() {
             column.want = 0;
         }
@@ -307,29 +314,39 @@ impl Observer<'_> {
     }
 
     /// Confirms, in `draft`, the writes of each node whose published checksum matches the object versions stored here.
-    fn vouch(&self, draft: &mut Seen, others: &BTreeMap<NodeId, Seen>, survey: &Survey) {
-        let speaker = self.members.first().copied();
-        let mut stated: BTreeMap<(NodeId, u64), (Stated, VersionVector)> = BTreeMap::new();
+    fn confirm(&self, draft: &mut Seen, others: &BTreeMap<NodeId, Seen>, survey: &TombstoneSummary) {
+        let first_member = self.members.first().copied();
+        let mut stated: BTreeMap<(NodeId, u64), (Statement, VersionVector)> = BTreeMap::new();
         for (&sayer, seen) in others {
-            let may = |writer: NodeId| writer == sayer || (Some(sayer) == speaker && !self.members.contains(&writer));
-            for entry in seen.stated.iter().take(STATED_MAX).filter(|entry| may(entry.writer)) {
+            let may =
+                |writer: NodeId| writer == sayer || (Some(sayer) == first_member && !self.members.contains(&writer));
+            for entry in seen
+                .stated
+                .iter()
+                .take(STATEMENTS_MAX)
+                .filter(|entry| may(entry.writer))
+            {
                 stated.insert((entry.writer, entry.upto), (*entry, seen.floor()));
             }
         }
         stated.retain(|(writer, upto), _| draft.columns.get(writer).is_some_and(|column| column.seen < *upto));
         let held = self
             .replica
-            .sums_of(self.scope, stated.iter().map(|(&at, (_, floor))| (at, floor)));
+            .statement_sums(self.scope, stated.iter().map(|(&at, (_, floor))| (at, floor)));
         // A node may publish several checksums. They are visited by ascending write counter, so the highest match wins.
         for (&(writer, upto), (entry, _)) in &stated {
             let same = held.get(&(writer, upto)).copied().unwrap_or_default() == entry.sum;
-            if same && !survey.is_open(writer, upto) {
+            if same && !survey.has_conflict(writer, upto) {
                 draft.columns.entry(writer).or_default().seen = upto;
             }
         }
-        let mine = draft.columns.keys().copied().filter(|writer| self.speaks_for(*writer));
+        let mine = draft
+            .columns
+            .keys()
+            .copied()
+            .filter(|writer| self.publishes_statement_for(*writer));
         for writer in mine.collect::<Vec<_>>() {
-            let upto = survey.settled(writer, self.last_of(writer));
+            let upto = survey.cap_below_conflict(writer, self.statement_limit(writer));
             let column = draft.columns.entry(writer).or_default();
             column.seen = column.seen.max(upto);
         }
@@ -338,17 +355,17 @@ impl Observer<'_> {
     /// Updates, for each writing node, the counter up to which all members have confirmed its writes (`floor`). It
     /// rises to the lowest confirmation of any member. It also rises to the value that most other members publish, but
     /// not above this node's own confirmation.
-    fn raise(&self, draft: &mut Seen, others: &BTreeMap<NodeId, Seen>) {
+    fn raise_floors(&self, draft: &mut Seen, others: &BTreeMap<NodeId, Seen>) {
         let alone = self.members.len() == 1 && !self.gathered;
         let all = !alone && others.len() + 1 == self.members.len();
         let all = all && others.values().all(|seen| seen.list == draft.list);
         for (writer, column) in &mut draft.columns {
-            let said = || others.values().map(|seen| seen.column(*writer));
+            let columns = || others.values().map(|seen| seen.column(*writer));
             if all {
-                let lowest = said().map(|column| column.seen).fold(column.seen, u64::min);
+                let lowest = columns().map(|column| column.seen).fold(column.seen, u64::min);
                 column.floor = column.floor.max(lowest);
             }
-            let mut claims: Vec<u64> = said().map(|column| column.floor).collect();
+            let mut claims: Vec<u64> = columns().map(|column| column.floor).collect();
             claims.sort_unstable_by(|a, b| b.cmp(a));
             // The highest `floor` counter that more than half of the other members have published or exceeded.
             let most = claims
@@ -361,32 +378,36 @@ impl Observer<'_> {
 
     /// Whether another member needs a checksum from this node to confirm writes: this node's own, or those of a removed
     /// node for which it publishes checksums.
-    fn is_asked(&self, draft: &Seen, others: &BTreeMap<NodeId, Seen>) -> bool {
-        let waits = |(writer, column): (&NodeId, &Column)| self.speaks_for(*writer) && column.want > column.seen;
+    fn is_statement_needed(&self, draft: &Seen, others: &BTreeMap<NodeId, Seen>) -> bool {
+        let waits = |(writer, column): (&NodeId, &WriterCounters)| {
+            self.publishes_statement_for(*writer) && column.want > column.seen
+        };
         let theirs = others.values().filter(|seen| seen.list == draft.list);
         self.gathered && theirs.flat_map(|seen| &seen.columns).any(waits)
     }
 
-    fn state(&self, draft: &mut Seen, survey: &Survey) {
+    fn update_statements(&self, draft: &mut Seen, survey: &TombstoneSummary) {
         let writers: Vec<NodeId> = draft
             .columns
             .keys()
             .copied()
-            .filter(|writer| self.speaks_for(*writer))
+            .filter(|writer| self.publishes_statement_for(*writer))
             .collect();
         let orphans = writers.into_iter().filter(|writer| *writer != self.me);
-        let own = (self.me, self.last_of(self.me));
+        let own = (self.me, self.statement_limit(self.me));
         // Peers never confirm a deletion that conflicts with a concurrent update. So for each writer, publish a
         // checksum of only the writes before its first such deletion. The checksum of all this node's writes (`own`) is
         // always published too, because it records the highest write counter that this node has used.
         let settled = std::iter::once(self.me)
-            .chain(orphans.take(ORPHANS_MAX))
-            .map(|writer| (writer, survey.settled(writer, self.last_of(writer))));
+            .chain(orphans.take(REMOVED_WRITERS_MAX))
+            .map(|writer| (writer, survey.cap_below_conflict(writer, self.statement_limit(writer))));
         let settled = settled.filter(|at| *at != own && at.1 > 0);
         let all: Vec<(NodeId, u64)> = std::iter::once(own).chain(settled).collect();
         let floor = draft.floor();
-        let sums = self.replica.sums_of(self.scope, all.iter().map(|&at| (at, &floor)));
-        let stated = all.into_iter().map(|(writer, upto)| Stated {
+        let sums = self
+            .replica
+            .statement_sums(self.scope, all.iter().map(|&at| (at, &floor)));
+        let stated = all.into_iter().map(|(writer, upto)| Statement {
             writer,
             upto,
             sum: sums.get(&(writer, upto)).copied().unwrap_or_default(),
@@ -394,16 +415,16 @@ impl Observer<'_> {
         draft.stated = stated.collect();
     }
 
-    fn speaks_for(&self, writer: NodeId) -> bool {
+    fn publishes_statement_for(&self, writer: NodeId) -> bool {
         writer == self.me || (self.members.first() == Some(&self.me) && !self.members.contains(&writer))
     }
 
-    fn last_of(&self, writer: NodeId) -> u64 {
+    fn statement_limit(&self, writer: NodeId) -> u64 {
         if writer != self.me {
             return u64::MAX;
         }
-        let said = [self.scope, &Scope::System].map(|scope| self.replica.facts_from(scope, self.me));
-        let stamp = said
+        let own_facts = [self.scope, &Scope::System].map(|scope| self.replica.facts_from(scope, self.me));
+        let stamp = own_facts
             .into_iter()
             .flatten()
             .map(|fact| fact.stamp)

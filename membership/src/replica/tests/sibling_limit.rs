@@ -9,9 +9,9 @@ use crate::record::signed::Signer as _;
 use crate::replica::*;
 use crate::sim::fixture::{Host, domain, stamp};
 
-/// A batch with one signed version of the test object, which claims to supersede the writes in `saw` (node, counter).
-fn version(writer: &Host, counter: u64, saw: &[(&Host, u64)]) -> Batch {
-    let context = VersionVector(saw.iter().map(|(host, counter)| (host.id(), *counter)).collect());
+/// A batch with one signed version of the test object, which claims to supersede the writes in `context_strategy` (node, counter).
+fn version(writer: &Host, counter: u64, seen: &[(&Host, u64)]) -> Batch {
+    let context = VersionVector(seen.iter().map(|(host, counter)| (host.id(), *counter)).collect());
     let intent = Intent {
         scope: domain("red"),
         key: Key::new("K", "x"),
@@ -54,22 +54,22 @@ fn counters(replica: &Replica, writer: &Host) -> BTreeSet<u64> {
 }
 
 /// The writes that a version claims to supersede: the highest write counter for each of the three test nodes.
-type Saw = [u64; 3];
+type Context = [u64; 3];
 
-/// Signs one object version per entry of `saw`, for each of three nodes. If a node's `rising` is set, each of its
+/// Signs one object version per entry of `context_strategy`, for each of three nodes. If a node's `rising` is set, each of its
 /// versions has seen all that its previous one had, as with an honest node.
-fn signed(saw: &[Vec<Saw>; 3], rising: [bool; 3]) -> Vec<Batch> {
+fn signed(contexts: &[Vec<Context>; 3], rising: [bool; 3]) -> Vec<Batch> {
     let hosts = [1, 2, 3].map(Host::new);
     let mut made = Vec::new();
-    for (writer, versions) in saw.iter().enumerate() {
+    for (writer, versions) in contexts.iter().enumerate() {
         let mut before: BTreeMap<usize, u64> = BTreeMap::new();
-        for (counter, saw) in (1..).zip(versions) {
+        for (counter, contexts) in (1..).zip(versions) {
             let mut seen = if rising[writer] {
                 std::mem::take(&mut before)
             } else {
                 BTreeMap::new()
             };
-            for (of, upto) in saw.iter().enumerate() {
+            for (of, upto) in contexts.iter().enumerate() {
                 let upto = if of == writer { (*upto).min(counter - 1) } else { *upto };
                 let known = seen.entry(of).or_default();
                 *known = upto.max(*known);
@@ -83,13 +83,13 @@ fn signed(saw: &[Vec<Saw>; 3], rising: [bool; 3]) -> Vec<Batch> {
 }
 
 /// Generates the writes that a version supersedes: mostly none, so that most versions are concurrent.
-fn saw() -> impl Strategy<Value = Saw> {
+fn context_strategy() -> impl Strategy<Value = Context> {
     let upto = || prop_oneof![6 => Just(0u64), 1 => 0u64..24];
     [upto(), upto(), upto()]
 }
 
-fn written(most: [usize; 3]) -> impl Strategy<Value = [Vec<Saw>; 3]> {
-    most.map(|most| proptest::collection::vec(saw(), 0..most))
+fn written(most: [usize; 3]) -> impl Strategy<Value = [Vec<Context>; 3]> {
+    most.map(|most| proptest::collection::vec(context_strategy(), 0..most))
 }
 
 proptest! {
@@ -97,11 +97,11 @@ proptest! {
 
     #[test]
     fn merge_order_does_not_matter_when_concurrent_versions_exceed_the_limit(
-        saw in written([24, 24, 6]),
+        context in written([24, 24, 6]),
         masks in [any::<u64>(), any::<u64>(), any::<u64>()],
         order in any::<u64>(),
     ) {
-        let made = signed(&saw, [true; 3]);
+        let made = signed(&context, [true; 3]);
         let part = |mask: u64| {
             let some = made.iter().enumerate().filter(|(at, _)| mask >> at & 1 == 1);
             merge_all(some.map(|(_, batch)| batch))
@@ -126,11 +126,11 @@ proptest! {
     /// that keep exchanging their state still end up with the same ones.
     #[test]
     fn connected_nodes_converge_despite_forged_causal_contexts(
-        saw in written([32, 4, 4]),
+        context in written([32, 4, 4]),
         heard in proptest::collection::vec(any::<[u64; 2]>(), 2..6),
         talks in proptest::collection::vec(any::<[prop::sample::Index; 2]>(), 0..12),
     ) {
-        let made = signed(&saw, [false, true, true]);
+        let made = signed(&context, [false, true, true]);
         let mut nodes: Vec<Replica> = heard.iter().map(|[mask, order]| {
             let some = made.iter().enumerate().filter(|(at, _)| mask >> at & 1 == 1);
             let mut some: Vec<&Batch> = some.map(|(_, batch)| batch).collect();

@@ -5,40 +5,40 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{AuthorError, Authored, Chain, Write, change, check_keys, check_size, context, last_counter};
+use super::{AuthorError, Authored, FactChainBuilder, Write, change, check_keys, check_size, context, last_counter};
 use crate::id::{NodeId, Scope};
 use crate::record::batch::{Batch, FactBatch, IntentBatch};
 use crate::record::hlc::Stamp;
 use crate::record::signed::{Signed, Signer};
 use crate::record::{Dot, Intent, Key};
-use crate::replica::facts::{Judgement, OriginFacts, judge};
+use crate::replica::facts::{BatchVerdict, OriginFacts, judge};
 use crate::replica::{Change, Replica};
 
 /// A group of this node's write batches that go to disk in one transaction. They must be merged into the replica in the
 /// order of their creation. If the transaction fails, the group is discarded and the next starts from the same state.
 #[derive(Debug, Default)]
-pub struct Turn {
-    said: BTreeMap<Scope, OriginFacts>,
-    wrote: BTreeSet<(Scope, Key)>,
+pub struct GroupCommit {
+    pending_facts: BTreeMap<Scope, OriginFacts>,
+    written_objects: BTreeSet<(Scope, Key)>,
     /// The highest write counter that the group's object writes have used.
     counter: u64,
     versions: usize,
     version_bytes: usize,
 }
 
-impl Turn {
+impl GroupCommit {
     /// Whether the group has no batches yet. If it has some, a write that is refused for lack of quota may fit in the
     /// next group, because the records that this group replaces count until it is merged.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.said.is_empty() && self.wrote.is_empty()
+        self.pending_facts.is_empty() && self.written_objects.is_empty()
     }
 
     /// Whether this group already writes the object. A second write must supersede the first, so it has to wait for a
     /// later group.
     #[must_use]
     pub fn has_written(&self, scope: &Scope, key: &Key) -> bool {
-        !self.wrote.is_empty() && self.wrote.contains(&(scope.clone(), key.clone()))
+        !self.written_objects.is_empty() && self.written_objects.contains(&(scope.clone(), key.clone()))
     }
 
     /// Adds to the group a signed batch that publishes or withdraws facts of this node. The facts are numbered after
@@ -52,26 +52,29 @@ impl Turn {
         stamp: Stamp,
     ) -> Result<Authored, AuthorError> {
         check_keys(&writes)?;
-        let held = self.said.get(scope).or_else(|| replica.origin(scope, signer.id()));
-        let mut chain = Chain::after(signer, scope, held);
+        let held = self
+            .pending_facts
+            .get(scope)
+            .or_else(|| replica.origin(scope, signer.id()));
+        let mut chain = FactChainBuilder::after(signer, scope, held);
         let first = chain.head.seq.saturating_add(1);
         // Keep timestamps increasing even if the clock went back across a restart.
         let last = chain.current.values().map(|fact| fact.value().stamp).max();
         let stamp = last.filter(|last| *last >= stamp).map_or(stamp, Stamp::next);
         for Write { key, body } in writes {
-            chain.say(key, body, stamp)?;
+            chain.append(key, body, stamp)?;
         }
-        chain.forget_withdrawn(first);
+        chain.drop_withdrawal_markers(first);
         check_size(chain.facts.iter().map(|fact| fact.raw().len()).sum())?;
         let bytes = chain.current.values().map(|fact| fact.raw().len()).sum::<usize>();
-        let (more, more_bytes) = self.grown(replica, signer.id(), scope);
-        if !replica.may_say(signer.id(), scope, chain.current.len() + more, bytes + more_bytes) {
+        let (more, more_bytes) = self.growth_in_other_scopes(replica, signer.id(), scope);
+        if !replica.quota_allows_facts(signer.id(), scope, chain.current.len() + more, bytes + more_bytes) {
             return Err(AuthorError::FullOfFacts);
         }
         let batch = chain.finish()?;
-        let change = follow(held, &batch)?;
-        let said = OriginFacts::of(batch.head().clone(), chain.current);
-        self.said.insert(scope.clone(), said);
+        let change = plan_change(held, &batch)?;
+        let pending = OriginFacts::new(batch.head().clone(), chain.current);
+        self.pending_facts.insert(scope.clone(), pending);
         Ok(Authored {
             batch: Batch::Facts(batch),
             change,
@@ -80,14 +83,14 @@ impl Turn {
     }
 
     /// The number and size of the facts that this group adds outside `scope`, which count towards the same quota.
-    fn grown(&self, replica: &Replica, node: NodeId, scope: &Scope) -> (usize, usize) {
-        let others = self.said.iter().filter(|(of, _)| *of != scope);
-        others.fold((0, 0), |(facts, bytes), (of, said)| {
+    fn growth_in_other_scopes(&self, replica: &Replica, node: NodeId, scope: &Scope) -> (usize, usize) {
+        let others = self.pending_facts.iter().filter(|(of, _)| *of != scope);
+        others.fold((0, 0), |(facts, bytes), (of, pending)| {
             let held = replica.origin(of, node);
             let (before, bytes_before) = held.map_or((0, 0), |held| (held.current.len(), held.bytes()));
             (
-                facts + said.current.len().saturating_sub(before),
-                bytes + said.bytes().saturating_sub(bytes_before),
+                facts + pending.current.len().saturating_sub(before),
+                bytes + pending.bytes().saturating_sub(bytes_before),
             )
         })
     }
@@ -129,7 +132,7 @@ impl Turn {
         check_size(bytes)?;
         let (all, all_bytes) = (self.versions + versions.len(), self.version_bytes + bytes);
         let adds = versions.iter().any(|version| version.value().body.is_some());
-        if adds && !replica.may_add(writer, all, all_bytes) {
+        if adds && !replica.quota_allows_versions(writer, all, all_bytes) {
             return Err(AuthorError::FullOfObjects);
         }
         let dots: Vec<_> = versions
@@ -139,17 +142,17 @@ impl Turn {
         let batch = Batch::Intents(IntentBatch::new(scope.clone(), versions)?);
         let change = change(replica, &batch)?;
         (self.counter, self.versions, self.version_bytes) = (counter, all, all_bytes);
-        self.wrote
+        self.written_objects
             .extend(dots.iter().map(|(key, _)| (scope.clone(), key.clone())));
         Ok(Authored { batch, change, dots })
     }
 }
 
 /// The change that `batch` makes to `held`, which is this node's facts after the earlier batches of the same commit.
-fn follow(held: Option<&OriginFacts>, batch: &FactBatch) -> Result<Change, AuthorError> {
+fn plan_change(held: Option<&OriginFacts>, batch: &FactBatch) -> Result<Change, AuthorError> {
     match judge(held, batch) {
-        Judgement::Applies(change) => Ok(Change::Facts(change)),
-        Judgement::Stale | Judgement::Gap => Err(AuthorError::Behind),
+        BatchVerdict::Applies(change) => Ok(Change::Facts(change)),
+        BatchVerdict::Stale | BatchVerdict::Gap => Err(AuthorError::Behind),
     }
 }
 
@@ -160,14 +163,14 @@ mod tests {
     use crate::store::{Durable, Store};
 
     /// Adds several batches of facts and of objects to the group `turn`, in each of two domains.
-    fn make(turn: &mut Turn, replica: &Replica, host: &Host, text: &str) -> Vec<Authored> {
+    fn make(commit: &mut GroupCommit, replica: &Replica, host: &Host, text: &str) -> Vec<Authored> {
         let mut made = Vec::new();
         for name in ["a", "b", "c"] {
             for scope in [domain("red"), domain("blue")] {
                 let writes = || vec![write(name, Some(text)), write("gone", None)];
-                made.push(turn.facts(replica, host, &scope, writes(), stamp(5)).unwrap());
+                made.push(commit.facts(replica, host, &scope, writes(), stamp(5)).unwrap());
                 let writes = vec![write(name, Some(text))];
-                made.push(turn.intents(replica, host, &scope, "x", writes, stamp(5)).unwrap());
+                made.push(commit.intents(replica, host, &scope, "x", writes, stamp(5)).unwrap());
             }
         }
         made
@@ -180,7 +183,7 @@ mod tests {
         let mut replica = Replica::default();
         let mut counters = BTreeSet::new();
         for text in ["1", "2"] {
-            let made = make(&mut Turn::default(), &replica, &host, text);
+            let made = make(&mut GroupCommit::default(), &replica, &host, text);
             let changes: Vec<_> = made.iter().map(|made| made.change.clone()).collect();
             store.commit(&changes, Durable::Before).unwrap();
             for made in made {
@@ -200,7 +203,7 @@ mod tests {
     #[test]
     fn second_write_to_an_object_in_one_group_commit_is_refused() {
         let (host, red, replica) = (Host::new(1), domain("red"), Replica::default());
-        let mut turn = Turn::default();
+        let mut turn = GroupCommit::default();
         let mut wants = |scope: &Scope| turn.intents(&replica, &host, scope, "x", vec![write("a", None)], stamp(1));
         assert!(wants(&red).is_ok());
         assert_eq!(wants(&red), Err(AuthorError::Behind));
@@ -213,8 +216,8 @@ mod tests {
     #[test]
     fn fact_timestamps_increase_even_when_the_clock_goes_back() {
         let (host, scope, mut replica) = (Host::new(1), domain("red"), Replica::default());
-        host.says(&mut replica, &scope, 9_000, vec![write("a", Some("1"))]);
-        host.says(
+        host.write_facts(&mut replica, &scope, 9_000, vec![write("a", Some("1"))]);
+        host.write_facts(
             &mut replica,
             &scope,
             1_000,

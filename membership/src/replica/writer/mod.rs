@@ -1,13 +1,13 @@
 //! Turns this node's writes of facts and objects into numbered and signed batches.
 //!
 //! This module does no I/O. The caller must write a batch to disk before merging or sending it. Batches that go to disk
-//! in one transaction are built with one [`Turn`].
+//! in one transaction are built with one [`GroupCommit`].
 
 mod group_commit;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::facts::{OriginFacts, forgotten, missing, rank, sum};
+use super::facts::{OriginFacts, missing, rank, sum, withdrawn_below_floor};
 use super::{Change, FACT_BYTES_MAX, FACTS_MAX, Replica, Siblings, VERSION_BYTES_MAX, VERSIONS_MAX, gc};
 use crate::id::{NodeId, Scope};
 use crate::record::batch::{Batch, BatchError, FactBatch};
@@ -15,7 +15,8 @@ use crate::record::hlc::Stamp;
 use crate::record::signed::{Signed, SignedError, Signer};
 use crate::record::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Body, Digest, Dot, Fact, Head, Key, VersionVector};
 
-pub use self::group_commit::Turn;
+pub use self::group_commit::GroupCommit;
+pub use crate::compat::replica_writer::*;
 
 /// A request to set or remove one fact or object.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,10 +27,10 @@ pub struct Write {
     pub body: Option<Body>,
 }
 
-/// A signed batch of this node's own writes. First sync `change` to disk, then pass `batch` to [`Sync`] as
+/// A signed batch of this node's own writes. First sync `change` to disk, then pass `batch` to [`Replicator`] as
 /// [`Event::LocalBatch`].
 ///
-/// [`Sync`]: crate::sync::Sync
+/// [`Replicator`]: crate::sync::Sync
 /// [`Event::LocalBatch`]: crate::sync::Event::LocalBatch
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Authored {
@@ -88,11 +89,11 @@ pub const SET_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// How far this node's write counter may plausibly be ahead of the clock, which it follows in milliseconds. If an
 /// object version claims to have seen a write of this node with a higher counter, the claim is ignored as forged. One
 /// day allows for a clock that was set back.
-pub(crate) const BELIEVED_AHEAD: u64 = 24 * 60 * 60 * 1_000;
+pub(crate) const COUNTER_LEAD_MAX_MILLIS: u64 = 24 * 60 * 60 * 1_000;
 
 /// A withdrawn fact leaves a marker. The markers are dropped once there are more than this many, and they make up more
 /// than half of the node's facts in the domain.
-const WITHDRAWN_KEPT: usize = 64;
+const WITHDRAWAL_MARKERS_KEPT: usize = 64;
 
 /// Builds a signed batch that publishes or withdraws facts of this node. `replica` must contain all the node's earlier
 /// batches.
@@ -103,7 +104,7 @@ pub fn facts(
     writes: Vec<Write>,
     stamp: Stamp,
 ) -> Result<Authored, AuthorError> {
-    Turn::default().facts(replica, signer, scope, writes, stamp)
+    GroupCommit::default().facts(replica, signer, scope, writes, stamp)
 }
 
 /// Recovers this node's own facts from a peer's copy, `theirs`, as after a disk restore ([`Effect::Reclaim`]).
@@ -119,13 +120,13 @@ pub fn reclaim(replica: &Replica, signer: &dyn Signer, theirs: &FactBatch) -> Re
     let Head { scope, epoch, .. } = theirs.head().value();
     let held = replica.origin(scope, signer.id());
     if let Some(held) = held.filter(|held| rank(&held.head) >= rank(theirs.head())) {
-        return say_missing(replica, signer, held, theirs);
+        return republish_missing(replica, signer, held, theirs);
     }
     let epoch = held
         .map_or(0, |held| held.head.value().epoch)
         .max(*epoch)
         .saturating_add(1);
-    let is_forgotten = forgotten(theirs.head().value(), theirs.facts().iter());
+    let is_forgotten = withdrawn_below_floor(theirs.head().value(), theirs.facts().iter());
     let mut latest: BTreeMap<&Key, &Signed<Fact>> = BTreeMap::new();
     for fact in held
         .into_iter()
@@ -134,7 +135,7 @@ pub fn reclaim(replica: &Replica, signer: &dyn Signer, theirs: &FactBatch) -> Re
         .chain(theirs.facts())
     {
         let known = latest.entry(&fact.value().key).or_insert(fact);
-        if age(known) < age(fact) {
+        if fork_order(known) < fork_order(fact) {
             *known = fact;
         }
     }
@@ -143,18 +144,18 @@ pub fn reclaim(replica: &Replica, signer: &dyn Signer, theirs: &FactBatch) -> Re
     if bytes > SET_BYTES_MAX {
         latest.retain(|_, fact| fact.value().body.is_some());
     }
-    let mut chain = Chain::empty(signer, scope.clone(), epoch);
+    let mut chain = FactChainBuilder::empty(signer, scope.clone(), epoch);
     // A non-zero `floor` says that markers of withdrawn facts were garbage-collected. Carry that over, so that a later
     // recovery from an older disk does not bring those facts back.
     let has_forgotten = theirs.head().value().floor > 0 || held.is_some_and(|held| held.head.value().floor > 0);
     chain.head.floor = u64::from(has_forgotten);
     for fact in latest.into_values().map(Signed::value) {
-        chain.say(fact.key.clone(), fact.body.clone(), fact.stamp)?;
+        chain.append(fact.key.clone(), fact.body.clone(), fact.stamp)?;
     }
-    said(replica, chain).map(Some)
+    finish_batch(replica, chain).map(Some)
 }
 
-fn said(replica: &Replica, mut chain: Chain<'_>) -> Result<Authored, AuthorError> {
+fn finish_batch(replica: &Replica, mut chain: FactChainBuilder<'_>) -> Result<Authored, AuthorError> {
     let batch = Batch::Facts(chain.finish()?);
     let change = change(replica, &batch)?;
     Ok(Authored {
@@ -166,7 +167,7 @@ fn said(replica: &Replica, mut chain: Chain<'_>) -> Result<Authored, AuthorError
 
 /// Republishes this node's facts that a peer's copy, `theirs`, has and the local copy lacks. That is needed if the node
 /// published from a restored disk before it learned of its earlier facts.
-fn say_missing(
+fn republish_missing(
     replica: &Replica,
     signer: &dyn Signer,
     held: &OriginFacts,
@@ -176,27 +177,27 @@ fn say_missing(
     if missing.is_empty() {
         return Ok(None);
     }
-    let mut chain = Chain::after(signer, &held.head.value().scope, Some(held));
+    let mut chain = FactChainBuilder::after(signer, &held.head.value().scope, Some(held));
     for fact in missing.into_iter().map(Signed::value) {
-        chain.say(fact.key.clone(), fact.body.clone(), fact.stamp)?;
+        chain.append(fact.key.clone(), fact.body.clone(), fact.stamp)?;
     }
-    said(replica, chain).map(Some)
+    finish_batch(replica, chain).map(Some)
 }
 
 /// The sort key that decides which of two facts with the same key wins after a disk restore: by timestamp first.
-fn age(fact: &Signed<Fact>) -> impl Ord {
+fn fork_order(fact: &Signed<Fact>) -> impl Ord {
     (fact.value().stamp, fact.value().epoch, fact.value().seq, fact.digest())
 }
 
 /// Builds a batch of this node's facts. Each fact gets the next sequence number and the hash of the fact before it.
-struct Chain<'a> {
+struct FactChainBuilder<'a> {
     signer: &'a dyn Signer,
     head: Head,
     current: BTreeMap<Key, Signed<Fact>>,
     facts: Vec<Signed<Fact>>,
 }
 
-impl<'a> Chain<'a> {
+impl<'a> FactChainBuilder<'a> {
     fn empty(signer: &'a dyn Signer, scope: Scope, epoch: u64) -> Self {
         let [set, chain] = [Digest::default(); 2];
         let head = Head {
@@ -230,7 +231,7 @@ impl<'a> Chain<'a> {
         }
     }
 
-    fn say(&mut self, key: Key, body: Option<Body>, stamp: Stamp) -> Result<(), AuthorError> {
+    fn append(&mut self, key: Key, body: Option<Body>, stamp: Stamp) -> Result<(), AuthorError> {
         let Head {
             origin,
             scope,
@@ -259,9 +260,9 @@ impl<'a> Chain<'a> {
 
     /// Garbage-collects the markers of withdrawn facts once enough have accumulated. Drops those with a sequence number
     /// below `first`, and publishes that number as `floor` so that peers drop them too.
-    fn forget_withdrawn(&mut self, first: u64) {
+    fn drop_withdrawal_markers(&mut self, first: u64) {
         let withdrawn = self.current.values().filter(|fact| fact.value().body.is_none()).count();
-        if withdrawn > WITHDRAWN_KEPT && withdrawn > self.current.len() / 2 {
+        if withdrawn > WITHDRAWAL_MARKERS_KEPT && withdrawn > self.current.len() / 2 {
             self.head.floor = first;
             self.current
                 .retain(|_, fact| fact.value().body.is_some() || fact.value().seq >= first);
@@ -290,15 +291,15 @@ pub fn intents(
     writes: Vec<Write>,
     stamp: Stamp,
 ) -> Result<Authored, AuthorError> {
-    Turn::default().intents(replica, signer, scope, author, writes, stamp)
+    GroupCommit::default().intents(replica, signer, scope, author, writes, stamp)
 }
 
 /// The highest write counter that this node has used in `scope`. A counter that other versions merely claim to have
 /// seen is ignored if it is far ahead of the clock, since a forged one could exhaust the counter's range.
 pub(crate) fn last_counter(replica: &Replica, scope: &Scope, writer: NodeId, stamp: Stamp) -> u64 {
-    let promised = gc::stated(replica, scope, writer).map_or(0, |stated| stated.upto);
+    let promised = gc::own_statement(replica, scope, writer).map_or(0, |stated| stated.upto);
     let seen = replica.last_counter(scope, writer);
-    if seen <= stamp.millis.saturating_add(BELIEVED_AHEAD) {
+    if seen <= stamp.millis.saturating_add(COUNTER_LEAD_MAX_MILLIS) {
         return seen.max(promised);
     }
     let held = replica.intents(scope).flat_map(|(_, siblings)| siblings.all());
@@ -383,11 +384,13 @@ mod tests {
         let (host, scope) = (Host::new(1), domain("red"));
         let mut replica = Replica::default();
         let first = host
-            .wants(&mut replica, &scope, 1_000, vec![write("a", None), write("b", None)])
+            .write_intents(&mut replica, &scope, 1_000, vec![write("a", None), write("b", None)])
             .dots;
-        let second = host.wants(&mut replica, &scope, 900, vec![write("a", None)]).dots;
+        let second = host
+            .write_intents(&mut replica, &scope, 900, vec![write("a", None)])
+            .dots;
         let restored = host
-            .wants(&mut Replica::default(), &scope, 2_000, vec![write("a", None)])
+            .write_intents(&mut Replica::default(), &scope, 2_000, vec![write("a", None)])
             .dots;
         let counters: Vec<_> = [first, second, restored]
             .iter()

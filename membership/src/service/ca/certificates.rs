@@ -7,8 +7,8 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::authority;
-use super::rotation::{self, Goes, RotateError};
-use crate::consensus::decree::root_digest;
+use super::rotation::{self, RootToDrop, RotateError};
+use crate::consensus::config_change::root_digest;
 use crate::id::NodeId;
 use crate::pki::{self, Leaf};
 use crate::service::shared::state::State;
@@ -57,13 +57,13 @@ impl Membership {
     /// Finishes a rotation by dropping the old root. Unless `force` is set, all members must have a certificate from
     /// the new root. Returns those that do not. Anchors only.
     pub async fn finish_ca_rotation(&self, force: bool) -> Result<Vec<NodeId>, RotateError> {
-        rotation::end(&self.0.state, &self.0.mesh, Goes::Former, force).await
+        rotation::end(&self.0.state, &self.0.mesh, RootToDrop::Old, force).await
     }
 
     /// Cancels a rotation by dropping the new root. Returns the members that must renew under the old root. Anchors
     /// only.
     pub async fn cancel_ca_rotation(&self) -> Result<Vec<NodeId>, RotateError> {
-        rotation::end(&self.0.state, &self.0.mesh, Goes::Latter, true).await
+        rotation::end(&self.0.state, &self.0.mesh, RootToDrop::New, true).await
     }
 
     /// Notifies when [`Membership::api_tls`] changes because the certificate was renewed or the roots changed.
@@ -90,7 +90,7 @@ impl Member {
 }
 
 pub(crate) fn ca(state: &State) -> Ca {
-    let roots = state.roster().standing().roots().to_vec();
+    let roots = state.roster().config().roots().to_vec();
     let signers = signers(state);
     let issuing = roots.last().cloned();
     let root = |certificate: &Bytes| {
@@ -110,16 +110,16 @@ pub(crate) fn ca(state: &State) -> Ca {
     Ca {
         roots: roots.iter().map(root).collect(),
         members: signers.len(),
-        pending: others(&signers, issuing.as_ref()),
+        pending: not_signed_by(&signers, issuing.as_ref()),
     }
 }
 
 /// The members without a certificate from this root.
-pub(crate) fn without(state: &State, root: &Bytes) -> Vec<NodeId> {
-    others(&signers(state), Some(root))
+pub(crate) fn members_without(state: &State, root: &Bytes) -> Vec<NodeId> {
+    not_signed_by(&signers(state), Some(root))
 }
 
-fn others(signers: &[(NodeId, Option<Bytes>)], root: Option<&Bytes>) -> Vec<NodeId> {
+fn not_signed_by(signers: &[(NodeId, Option<Bytes>)], root: Option<&Bytes>) -> Vec<NodeId> {
     let others = signers.iter().filter(|(_, signer)| signer.as_ref() != root);
     others.map(|(node, _)| *node).collect()
 }

@@ -12,7 +12,7 @@ use futures::future::{BoxFuture, join_all};
 use super::authority;
 use crate::id::{Label, NodeId};
 use crate::join::token::{CreateError, Redeemed, Secret, Token, TokenId, Tokens};
-use crate::join::{Anchors, Applicant, Denied, Registrar, Renewed};
+use crate::join::{AnchorReferral, Applicant, Denied, Enrollment, RenewalResponse};
 use crate::mesh::Mesh;
 use crate::pki::Authority;
 use crate::record::node::Cluster;
@@ -27,13 +27,13 @@ use crate::wallclock;
 
 /// Store table and key of the token list.
 const TABLE: &str = "tokens";
-const BOOK: &[u8] = b"book";
+const TOKENS_KEY: &[u8] = b"book";
 /// Timeout and poll interval while a new anchor waits for the CA key.
 const KEY_DEADLINE: Duration = Duration::from_secs(10);
-const KEY_PAUSE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long to retry anchors that do not answer a join request. Reconnecting takes a second or two, and a new anchor
 /// may not yet know that it is one.
-const PATIENCE: Duration = Duration::from_secs(8);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Error for a token whose issuer has ceased to be an anchor.
 const NO_ANCHOR: &str = "the host where the token was made is no longer an anchor; make another token on one that is (`fabricctl anchor \
@@ -41,9 +41,9 @@ const NO_ANCHOR: &str = "the host where the token was made is no longer an ancho
 
 /// Creates a join token and returns its text form.
 pub(crate) async fn create(state: &State, uses: u32, ttl: Duration) -> Result<String, TokenError> {
-    let (cluster, authority) = own_authority(state).await?;
+    let (cluster, authority) = wait_for_authority(state).await?;
     let (id, secret) = (TokenId(rand::random()), Secret(rand::random()));
-    let own = state.own();
+    let own = state.id();
     let seeds = state.roster().addresses().remove(&own).unwrap_or_default();
     // The joiner verifies this node against the root of its certificate, which may not be the issuing root.
     let shown = state.trust.roots().signer(&state.identity().certificate).cloned();
@@ -57,7 +57,7 @@ pub(crate) async fn create(state: &State, uses: u32, ttl: Duration) -> Result<St
         secret: secret.clone(),
     };
     let now = wallclock::since_epoch();
-    let noted = change_book(state, move |book| book.create(id, &secret, uses, ttl, now)).await;
+    let noted = update_tokens(state, move |tokens| tokens.create(id, &secret, uses, ttl, now)).await;
     match noted {
         Ok(Ok(())) => Ok(token.to_string()),
         Ok(Err(error)) => Err(TokenError::Invalid(error.to_string())),
@@ -67,11 +67,11 @@ pub(crate) async fn create(state: &State, uses: u32, ttl: Duration) -> Result<St
 
 /// The issuing CA, if this node is an anchor and holds its key.
 pub(crate) fn authority(state: &State, cluster: &Cluster) -> Option<Arc<Authority>> {
-    authority::issuing(state).filter(|_| cluster.anchors.nodes.contains(&state.own()))
+    authority::issuing(state).filter(|_| cluster.anchors.nodes.contains(&state.id()))
 }
 
 /// Like [`authority()`], but waits for a newly added anchor to receive the key.
-async fn own_authority(state: &State) -> Result<(Cluster, Arc<Authority>), TokenError> {
+async fn wait_for_authority(state: &State) -> Result<(Cluster, Arc<Authority>), TokenError> {
     let until = wallclock::monotonic() + KEY_DEADLINE;
     loop {
         let cluster = state.roster().cluster().clone();
@@ -79,14 +79,14 @@ async fn own_authority(state: &State) -> Result<(Cluster, Arc<Authority>), Token
             return Ok((cluster, authority));
         }
         match no_authority(state, cluster) {
-            TokenError::NoKey if wallclock::monotonic() < until => tokio::time::sleep(KEY_PAUSE).await,
+            TokenError::NoKey if wallclock::monotonic() < until => tokio::time::sleep(POLL_INTERVAL).await,
             error => return Err(error),
         }
     }
 }
 
 fn no_authority(state: &State, cluster: Cluster) -> TokenError {
-    if cluster.anchors.nodes.contains(&state.own()) {
+    if cluster.anchors.nodes.contains(&state.id()) {
         TokenError::NoKey
     } else {
         TokenError::NotAnchor(cluster.anchors.nodes)
@@ -94,15 +94,15 @@ fn no_authority(state: &State, cluster: Cluster) -> TokenError {
 }
 
 /// Modifies the token list and syncs it to disk.
-async fn change_book(
+async fn update_tokens(
     state: &State,
     change: impl FnOnce(&mut Tokens) -> Result<(), CreateError> + Send + 'static,
 ) -> Result<Result<(), CreateError>, DiskError> {
     let changed = move |store: &Store| {
-        let mut book = read(store)?;
-        let outcome = change(&mut book);
+        let mut tokens = read(store)?;
+        let outcome = change(&mut tokens);
         if outcome.is_ok() {
-            write(store, &book)?;
+            write(store, &tokens)?;
         }
         Ok(outcome)
     };
@@ -110,36 +110,36 @@ async fn change_book(
 }
 
 fn read(store: &Store) -> Result<Tokens, StoreError> {
-    match store.get(TABLE, BOOK)? {
+    match store.get(TABLE, TOKENS_KEY)? {
         None => Ok(Tokens::default()),
-        Some(bytes) => Tokens::read(&bytes).map_err(|error| StoreError::Damaged(format!("tokens: {error}"))),
+        Some(bytes) => Tokens::decode(&bytes).map_err(|error| StoreError::Damaged(format!("tokens: {error}"))),
     }
 }
 
-fn write(store: &Store, book: &Tokens) -> Result<(), StoreError> {
-    let bytes = postcard::to_stdvec(book).map_err(|error| StoreError::Damaged(format!("tokens: {error}")))?;
-    store.put(TABLE, BOOK, &bytes)
+fn write(store: &Store, tokens: &Tokens) -> Result<(), StoreError> {
+    let bytes = postcard::to_stdvec(tokens).map_err(|error| StoreError::Damaged(format!("tokens: {error}")))?;
+    store.put(TABLE, TOKENS_KEY, &bytes)
 }
 
 /// Handles the join and renewal requests that reach this node's join listener.
 #[derive(Debug)]
-pub(crate) struct Desk {
+pub(crate) struct EnrollmentService {
     pub(crate) state: Arc<State>,
     pub(crate) mesh: Mesh,
 }
 
-impl Registrar for Desk {
+impl Enrollment for EnrollmentService {
     fn admit(&self, applicant: Applicant) -> BoxFuture<'_, Result<Bytes, Denied>> {
         Box::pin(admit(self.state.clone(), &self.mesh, applicant))
     }
 
-    fn renew(&self, key: &[u8; 32], since: u64) -> Result<Renewed, Denied> {
-        if let Some(anchors) = others(&self.state, key, since) {
+    fn renew(&self, key: &[u8; 32], since: u64) -> Result<RenewalResponse, Denied> {
+        if let Some(anchors) = redirect_to_anchors(&self.state, key, since) {
             return Err(Denied::NoAnchor(Box::new(anchors)));
         }
-        Ok(Renewed {
+        Ok(RenewalResponse {
             certificate: renew(&self.state, key)?,
-            decrees: self.state.roster().decrees().since(since),
+            decrees: self.state.roster().chain().since(since),
         })
     }
 
@@ -152,7 +152,7 @@ impl Registrar for Desk {
 /// last use. Between the two steps, a quorum of the anchors must acknowledge the join.
 async fn admit(state: Arc<State>, mesh: &Mesh, applicant: Applicant) -> Result<Bytes, Denied> {
     let cluster = state.roster().cluster().clone();
-    if !cluster.anchors.nodes.contains(&state.own()) {
+    if !cluster.anchors.nodes.contains(&state.id()) {
         return Err(Denied::Failed(NO_ANCHOR.to_owned()));
     }
     if authority(&state, &cluster).is_none() {
@@ -160,7 +160,7 @@ async fn admit(state: Arc<State>, mesh: &Mesh, applicant: Applicant) -> Result<B
             "it does not hold the cluster's CA key yet, try again".to_owned(),
         ));
     }
-    let agreed_on = state.roster().standing().wire();
+    let agreed_on = state.roster().config().wire();
     if let Err(apart) = state.wire.common(applicant.wire, agreed_on) {
         let why = format!(
             "the cluster uses wire version {agreed_on}, this anchor {}, and the one that joins {}: upgrade it",
@@ -170,44 +170,50 @@ async fn admit(state: Arc<State>, mesh: &Mesh, applicant: Applicant) -> Result<B
     }
     let node = NodeId::of_key(&applicant.key);
     let (disk, looking, asked) = (state.disk.clone(), state.clone(), applicant.clone());
-    let looked = disk.run(move |store| look(&looking, store, &asked)).await;
-    if let Some(certificate) = looked.unwrap_or_else(|error| Err(Denied::Failed(error.to_string())))? {
+    let existing = disk.run(move |store| precheck(&looking, store, &asked)).await;
+    if let Some(certificate) = existing.unwrap_or_else(|error| Err(Denied::Failed(error.to_string())))? {
         return Ok(certificate);
     }
-    agreed(&state, mesh, &cluster, node, &applicant.name).await?;
-    let decided = disk.run(move |store| decide(&state, store, &applicant)).await;
+    wait_for_quorum(&state, mesh, &cluster, node, &applicant.name).await?;
+    let decided = disk.run(move |store| redeem_and_issue(&state, store, &applicant)).await;
     decided.unwrap_or_else(|error| Err(Denied::Failed(error.to_string())))
 }
 
 /// Checks the token and name before other anchors are asked. Returns the certificate if this key already received one.
-fn look(state: &State, store: &Store, applicant: &Applicant) -> Result<Result<Option<Bytes>, Denied>, StoreError> {
+fn precheck(state: &State, store: &Store, applicant: &Applicant) -> Result<Result<Option<Bytes>, Denied>, StoreError> {
     let now = wallclock::since_epoch();
-    let book = read(store)?;
-    Ok(match redeem(state, &book, applicant, now) {
+    let tokens = read(store)?;
+    Ok(match redeem(state, &tokens, applicant, now) {
         Err(denied) => Err(denied),
         Ok(Redeemed::Again(certificate)) => Ok(Some(certificate)),
         Ok(Redeemed::Fresh) => {
-            check_place(state, &book, NodeId::of_key(&applicant.key), &applicant.name, now).map(|()| None)
+            check_name_and_capacity(state, &tokens, NodeId::of_key(&applicant.key), &applicant.name, now).map(|()| None)
         }
     })
 }
 
 /// Validates the token for this key. A removed node is denied, even if it received a certificate earlier.
-fn redeem(state: &State, book: &Tokens, applicant: &Applicant, now: Duration) -> Result<Redeemed, Denied> {
-    let redeemed = book.redeem(applicant.token, &applicant.secret, &applicant.key, now)?;
+fn redeem(state: &State, tokens: &Tokens, applicant: &Applicant, now: Duration) -> Result<Redeemed, Denied> {
+    let redeemed = tokens.redeem(applicant.token, &applicant.secret, &applicant.key, now)?;
     let node = NodeId::of_key(&applicant.key);
-    match state.roster().standing().removed().contains_key(&node) {
+    match state.roster().config().removed().contains_key(&node) {
         true => Err(Denied::Removed(node)),
         false => Ok(redeemed),
     }
 }
 
 /// Waits for a quorum of the anchors to acknowledge the join, retrying those that do not answer. Any denial is final.
-async fn agreed(state: &State, mesh: &Mesh, cluster: &Cluster, node: NodeId, name: &Label) -> Result<(), Denied> {
+async fn wait_for_quorum(
+    state: &State,
+    mesh: &Mesh,
+    cluster: &Cluster,
+    node: NodeId,
+    name: &Label,
+) -> Result<(), Denied> {
     let anchors = &cluster.anchors;
     let mut silent: BTreeSet<NodeId> = anchors.nodes.iter().copied().collect();
-    silent.remove(&state.own());
-    let until = wallclock::monotonic() + PATIENCE;
+    silent.remove(&state.id());
+    let until = wallclock::monotonic() + RETRY_TIMEOUT;
     loop {
         let asked = silent.iter().map(|anchor| async {
             let name = name.clone();
@@ -231,7 +237,7 @@ async fn agreed(state: &State, mesh: &Mesh, cluster: &Cluster, node: NodeId, nam
             tracing::warn!(%node, ?silent, "these anchors did not answer about a join");
             return Err(Denied::NoMajority(words, anchors.nodes.len()));
         }
-        tokio::time::sleep(KEY_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -243,46 +249,46 @@ pub(crate) async fn acknowledge(
     name: Label,
 ) -> Result<Result<(), Denied>, String> {
     rpc::check_anchor(state, from)?;
-    rpc::check_anchor(state, state.own())?;
+    rpc::check_anchor(state, state.id())?;
     let holder = state.clone();
     let kept = move |store: &Store| {
         let now = wallclock::since_epoch();
-        let mut book = read(store)?;
-        if let Err(denied) = check_place(&holder, &book, node, &name, now) {
+        let mut tokens = read(store)?;
+        if let Err(denied) = check_name_and_capacity(&holder, &tokens, node, &name, now) {
             return Ok(Err(denied));
         }
-        book.promise(node, name, now);
-        write(store, &book)?;
+        tokens.reserve_name(node, name, now);
+        write(store, &tokens)?;
         Ok(Ok(()))
     };
     state.disk.run(kept).await.map_err(|error| error.to_string())
 }
 
-fn decide(state: &State, store: &Store, applicant: &Applicant) -> Result<Result<Bytes, Denied>, StoreError> {
+fn redeem_and_issue(state: &State, store: &Store, applicant: &Applicant) -> Result<Result<Bytes, Denied>, StoreError> {
     let Applicant { token, key, name, .. } = applicant;
     let node = NodeId::of_key(key);
     let now = wallclock::since_epoch();
-    let mut book = read(store)?;
-    match redeem(state, &book, applicant, now) {
+    let mut tokens = read(store)?;
+    match redeem(state, &tokens, applicant, now) {
         Err(denied) => return Ok(Err(denied)),
         Ok(Redeemed::Again(certificate)) => return Ok(Ok(certificate)),
         Ok(Redeemed::Fresh) => {}
     }
-    let issued = check_place(state, &book, node, name, now).and_then(|()| {
+    let issued = check_name_and_capacity(state, &tokens, node, name, now).and_then(|()| {
         let authority = authority::issuing(state).ok_or_else(|| Denied::Failed(NO_ANCHOR.to_owned()))?;
         authority
             .issue(Some(name), key, state.certificate_life, now)
             .map_err(|error| Denied::Failed(error.to_string()))
     });
     if let Ok(certificate) = &issued {
-        book.bind(*token, *key, name.clone(), certificate.clone(), now);
-        write(store, &book)?;
+        tokens.bind(*token, *key, name.clone(), certificate.clone(), now);
+        write(store, &tokens)?;
     }
     Ok(issued)
 }
 
 /// If this node is not an anchor, returns the configuration changes and addresses that lead a member to the anchors.
-fn others(state: &State, key: &[u8; 32], since: u64) -> Option<Anchors> {
+fn redirect_to_anchors(state: &State, key: &[u8; 32], since: u64) -> Option<AnchorReferral> {
     if maintenance::key_of(state, NodeId::of_key(key)) != Some(*key) {
         return None;
     }
@@ -292,8 +298,8 @@ fn others(state: &State, key: &[u8; 32], since: u64) -> Option<Anchors> {
         .addresses()
         .into_iter()
         .filter(|(node, _)| anchors.contains(node));
-    (!anchors.contains(&state.own())).then(|| Anchors {
-        decrees: roster.decrees().since(since),
+    (!anchors.contains(&state.id())).then(|| AnchorReferral {
+        decrees: roster.chain().since(since),
         addresses: addresses.collect(),
     })
 }
@@ -302,7 +308,7 @@ fn others(state: &State, key: &[u8; 32], since: u64) -> Option<Anchors> {
 fn name_of(state: &State, node: NodeId) -> Option<Label> {
     let roster = state.roster();
     let name = roster.record(node).map(|record| record.name.clone());
-    name.filter(|name| roster.namesake(name, node).is_none())
+    name.filter(|name| roster.other_with_name(name, node).is_none())
 }
 
 /// Issues a new certificate (DER) to a member that has proven possession of this key.
@@ -311,7 +317,7 @@ pub(crate) fn renew(state: &State, key: &[u8; 32]) -> Result<Bytes, Denied> {
     let authority = authority(state, &cluster).ok_or_else(|| {
         Denied::Failed("this node is not an anchor, or does not hold the cluster's CA key yet".to_owned())
     })?;
-    if state.roster().standing().removed().contains_key(&node) {
+    if state.roster().config().removed().contains_key(&node) {
         return Err(Denied::Removed(node));
     }
     if maintenance::key_of(state, node) != Some(*key) {
@@ -328,18 +334,24 @@ pub(crate) fn renew(state: &State, key: &[u8; 32]) -> Result<Bytes, Denied> {
 
 /// Checks that the name is free and the cluster has room. Recently admitted nodes count even before their records
 /// arrive, unless they have been removed.
-fn check_place(state: &State, book: &Tokens, node: NodeId, name: &Label, now: Duration) -> Result<(), Denied> {
+fn check_name_and_capacity(
+    state: &State,
+    tokens: &Tokens,
+    node: NodeId,
+    name: &Label,
+    now: Duration,
+) -> Result<(), Denied> {
     let roster = state.roster();
-    let removed = roster.standing().removed();
+    let removed = roster.config().removed();
     if removed.contains_key(&node) {
         return Err(Denied::Removed(node));
     }
-    let promised: BTreeMap<_, _> = book
-        .fresh(now)
+    let promised: BTreeMap<_, _> = tokens
+        .recently_admitted(now)
         .filter(|(id, _)| *id != node && !roster.has(*id) && !removed.contains_key(id))
         .collect();
     let namesake = promised.iter().find(|(_, promised)| **promised == name);
-    if let Some(other) = roster.namesake(name, node).or(namesake.map(|(id, _)| *id)) {
+    if let Some(other) = roster.other_with_name(name, node).or(namesake.map(|(id, _)| *id)) {
         return Err(Denied::NameTaken(name.clone(), other));
     }
     let nodes = roster.len() + promised.len();

@@ -13,10 +13,10 @@ use rand::seq::SliceRandom as _;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::{authority, enrollment};
-use crate::consensus::decree::Seat;
+use crate::consensus::config_change::AnchorEntry;
 use crate::counter::Counter;
 use crate::id::NodeId;
-use crate::join::renewal_schedule::{Held, Renewal, Sight, Why};
+use crate::join::renewal_schedule::{AnchorConnectivity, CurrentCertificate, RenewalReason, RenewalSchedule};
 use crate::join::{self, Denied, JoinError};
 use crate::mesh::{Mesh, WeakMesh};
 use crate::pki::Leaf;
@@ -28,16 +28,16 @@ use crate::wallclock;
 
 const TICK: Duration = Duration::from_millis(500);
 /// After a root change, renewals are spread over this much time per member, up to `SPREAD_MAX`.
-const SPREAD_EACH: Duration = Duration::from_millis(50);
+const SPREAD_PER_MEMBER: Duration = Duration::from_millis(50);
 const SPREAD_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of join listeners contacted per attempt.
-const DOORS_MAX: usize = 12;
+const LISTENERS_MAX: usize = 12;
 
 /// Runs until the peer stops.
 pub(crate) async fn run(state: Weak<State>, mesh: WeakMesh) {
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut plan = Renewal::default();
+    let mut plan = RenewalSchedule::default();
     loop {
         ticks.tick().await;
         let (Some(state), Some(mesh)) = (state.upgrade(), mesh.upgrade()) else {
@@ -51,82 +51,93 @@ pub(crate) async fn run(state: Weak<State>, mesh: WeakMesh) {
     }
 }
 
-async fn round(plan: &mut Renewal, state: &Arc<State>, mesh: &Mesh) {
-    if state.roster().is_out() {
+async fn round(plan: &mut RenewalSchedule, state: &Arc<State>, mesh: &Mesh) {
+    if state.roster().is_removed() {
         return;
     }
-    if let Err(why) = own_record::repeat(state).await {
+    if let Err(why) = own_record::republish(state).await {
         tracing::debug!("this node's record could not be written: {why}");
     }
-    let (held, now) = (held(state), wallclock::since_epoch());
-    let spread = SPREAD_EACH.saturating_mul(u32::try_from(state.roster().len()).unwrap_or(u32::MAX));
-    let due = plan.due(held, sight(state, mesh), spread.min(SPREAD_MAX), now, &mut rand::rng());
+    let (held, now) = (current_certificate(state), wallclock::since_epoch());
+    let spread = SPREAD_PER_MEMBER.saturating_mul(u32::try_from(state.roster().len()).unwrap_or(u32::MAX));
+    let due = plan.due(
+        held,
+        connectivity(state, mesh),
+        spread.min(SPREAD_MAX),
+        now,
+        &mut rand::rng(),
+    );
     let Some(why) = due else { return };
-    match renew(state, mesh, why, held.is_over(now)).await {
+    match renew(state, mesh, why, held.is_expired(now)).await {
         Ok(()) => {
             plan.renewed(why, wallclock::since_epoch(), &mut rand::rng());
-            state.set_unrenewed(None);
+            state.set_renewal_error(None);
         }
         Err(error) => {
             plan.failed(held, wallclock::since_epoch(), &mut rand::rng());
             tracing::debug!("the certificate was not renewed: {error}");
-            state.set_unrenewed(Some(error));
+            state.set_renewal_error(Some(error));
         }
     }
 }
 
 /// The properties of this node's certificate that determine when to renew it.
-pub(crate) fn held(state: &State) -> Held {
+pub(crate) fn current_certificate(state: &State) -> CurrentCertificate {
     let identity = state.identity();
     let roots = state.trust.roots();
-    Held {
-        life: identity.leaf.life(),
+    CurrentCertificate {
+        life: identity.leaf.lifetime(),
         not_after: identity.leaf.not_after,
-        of_issuing_root: roots.signer(&identity.certificate) == authority::wanted(state).as_ref(),
+        of_issuing_root: roots.signer(&identity.certificate) == authority::issuing_root(state).as_ref(),
     }
 }
 
-fn sight(state: &State, mesh: &Mesh) -> Sight {
-    let anchors = others(state);
+fn connectivity(state: &State, mesh: &Mesh) -> AnchorConnectivity {
+    let anchors = other_anchors(state);
     let refused = [Counter::RefusedCertificate, Counter::RefusedByPeer];
-    Sight {
-        connected: anchors.is_empty() || anchors.iter().any(|seat| mesh.has(seat.node)),
+    AnchorConnectivity {
+        connected: anchors.is_empty() || anchors.iter().any(|anchor| mesh.is_connected(anchor.node)),
         refusals: refused.map(|counter| state.counters.value(counter)).iter().sum(),
     }
 }
 
 /// The other anchors, in random order.
-fn others(state: &State) -> Vec<Seat> {
-    let mut seats = state.roster().standing().seats().to_vec();
-    seats.retain(|seat| seat.node != state.own());
-    seats.shuffle(&mut rand::rng());
-    seats
+fn other_anchors(state: &State) -> Vec<AnchorEntry> {
+    let mut anchors = state.roster().config().anchors().to_vec();
+    anchors.retain(|anchor| anchor.node != state.id());
+    anchors.shuffle(&mut rand::rng());
+    anchors
 }
 
-async fn renew(state: &Arc<State>, mesh: &Mesh, why: Why, over: bool) -> Result<(), String> {
+async fn renew(state: &Arc<State>, mesh: &Mesh, why: RenewalReason, over: bool) -> Result<(), String> {
     let mut reasons = Vec::new();
-    if why != Why::CutOff {
-        match by_itself(state, mesh, why).await {
+    if why != RenewalReason::CutOff {
+        match renew_locally(state, mesh, why).await {
             Ok(()) => return Ok(()),
             Err(error) => reasons.push(error),
         }
-        for seat in others(state).into_iter().filter(|seat| mesh.has(seat.node)) {
-            let asked = rpc::ask::<Bytes>(mesh, seat.node, &Request::Renew);
-            match taken(state, mesh, why, asked.await).await {
+        for anchor in other_anchors(state)
+            .into_iter()
+            .filter(|anchor| mesh.is_connected(anchor.node))
+        {
+            let asked = rpc::ask::<Bytes>(mesh, anchor.node, &Request::Renew);
+            match handle_response(state, mesh, why, asked.await).await {
                 Ok(()) => return Ok(()),
-                Err(error) => reasons.push(format!("{}: {error}", seat.node)),
+                Err(error) => reasons.push(format!("{}: {error}", anchor.node)),
             }
         }
     }
-    if over || why == Why::CutOff {
+    if over || why == RenewalReason::CutOff {
         let (mut asked, mut hints) = (BTreeSet::new(), BTreeMap::new());
-        while asked.len() < DOORS_MAX
-            && let Some(door) = doors(state).into_iter().find(|door| !asked.contains(&door.node))
+        while asked.len() < LISTENERS_MAX
+            && let Some(listener) = join_listeners(state)
+                .into_iter()
+                .find(|listener| !asked.contains(&listener.node))
         {
-            asked.insert(door.node);
-            match at_the_door(state, mesh, &door, &mut hints).await {
+            asked.insert(listener.node);
+            match renew_via_listener(state, mesh, &listener, &mut hints).await {
                 Ok(()) => return Ok(()),
-                Err(error) => reasons.push(format!("{}: {error}", door.node)),
+                Err(error) => reasons.push(format!("{}: {error}", listener.node)),
             }
         }
     }
@@ -134,58 +145,58 @@ async fn renew(state: &Arc<State>, mesh: &Mesh, why: Why, over: bool) -> Result<
 }
 
 /// A member whose join listener can be asked for a renewal.
-struct Door {
+struct JoinListener {
     node: NodeId,
     key: [u8; 32],
 }
 
 /// The known anchors, followed by the other members. All anchors may have been replaced while this node was offline,
 /// and any member can name the current ones.
-fn doors(state: &State) -> Vec<Door> {
-    let anchors = others(state)
+fn join_listeners(state: &State) -> Vec<JoinListener> {
+    let anchors = other_anchors(state)
         .into_iter()
-        .map(|Seat { node, key, .. }| Door { node, key });
-    let mut doors: Vec<Door> = anchors.collect();
+        .map(|AnchorEntry { node, key, .. }| JoinListener { node, key });
+    let mut listeners: Vec<JoinListener> = anchors.collect();
     let mut members = state.roster().members(&Default::default());
-    members.retain(|member| member.id != state.own() && doors.iter().all(|door| door.node != member.id));
+    members.retain(|member| member.id != state.id() && listeners.iter().all(|listener| listener.node != member.id));
     members.shuffle(&mut rand::rng());
     let key = |member: Member| Some((member.id, Leaf::parse(&member.record.certificate).ok()?.key));
-    doors.extend(
+    listeners.extend(
         members
             .into_iter()
             .filter_map(key)
-            .map(|(node, key)| Door { node, key }),
+            .map(|(node, key)| JoinListener { node, key }),
     );
-    doors
+    listeners
 }
 
-async fn by_itself(state: &Arc<State>, mesh: &Mesh, why: Why) -> Result<(), String> {
+async fn renew_locally(state: &Arc<State>, mesh: &Mesh, why: RenewalReason) -> Result<(), String> {
     let made = enrollment::renew(state, &state.key.public());
-    taken(state, mesh, why, made.map_err(|denied| denied.to_string())).await
+    handle_response(state, mesh, why, made.map_err(|denied| denied.to_string())).await
 }
 
 /// Renews through a join listener, for when the mesh rejects this node. Each side authenticates the other by its stored
 /// public key, regardless of certificates. A node that is not an anchor replies with the anchors' addresses, which are
 /// stored in `hints`.
-async fn at_the_door(
+async fn renew_via_listener(
     state: &Arc<State>,
     mesh: &Mesh,
-    door: &Door,
+    listener: &JoinListener,
     hints: &mut BTreeMap<NodeId, Vec<SocketAddr>>,
 ) -> Result<(), String> {
     let (cluster, since, mut addresses) = {
         let roster = state.roster();
-        let addresses = roster.record(door.node).map(|record| record.addresses.clone());
-        let standing = roster.standing();
-        (standing.cluster().id, standing.version(), addresses.unwrap_or_default())
+        let addresses = roster.record(listener.node).map(|record| record.addresses.clone());
+        let config = roster.config();
+        (config.cluster().id, config.version(), addresses.unwrap_or_default())
     };
-    addresses.extend(hints.get(&door.node).into_iter().flatten());
-    let client = join::renewing(cluster, &door.key).map_err(|error| error.to_string())?;
+    addresses.extend(hints.get(&listener.node).into_iter().flatten());
+    let client = join::renewal_client_config(cluster, &listener.key).map_err(|error| error.to_string())?;
     let mut why = "no address of it is known".to_owned();
     for address in addresses {
         let asked = async {
             let connection = mesh
-                .connect(client.clone(), address, door.node, cluster)
+                .connect(client.clone(), address, listener.node, cluster)
                 .await
                 .map_err(JoinError::Unreachable)?;
             join::renew(&connection, &state.key, since).await
@@ -194,12 +205,12 @@ async fn at_the_door(
             Ok(renewed) => {
                 reconfigure::learn(state, &renewed.decrees).await;
                 // The configuration changes may have replaced the roots.
-                follow(state, mesh);
-                return take(state, mesh, renewed.certificate).await;
+                apply_roots(state, mesh);
+                return install(state, mesh, renewed.certificate).await;
             }
             Err(JoinError::Denied(Denied::NoAnchor(anchors))) => {
                 reconfigure::learn(state, &anchors.decrees).await;
-                follow(state, mesh);
+                apply_roots(state, mesh);
                 *hints = anchors.addresses;
                 return Err("it is not an anchor".to_owned());
             }
@@ -209,24 +220,29 @@ async fn at_the_door(
     Err(why)
 }
 
-async fn taken(state: &Arc<State>, mesh: &Mesh, why: Why, answer: Result<Bytes, String>) -> Result<(), String> {
+async fn handle_response(
+    state: &Arc<State>,
+    mesh: &Mesh,
+    why: RenewalReason,
+    answer: Result<Bytes, String>,
+) -> Result<(), String> {
     let certificate = answer?;
     let signer = state.trust.roots().signer(&certificate).cloned();
-    if why == Why::Root && signer != authority::wanted(state) {
+    if why == RenewalReason::Root && signer != authority::issuing_root(state) {
         return Err("the issuing root's key is not available yet".to_owned());
     }
-    take(state, mesh, certificate).await
+    install(state, mesh, certificate).await
 }
 
 /// Verifies a certificate, writes it to disk, starts using it and publishes it.
-async fn take(state: &Arc<State>, mesh: &Mesh, certificate: Bytes) -> Result<(), String> {
+async fn install(state: &Arc<State>, mesh: &Mesh, certificate: Bytes) -> Result<(), String> {
     let checked = state.trust.roots().check(&certificate, wallclock::since_epoch());
     let leaf: Leaf = checked.map_err(|error| error.to_string())?;
     if leaf.key != state.key.public() {
         return Err("the certificate is for another node's key".to_owned());
     }
-    let (home, kept) = (state.home.clone(), certificate.clone());
-    let written = tokio::task::spawn_blocking(move || home.keep_certificate(&kept)).await;
+    let (data_dir, kept) = (state.data_dir.clone(), certificate.clone());
+    let written = tokio::task::spawn_blocking(move || data_dir.store_certificate(&kept)).await;
     written
         .map_err(|error| error.to_string())?
         .map_err(|error| error.to_string())?;
@@ -235,22 +251,22 @@ async fn take(state: &Arc<State>, mesh: &Mesh, certificate: Bytes) -> Result<(),
         "the certificate was renewed"
     );
     state.set_identity(Identity { leaf, certificate });
-    show(state, mesh);
-    own_record::repeat(state).await
+    reload_credentials(state, mesh);
+    own_record::republish(state).await
 }
 
 /// Applies the trusted roots of the cluster configuration, if they changed.
-pub(crate) fn follow(state: &State, mesh: &Mesh) {
-    let roots = state.roster().standing().roots().to_vec();
-    match state.trust.trust(&roots) {
+pub(crate) fn apply_roots(state: &State, mesh: &Mesh) {
+    let roots = state.roster().config().roots().to_vec();
+    match state.trust.set_roots(&roots) {
         Ok(false) => {}
         Ok(true) => {
             tracing::info!(roots = roots.len(), "the trusted roots changed");
-            show(state, mesh);
+            reload_credentials(state, mesh);
             // A connection keeps its handshake certificate, but the member may have renewed since.
             mesh.recheck(&state.trust.roots(), &certified(state));
         }
-        Err(error) => state.note(
+        Err(error) => state.raise_alarm(
             "root-unusable",
             format!("a root of the cluster record cannot be used: {error}"),
         ),
@@ -268,9 +284,9 @@ fn certified(state: &State) -> BTreeSet<NodeId> {
     checked.collect()
 }
 
-fn show(state: &State, mesh: &Mesh) {
-    if let Err(error) = mesh.show(&state.key, &state.identity().certificate, state.trust.roots()) {
-        state.note("certificate-unusable", error.to_string());
+fn reload_credentials(state: &State, mesh: &Mesh) {
+    if let Err(error) = mesh.set_credentials(&state.key, &state.identity().certificate, state.trust.roots()) {
+        state.raise_alarm("certificate-unusable", error.to_string());
     }
     state.credentials_changed.send_modify(|version| *version += 1);
 }

@@ -15,14 +15,14 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::{authority, certificates};
-use crate::consensus::decree::{Act, root_digest};
+use crate::consensus::config_change::{ConfigAction, root_digest};
 use crate::id::NodeId;
 use crate::mesh::Mesh;
 use crate::pki::identity::NodeKey;
 use crate::pki::{self, Authority, BACKDATE, PkiError};
 use crate::record::Digest;
-use crate::service::cluster::anchors::only_on_anchors;
-use crate::service::cluster::reconfigure::{self, DecreeError};
+use crate::service::cluster::anchors::require_anchor;
+use crate::service::cluster::reconfigure::{self, ConfigChangeError};
 use crate::service::rpc::{self, Request};
 use crate::service::shared::state::State;
 use crate::store::data_dir::AuthorityFiles;
@@ -33,7 +33,7 @@ use crate::wallclock;
 pub enum RotateError {
     /// The configuration change failed.
     #[error("{0}")]
-    Decree(#[from] DecreeError),
+    Decree(#[from] ConfigChangeError),
     /// Two roots are already trusted.
     #[error("a rotation is under way: finish it with `fabricctl ca rotate --finish`, or abort it with `--cancel`")]
     UnderWay,
@@ -71,24 +71,24 @@ impl From<PkiError> for RotateError {
 
 /// Which of the two roots to drop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Goes {
+pub(crate) enum RootToDrop {
     /// Drop the old root, which finishes the rotation.
-    Former,
+    Old,
     /// Drop the new root, which cancels the rotation.
-    Latter,
+    New,
 }
 
 /// Starts a rotation by adding a second trusted root.
 pub(crate) async fn begin(state: &Arc<State>, mesh: &Mesh) -> Result<(), RotateError> {
-    only_on_anchors(state)?;
+    require_anchor(state)?;
     if roots(state).len() > 1 {
         return Err(RotateError::UnderWay);
     }
     // Reuse the candidate of an earlier attempt by any anchor: it may already be committed.
     let candidate = authority::candidate(state);
-    let (root, made_for) = candidate.map_or_else(|| make(state), Ok)?;
-    let begun = match hand_out(state, mesh, &root, made_for).await {
-        Ok(()) => reconfigure::decide(state, mesh, Act::AddRoot(root))
+    let (root, made_for) = candidate.map_or_else(|| create_candidate(state), Ok)?;
+    let begun = match distribute_key(state, mesh, &root, made_for).await {
+        Ok(()) => reconfigure::decide(state, mesh, ConfigAction::AddRoot(root))
             .await
             .map_err(RotateError::from),
         Err(error) => Err(error),
@@ -101,13 +101,13 @@ pub(crate) async fn begin(state: &Arc<State>, mesh: &Mesh) -> Result<(), RotateE
 
 /// Asks the other anchors to fetch the key, and requires a quorum. Each is first sent the configuration changes,
 /// because it accepts the key only if its own anchor list and roots match the key's binding.
-async fn hand_out(state: &Arc<State>, mesh: &Mesh, root: &Bytes, made_for: Digest) -> Result<(), RotateError> {
+async fn distribute_key(state: &Arc<State>, mesh: &Mesh, root: &Bytes, made_for: Digest) -> Result<(), RotateError> {
     let anchors = state.roster().cluster().anchors.clone();
-    let others = anchors.nodes.iter().filter(|anchor| **anchor != state.own());
+    let others = anchors.nodes.iter().filter(|anchor| **anchor != state.id());
     let asked = others.map(|anchor| {
         let root = root.clone();
         async move {
-            if !reconfigure::knows_decrees(state, mesh, *anchor).await {
+            if !reconfigure::send_changes(state, mesh, *anchor).await {
                 return (*anchor, Err("it does not answer".to_owned()));
             }
             let request = Request::Prepare { root, made_for };
@@ -130,46 +130,51 @@ async fn hand_out(state: &Arc<State>, mesh: &Mesh, root: &Bytes, made_for: Diges
 
 /// Drops one of the two roots, and returns the members without a certificate from the other. Dropping the old root
 /// fails if there are any, unless `force` is set.
-pub(crate) async fn end(state: &Arc<State>, mesh: &Mesh, goes: Goes, force: bool) -> Result<Vec<NodeId>, RotateError> {
-    only_on_anchors(state)?;
+pub(crate) async fn end(
+    state: &Arc<State>,
+    mesh: &Mesh,
+    goes: RootToDrop,
+    force: bool,
+) -> Result<Vec<NodeId>, RotateError> {
+    require_anchor(state)?;
     let roots = roots(state);
     let (gone, stays) = match (&roots[..], goes) {
-        ([former, latter], Goes::Former) => (former, latter),
-        ([former, latter], Goes::Latter) => (latter, former),
+        ([former, latter], RootToDrop::Old) => (former, latter),
+        ([former, latter], RootToDrop::New) => (latter, former),
         _ => return Err(RotateError::NotUnderWay),
     };
     if authority::held(state, root_digest(stays)).is_none() {
         return Err(RotateError::NoKey);
     }
-    let pending = certificates::without(state, stays);
+    let pending = certificates::members_without(state, stays);
     // Cancelling need not wait: nodes that already renewed return to the old root by themselves.
-    if !(force || pending.is_empty() || goes == Goes::Latter) {
+    if !(force || pending.is_empty() || goes == RootToDrop::New) {
         return Err(RotateError::Pending(pending));
     }
-    reconfigure::decide(state, mesh, Act::DropRoot(root_digest(gone))).await?;
+    reconfigure::decide(state, mesh, ConfigAction::DropRoot(root_digest(gone))).await?;
     tracing::info!(pending = pending.len(), "a root is not trusted any more");
     Ok(pending)
 }
 
 fn roots(state: &State) -> Vec<Bytes> {
-    state.roster().standing().roots().to_vec()
+    state.roster().config().roots().to_vec()
 }
 
 /// Creates a candidate CA and writes its key to disk.
-fn make(state: &State) -> Result<(Bytes, Digest), RotateError> {
-    let standing = state.roster().standing().clone();
+fn create_candidate(state: &State) -> Result<(Bytes, Digest), RotateError> {
+    let config = state.roster().config().clone();
     // A candidate must not be older than the trusted roots, even if this node's clock is behind.
-    let before = standing.roots().iter().filter_map(|root| pki::root_validity(root).ok());
+    let before = config.roots().iter().filter_map(|root| pki::root_validity(root).ok());
     let latest = before.map(|(from, _)| from + BACKDATE).max().unwrap_or_default();
     let now = wallclock::since_epoch().max(latest);
-    let made = Authority::create(standing.cluster().id, NodeKey::generate(), now)?;
-    let (certificate, made_for) = (made.certificate().clone(), authority::occasion(&standing));
+    let made = Authority::create(config.cluster().id, NodeKey::generate(), now)?;
+    let (certificate, made_for) = (made.certificate().clone(), authority::candidate_binding(&config));
     let files = AuthorityFiles {
         certificate: certificate.clone(),
         key: made.into_key(),
         made_for: Some(made_for),
     };
-    authority::keep(state, files).map_err(RotateError::Failed)?;
+    authority::install(state, files).map_err(RotateError::Failed)?;
     Ok((certificate, made_for))
 }
 
@@ -204,15 +209,15 @@ mod tests {
     }
 
     /// Starts three anchors that all hold the CA key.
-    async fn three() -> ([tempfile::TempDir; 3], [Membership; 3]) {
+    async fn three_nodes() -> ([tempfile::TempDir; 3], [Membership; 3]) {
         let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
         let [one, two, three] = [0, 1, 2].map(|at: usize| Config {
             data: dirs[at].path().join("data"),
             listen: "127.0.0.1:0".parse().unwrap(),
             advertise: Vec::new(),
-            certificate_life: pki::LEAF_LIFE,
+            certificate_life: pki::LEAF_LIFETIME,
             intent: true,
-            wire: Versions::OWN,
+            wire: Versions::SUPPORTED,
         });
         setup::init(&one, "one".parse().unwrap(), "lab".parse().unwrap(), None).unwrap();
         let a = started(&one).await;
@@ -243,9 +248,9 @@ mod tests {
     /// An anchor distributes a candidate key and is compromised before the root becomes trusted.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn candidate_known_to_removed_anchor_is_never_trusted() {
-        let (_dirs, [a, b, c]) = three().await;
-        let (root, made_for) = make(&a.0.state).unwrap();
-        hand_out(&a.0.state, &a.0.mesh, &root, made_for).await.unwrap();
+        let (_dirs, [a, b, c]) = three_nodes().await;
+        let (root, made_for) = create_candidate(&a.0.state).unwrap();
+        distribute_key(&a.0.state, &a.0.mesh, &root, made_for).await.unwrap();
         let candidate = |peer: &Membership| authority::candidate(&peer.0.state).map(|(root, _)| root);
         for peer in [&a, &b, &c] {
             assert_eq!(
@@ -254,19 +259,22 @@ mod tests {
                 "a rotation would use this candidate"
             );
         }
-        until("b has completed the ledger handover", || b.0.state.seated().is_some()).await;
+        until("b has completed the ledger handover", || {
+            b.0.state.handover_version().is_some()
+        })
+        .await;
         b.remove_node("one").await.unwrap();
         until("b and c apply the removal", || {
             [&b, &c].iter().all(|peer| peer.anchors().anchors.len() == 2)
         })
         .await;
         assert_eq!((candidate(&b), candidate(&c)), (None, None));
-        let late = reconfigure::decide(&c.0.state, &c.0.mesh, Act::AddRoot(root.clone())).await;
-        assert!(matches!(late, Err(DecreeError::Busy)), "{late:?}");
+        let late = reconfigure::decide(&c.0.state, &c.0.mesh, ConfigAction::AddRoot(root.clone())).await;
+        assert!(matches!(late, Err(ConfigChangeError::Busy)), "{late:?}");
         b.rotate_ca().await.unwrap();
         until("both trust a different root and delete the candidate key", || {
             [&b, &c].iter().all(|peer| {
-                let roots = peer.0.state.roster().standing().roots().to_vec();
+                let roots = peer.0.state.roster().config().roots().to_vec();
                 roots.len() == 2 && !roots.contains(&root) && !keys(peer).contains(&root)
             })
         })
@@ -275,10 +283,12 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn concurrent_rotations_agree_on_one_root() {
-        let (_dirs, all) = three().await;
-        let made = all.each_ref().map(|peer| make(&peer.0.state).unwrap());
+        let (_dirs, all) = three_nodes().await;
+        let made = all.each_ref().map(|peer| create_candidate(&peer.0.state).unwrap());
         for (peer, (root, made_for)) in all.iter().zip(&made) {
-            hand_out(&peer.0.state, &peer.0.mesh, root, *made_for).await.unwrap();
+            distribute_key(&peer.0.state, &peer.0.mesh, root, *made_for)
+                .await
+                .unwrap();
         }
         let candidates = all.each_ref().map(|peer| authority::candidate(&peer.0.state).unwrap());
         assert!(candidates.iter().all(|candidate| *candidate == candidates[0]));
@@ -287,7 +297,7 @@ mod tests {
         assert!(begun.0.is_ok() || begun.1.is_ok() || begun.2.is_ok(), "{begun:?}");
         until("one candidate is trusted and the other keys are deleted", || {
             all.iter().all(|peer| {
-                let roots = peer.0.state.roster().standing().roots().to_vec();
+                let roots = peer.0.state.roster().config().roots().to_vec();
                 let mut held = keys(peer);
                 held.sort_by_key(|root| roots.iter().position(|trusted| trusted == root));
                 roots.len() == 2 && held == roots
@@ -298,25 +308,28 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn root_not_yet_valid_is_not_a_candidate() {
-        let (_dirs, [a, _b, _c]) = three().await;
-        let standing = a.0.state.roster().standing().clone();
+        let (_dirs, [a, _b, _c]) = three_nodes().await;
+        let config = a.0.state.roster().config().clone();
         let later = wallclock::since_epoch() + 3 * BACKDATE;
-        let made = Authority::create(standing.cluster().id, NodeKey::generate(), later).unwrap();
+        let made = Authority::create(config.cluster().id, NodeKey::generate(), later).unwrap();
         let files = |made: &Authority, key: NodeKey| AuthorityFiles {
             certificate: made.certificate().clone(),
             key,
-            made_for: Some(authority::occasion(&standing)),
+            made_for: Some(authority::candidate_binding(&config)),
         };
         let early = files(&made, made.key().clone());
-        assert!(authority::keep(&a.0.state, early).is_err());
+        assert!(authority::install(&a.0.state, early).is_err());
         // Simulate a key that was stored before the clock was corrected.
         let state = &a.0.state;
-        state.home.keep_authority(&files(&made, made.key().clone())).unwrap();
-        let pair = state.home.node().unwrap().unwrap().authorities;
+        state
+            .data_dir
+            .store_authority(&files(&made, made.key().clone()))
+            .unwrap();
+        let pair = state.data_dir.node().unwrap().unwrap().authorities;
         let odd = files(&made, NodeKey::generate());
         let loaded = authority::load(
-            &state.home,
-            standing.cluster().id,
+            &state.data_dir,
+            config.cluster().id,
             pair.into_iter().chain([odd]).collect(),
         );
         let loaded = loaded.unwrap();
@@ -330,11 +343,11 @@ mod tests {
     /// The attacker holds the old root's key and has issued itself a certificate.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn dropping_stolen_root_disconnects_only_the_attacker() {
-        let (_dirs, all) = three().await;
+        let (_dirs, all) = three_nodes().await;
         let [a, b, c] = &all;
         let (key, cluster) = (NodeKey::generate(), a.cluster().id);
         let stolen = a.0.state.authorities().remove(0).authority;
-        let certificate = stolen.issue(None, &key.public(), pki::LEAF_LIFE, wallclock::since_epoch());
+        let certificate = stolen.issue(None, &key.public(), pki::LEAF_LIFETIME, wallclock::since_epoch());
         let certificate = certificate.unwrap();
         let settings = mesh::Settings {
             key: &key,
@@ -342,17 +355,17 @@ mod tests {
             roots: pki::Roots::new(cluster, &[stolen.certificate().clone()]).unwrap(),
             listen: "127.0.0.1:0".parse().unwrap(),
             counters: Arc::default(),
-            wire: Versions::OWN,
+            wire: Versions::SUPPORTED,
             agreed: 1,
         };
         let handlers = mesh::Handlers {
             answer: Arc::new(|_, _, _| Box::pin(std::future::ready(Ok(Bytes::new())))),
             join: Arc::new(|_| Box::pin(std::future::ready(()))),
         };
-        let (events, _heard) = tokio::sync::mpsc::channel(4096);
+        let (events, _receiver) = tokio::sync::mpsc::channel(4096);
         let thief = Mesh::start(settings, handlers, events).unwrap();
-        thief.members(BTreeMap::from([(a.id(), vec![a.0.mesh.local_addr().unwrap()])]));
-        until("the attacker is connected", || a.0.mesh.has(key.id())).await;
+        thief.set_members(BTreeMap::from([(a.id(), vec![a.0.mesh.local_addr().unwrap()])]));
+        until("the attacker is connected", || a.0.mesh.is_connected(key.id())).await;
 
         b.rotate_ca().await.unwrap();
         until("all members have certificates from the new root", || {
@@ -362,11 +375,11 @@ mod tests {
             })
         })
         .await;
-        assert!(a.0.mesh.has(key.id()), "both roots are trusted");
+        assert!(a.0.mesh.is_connected(key.id()), "both roots are trusted");
         let before = a.0.state.counters.value(Counter::LinksDown);
         b.finish_ca_rotation(false).await.unwrap();
-        until("the attacker is disconnected", || !a.0.mesh.has(key.id())).await;
-        assert!(a.0.mesh.has(b.id()) && a.0.mesh.has(c.id()));
+        until("the attacker is disconnected", || !a.0.mesh.is_connected(key.id())).await;
+        assert!(a.0.mesh.is_connected(b.id()) && a.0.mesh.is_connected(c.id()));
         assert_eq!(
             a.0.state.counters.value(Counter::LinksDown),
             before + 1,

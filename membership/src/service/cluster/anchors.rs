@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::maintenance;
-use super::reconfigure::{self, DecreeError};
-use crate::consensus::decree::Act;
+use super::reconfigure::{self, ConfigChangeError};
+use crate::consensus::config_change::ConfigAction;
 use crate::id::{Label, NodeId};
 use crate::mesh::Mesh;
 use crate::service::shared::state::State;
@@ -43,42 +43,42 @@ impl Membership {
 
     /// Whether a quorum of the anchors is live according to gossip, or connected to this node.
     #[must_use]
-    pub fn is_majority_there(&self) -> bool {
+    pub fn is_quorum_reachable(&self) -> bool {
         let (list, connected) = (self.anchors(), self.0.mesh.peers());
         let is_there = |anchor: &&Anchor| anchor.liveness == Liveness::Live || connected.contains_key(&anchor.id);
         list.anchors.iter().filter(is_there).count() >= list.majority
     }
 
     /// Promotes a member, given by ID or name, to an anchor. Must be called on an anchor.
-    pub async fn add_anchor(&self, who: &str) -> Result<NodeId, DecreeError> {
+    pub async fn add_anchor(&self, who: &str) -> Result<NodeId, ConfigChangeError> {
         add(&self.0.state, &self.0.mesh, who).await
     }
 
     /// Demotes an anchor, given by ID or name, to an ordinary member. Must be called on an anchor.
-    pub async fn drop_anchor(&self, who: &str) -> Result<NodeId, DecreeError> {
-        drop_it(&self.0.state, &self.0.mesh, who).await
+    pub async fn drop_anchor(&self, who: &str) -> Result<NodeId, ConfigChangeError> {
+        demote(&self.0.state, &self.0.mesh, who).await
     }
 }
 
 /// This node's view of the anchor list.
 pub(crate) fn list(state: &State) -> AnchorList {
     let roster = state.roster();
-    let standing = roster.standing();
-    let anchors = standing.seats().iter().map(|seat| Anchor {
-        id: seat.node,
-        name: roster.record(seat.node).map(|record| record.name.clone()),
-        since: seat.since,
-        liveness: roster.liveness(seat.node),
+    let config = roster.config();
+    let anchors = config.anchors().iter().map(|anchor| Anchor {
+        id: anchor.node,
+        name: roster.record(anchor.node).map(|record| record.name.clone()),
+        since: anchor.since,
+        liveness: roster.liveness(anchor.node),
     });
     AnchorList {
-        version: standing.version(),
-        majority: standing.majority(),
+        version: config.version(),
+        majority: config.majority(),
         anchors: anchors.collect(),
     }
 }
 
 /// Finds a member by ID or name.
-pub(crate) fn find(state: &State, who: &str) -> Result<NodeId, DecreeError> {
+pub(crate) fn find(state: &State, who: &str) -> Result<NodeId, ConfigChangeError> {
     let roster = state.roster();
     if let Ok(node) = who.parse::<NodeId>()
         && roster.has(node)
@@ -90,45 +90,45 @@ pub(crate) fn find(state: &State, who: &str) -> Result<NodeId, DecreeError> {
     match (called.next(), called.next()) {
         (Some(member), None) => Ok(member.id),
         (None, _) => {
-            let mut removed = roster.standing().removed().values();
+            let mut removed = roster.config().removed().values();
             let is_gone = removed.any(|removal| removal.node.as_str() == who || removal.name.as_str() == who);
             let who = who.to_owned();
             Err(if is_gone {
-                DecreeError::Gone(who)
+                ConfigChangeError::Gone(who)
             } else {
-                DecreeError::Unknown(who)
+                ConfigChangeError::Unknown(who)
             })
         }
-        (Some(_), Some(_)) => Err(DecreeError::Ambiguous(who.to_owned())),
+        (Some(_), Some(_)) => Err(ConfigChangeError::Ambiguous(who.to_owned())),
     }
 }
 
 /// Makes a member an anchor.
-pub(crate) async fn add(state: &Arc<State>, mesh: &Mesh, who: &str) -> Result<NodeId, DecreeError> {
-    only_on_anchors(state)?;
+pub(crate) async fn add(state: &Arc<State>, mesh: &Mesh, who: &str) -> Result<NodeId, ConfigChangeError> {
+    require_anchor(state)?;
     let node = find(state, who)?;
-    let key = maintenance::key_of(state, node).ok_or_else(|| DecreeError::Unknown(who.to_owned()))?;
-    let there = node == state.own() || reconfigure::comes_to_know_decrees(state, mesh, node).await;
+    let key = maintenance::key_of(state, node).ok_or_else(|| ConfigChangeError::Unknown(who.to_owned()))?;
+    let there = node == state.id() || reconfigure::send_changes_with_retries(state, mesh, node).await;
     if !there {
-        return Err(DecreeError::NotReady(node));
+        return Err(ConfigChangeError::NotReady(node));
     }
-    reconfigure::decide(state, mesh, Act::AddAnchor(key)).await?;
+    reconfigure::decide(state, mesh, ConfigAction::AddAnchor(key)).await?;
     Ok(node)
 }
 
 /// Makes an anchor an ordinary member.
-pub(crate) async fn drop_it(state: &Arc<State>, mesh: &Mesh, who: &str) -> Result<NodeId, DecreeError> {
-    only_on_anchors(state)?;
+pub(crate) async fn demote(state: &Arc<State>, mesh: &Mesh, who: &str) -> Result<NodeId, ConfigChangeError> {
+    require_anchor(state)?;
     let node = find(state, who)?;
-    reconfigure::decide(state, mesh, Act::DropAnchor(node)).await?;
+    reconfigure::decide(state, mesh, ConfigAction::DropAnchor(node)).await?;
     Ok(node)
 }
 
 /// Fails unless this node is an anchor. Access to an anchor host's API socket is the only authorization for the caller.
-pub(crate) fn only_on_anchors(state: &State) -> Result<(), DecreeError> {
+pub(crate) fn require_anchor(state: &State) -> Result<(), ConfigChangeError> {
     let roster = state.roster();
-    if roster.standing().seat(state.own()).is_some() {
+    if roster.config().anchor(state.id()).is_some() {
         return Ok(());
     }
-    Err(DecreeError::NotAnchor(roster.cluster().anchors.nodes.clone()))
+    Err(ConfigChangeError::NotAnchor(roster.cluster().anchors.nodes.clone()))
 }

@@ -6,7 +6,7 @@
 /// Maximum number of nodes in a cluster.
 pub(crate) const MAX: usize = 800;
 /// Fill level, in tenths, at which the capacity alarm is raised.
-const FILLED: usize = 6;
+const ALARM_TENTHS: usize = 6;
 
 /// Whether a cluster of this size can admit another node.
 pub(crate) fn has_room(nodes: usize) -> bool {
@@ -14,13 +14,13 @@ pub(crate) fn has_room(nodes: usize) -> bool {
 }
 
 /// The alarm text, if the cluster is close to its limit.
-pub(crate) fn filling(nodes: usize) -> Option<String> {
+pub(crate) fn alarm_message(nodes: usize) -> Option<String> {
     let what = if has_room(nodes) {
         "create another cluster in time for additional hosts"
     } else {
         "no node can join"
     };
-    (nodes * 10 >= MAX * FILLED).then(|| format!("the cluster has {nodes} of at most {MAX} nodes: {what}"))
+    (nodes * 10 >= MAX * ALARM_TENTHS).then(|| format!("the cluster has {nodes} of at most {MAX} nodes: {what}"))
 }
 
 #[cfg(test)]
@@ -35,7 +35,7 @@ mod tests {
     use crate::id::NodeId;
     use crate::record::node::NodeRecord;
     use crate::service::{Alarm, Config, Membership, SetupError, join, setup};
-    use crate::store::data_dir::Home;
+    use crate::store::data_dir::DataDir;
 
     #[test]
     fn has_room_only_below_the_limit() {
@@ -45,14 +45,14 @@ mod tests {
 
     #[test]
     fn alarm_starts_at_sixty_percent() {
-        assert_eq!((filling(0), filling(479)), (None, None));
-        assert!(filling(480).is_some_and(|words| words.contains("480 of at most 800")));
-        assert!(filling(799).is_some_and(|words| words.contains("in time")));
-        assert!(filling(800).is_some_and(|words| words.contains("no node can join")));
+        assert_eq!((alarm_message(0), alarm_message(479)), (None, None));
+        assert!(alarm_message(480).is_some_and(|words| words.contains("480 of at most 800")));
+        assert!(alarm_message(799).is_some_and(|words| words.contains("in time")));
+        assert!(alarm_message(800).is_some_and(|words| words.contains("no node can join")));
     }
 
     /// A record for a node that does not exist.
-    fn absent(number: u32) -> (NodeId, NodeRecord) {
+    fn fake_node(number: u32) -> (NodeId, NodeRecord) {
         let mut key = [0; 32];
         key[..4].copy_from_slice(&number.to_le_bytes());
         let record = NodeRecord {
@@ -71,9 +71,9 @@ mod tests {
             data: dir.path().join("data"),
             listen: "127.0.0.1:0".parse().unwrap(),
             advertise: Vec::new(),
-            certificate_life: crate::pki::LEAF_LIFE,
+            certificate_life: crate::pki::LEAF_LIFETIME,
             intent: true,
-            wire: crate::wire::Versions::OWN,
+            wire: crate::wire::Versions::SUPPORTED,
         }
     }
 
@@ -81,10 +81,10 @@ mod tests {
     async fn full_cluster_raises_alarm_and_refuses_joins() {
         let [dir, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         setup::init(&config(&dir), "one".parse().unwrap(), "lab".parse().unwrap(), None).unwrap();
-        let mut bootstrap = Home::at(&config(&dir).data).node().unwrap().unwrap().bootstrap;
+        let mut bootstrap = DataDir::at(&config(&dir).data).node().unwrap().unwrap().bootstrap;
         bootstrap
             .nodes
-            .extend((1..MAX).map(|n| absent(u32::try_from(n).unwrap())));
+            .extend((1..MAX).map(|n| fake_node(u32::try_from(n).unwrap())));
         let bytes = postcard::to_stdvec(&bootstrap).unwrap();
         std::fs::write(config(&dir).data.join("bootstrap.bin"), bytes).unwrap();
 

@@ -64,29 +64,29 @@ fn source_address(bound: SocketAddr, known: impl Iterator<Item = SocketAddr>) ->
 }
 
 /// Publishes this node's record, unless the replica already holds an identical one.
-pub(crate) async fn say(state: &Arc<State>, own: NodeRecord) -> Result<(), String> {
+pub(crate) async fn publish(state: &Arc<State>, own: NodeRecord) -> Result<(), String> {
     let (key, body) = (Key::new(NODE_KIND, NODE_NAME), body(&own)?);
-    let said = {
+    let published = {
         let core = state.core();
-        let fact = core.replica().fact(&Scope::System, state.own(), &key);
+        let fact = core.replica().fact(&Scope::System, state.id(), &key);
         fact.and_then(|fact| fact.body.clone())
     };
-    if said.as_ref() == Some(&body) {
+    if published.as_ref() == Some(&body) {
         return Ok(());
     }
     let write = FactWrite { key, body: Some(body) };
-    writing::facts_at_once(state, Scope::System, vec![write])
+    writing::facts_without_waiting(state, Scope::System, vec![write])
         .await
         .map(|_| ())
         .map_err(|error| error.to_string())
 }
 
 /// Republishes this node's record with the current certificate, if that changed.
-pub(crate) async fn repeat(state: &Arc<State>) -> Result<(), String> {
+pub(crate) async fn republish(state: &Arc<State>) -> Result<(), String> {
     match state.record() {
         Some(own) => {
             let certificate = state.identity().certificate.clone();
-            say(state, NodeRecord { certificate, ..own }).await
+            publish(state, NodeRecord { certificate, ..own }).await
         }
         None => Ok(()),
     }

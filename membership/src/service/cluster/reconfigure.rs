@@ -13,8 +13,9 @@ use futures::stream::FuturesUnordered;
 use rand::Rng as _;
 
 use super::{handover, removal};
-use crate::consensus::decree::{
-    Act, Answer, Ballot, Chain, Illegal, Kept, Ledger, Proposal, Request as Asked, Sealed, Standing, Step, Taken,
+use crate::consensus::config_change::{
+    AcceptorState, Ballot, Chain, ClusterConfig, ConfigAction, DecidedChange, InvalidChange, MergeOutcome, Proposal,
+    ProposerAction, Reply, Request as Asked, StoredChain,
 };
 use crate::id::{NodeId, Scope};
 use crate::mesh::Mesh;
@@ -23,7 +24,7 @@ use crate::record::keyring;
 use crate::record::node::Anchors;
 use crate::replica::Replica;
 use crate::service::ca::authority;
-use crate::service::rpc::{self, NOT_SEATED, Request};
+use crate::service::rpc::{self, HANDOVER_PENDING, Request};
 use crate::service::shared::disk::{Disk, DiskError};
 use crate::service::shared::state::{Command, State};
 use crate::store::data_dir::NodeFiles;
@@ -33,23 +34,23 @@ use crate::wallclock;
 /// Store table and keys for the configuration chain and this anchor's Paxos state.
 const TABLE: &str = "decrees";
 const CHAIN: &[u8] = b"chain";
-const LEDGER: &[u8] = b"ledger";
+const ACCEPTOR_STATE: &[u8] = b"ledger";
 /// Overall timeout for a proposal, including retries after competing proposals.
 const DECIDE_DEADLINE: Duration = Duration::from_secs(20);
 /// Delay between retries, and the maximum random backoff after a competing higher ballot.
 const PAUSE_MAX: Duration = Duration::from_millis(400);
 /// Number of retries for anchors that do not answer. Reconnecting takes a second or two.
-const PATIENCE: u32 = 10;
+const RETRIES: u32 = 10;
 
 /// A failed cluster configuration change.
 #[derive(Debug, thiserror::Error)]
-pub enum DecreeError {
+pub enum ConfigChangeError {
     /// This node is not an anchor. Lists the anchors.
     #[error("only an anchor can do that")]
     NotAnchor(Vec<NodeId>),
     /// The change is not valid for the current configuration.
     #[error("{0}")]
-    Illegal(#[from] Illegal),
+    Illegal(#[from] InvalidChange),
     /// No member has this name or ID.
     #[error("no member is called {0}, and none has that id")]
     Unknown(String),
@@ -105,7 +106,7 @@ pub enum DecreeError {
     Store(String),
 }
 
-impl From<DiskError> for DecreeError {
+impl From<DiskError> for ConfigChangeError {
     fn from(error: DiskError) -> Self {
         Self::Store(error.to_string())
     }
@@ -118,24 +119,24 @@ pub(crate) async fn load(disk: &Disk, files: &NodeFiles, replica: &Replica) -> R
         .run(|store| read(store, CHAIN))
         .await
         .map_err(|error| error.to_string())?;
-    let kept: Option<Kept> = kept.or_else(|| files.bootstrap.decrees.clone());
+    let kept: Option<StoredChain> = kept.or_else(|| files.bootstrap.decrees.clone());
     if let Some(kept) = kept {
         return Ok(Chain::restore(kept));
     }
     let mut keys = BTreeMap::from([(files.key.id(), files.key.public())]);
-    let said = replica.facts(&Scope::System).filter_map(keyring::node_record);
+    let replicated = replica.facts(&Scope::System).filter_map(keyring::node_record);
     let known = files
         .bootstrap
         .nodes
         .iter()
         .map(|(_, record)| record.clone())
-        .chain(said);
+        .chain(replicated);
     let leaves = known.filter_map(|record| Leaf::parse(&record.certificate).ok());
     keys.extend(leaves.map(|leaf| (leaf.node, leaf.key)));
-    let standing = Standing::founding(&files.bootstrap.cluster, &keys);
+    let config = ClusterConfig::initial(&files.bootstrap.cluster, &keys);
     let unknown =
         || "the data directory lacks the record of the node that made the cluster; join again with a token".to_owned();
-    standing.map(Chain::new).ok_or_else(unknown)
+    config.map(Chain::new).ok_or_else(unknown)
 }
 
 fn read<T: serde::de::DeserializeOwned>(store: &Store, key: &[u8]) -> Result<Option<T>, StoreError> {
@@ -152,52 +153,52 @@ fn write(store: &Store, key: &[u8], value: &impl serde::Serialize) -> Result<(),
 }
 
 /// Syncs the configuration chain to disk.
-pub(crate) async fn keep(state: &State) -> Result<(), DiskError> {
-    let kept = state.roster().decrees().keep();
+pub(crate) async fn persist(state: &State) -> Result<(), DiskError> {
+    let kept = state.roster().chain().to_stored();
     state.disk.run(move |store| write(store, CHAIN, &kept)).await
 }
 
 /// Raises an alarm if the received changes revealed a fork of the configuration chain.
-pub(crate) fn note(state: &State, taken: Taken) {
+pub(crate) fn report_fork(state: &State, taken: MergeOutcome) {
     if let Some(version) = taken.forked {
         let message = format!(
             "the anchors committed conflicting values for version {version} of the cluster record: was the disk of \
              one copied or restored? All nodes follow one of them; look at `fabricctl anchor list`"
         );
-        state.note("decrees-forked", message);
+        state.raise_alarm("decrees-forked", message);
     }
 }
 
 /// Verifies and applies committed configuration changes from any source.
-pub(crate) async fn learn(state: &State, decrees: &[Sealed]) {
-    let taken = state.roster().learn(decrees);
-    note(state, taken);
+pub(crate) async fn learn(state: &State, changes: &[DecidedChange]) {
+    let taken = state.roster().learn(changes);
+    report_fork(state, taken);
     if taken.changed {
         // Ask the engine to refresh the member list. Sending fails only during shutdown.
-        let _ended = state.commands.send(Command::Look).await;
+        let _ended = state.commands.send(Command::RefreshMembers).await;
         state.members_changed();
     }
 }
 
 /// Answers a Paxos proposer. A promise or accept is synced to disk before this returns.
-pub(crate) async fn answer(state: &Arc<State>, from: NodeId, request: Asked) -> Result<Answer, String> {
-    if let Asked::Learn(decrees) = &request {
-        learn(state, decrees).await;
-        return Ok(Answer::Learned);
+pub(crate) async fn answer(state: &Arc<State>, from: NodeId, request: Asked) -> Result<Reply, String> {
+    if let Asked::Learn(changes) = &request {
+        learn(state, changes).await;
+        return Ok(Reply::Learned);
     }
     let holder = state.clone();
     let answered = move |store: &Store| {
-        if changes_list(&holder, &request) && handover::witnesses_for(&holder).is_none() {
-            return Ok(Answer::Refused(NOT_SEATED.to_owned()));
+        if changes_list(&holder, &request) && handover::granting_list(&holder).is_none() {
+            return Ok(Reply::Refused(HANDOVER_PENDING.to_owned()));
         }
-        let mut ledger: Ledger = read(store, LEDGER)?.unwrap_or_default();
+        let mut ledger: AcceptorState = read(store, ACCEPTOR_STATE)?.unwrap_or_default();
         let before = ledger.clone();
         let answer = {
             let roster = holder.roster();
-            ledger.answer(roster.decrees(), &holder.key, from, &request)
+            ledger.handle(roster.chain(), &holder.key, from, &request)
         };
         if ledger != before {
-            write(store, LEDGER, &ledger)?;
+            write(store, ACCEPTOR_STATE, &ledger)?;
         }
         Ok(answer)
     };
@@ -206,55 +207,55 @@ pub(crate) async fn answer(state: &Arc<State>, from: NodeId, request: Asked) -> 
 
 /// Whether the request asks this anchor to accept a change to the anchor list.
 fn changes_list(state: &State, request: &Asked) -> bool {
-    let Asked::Accept { decree, .. } = request else {
+    let Asked::Accept { decree: change, .. } = request else {
         return false;
     };
-    match &decree.act {
-        Act::AddAnchor(_) | Act::DropAnchor(_) => true,
-        Act::Remove(removal) => state.roster().standing().seat(removal.node).is_some(),
-        Act::AddRoot(_) | Act::DropRoot(_) | Act::RaiseWire(_) => false,
+    match &change.act {
+        ConfigAction::AddAnchor(_) | ConfigAction::DropAnchor(_) => true,
+        ConfigAction::Remove(removal) => state.roster().config().anchor(removal.node).is_some(),
+        ConfigAction::AddRoot(_) | ConfigAction::DropRoot(_) | ConfigAction::RaiseWire(_) => false,
     }
 }
 
 /// Commits a configuration change with this anchor as the proposer. Revalidates it if the configuration changes
 /// meanwhile.
-pub(crate) async fn decide(state: &Arc<State>, mesh: &Mesh, act: Act) -> Result<(), DecreeError> {
-    let _one_at_a_time = state.deciding.lock().await;
-    let tried = tokio::time::timeout(DECIDE_DEADLINE, tries(state, mesh, act));
-    tried.await.unwrap_or(Err(DecreeError::Busy))
+pub(crate) async fn decide(state: &Arc<State>, mesh: &Mesh, act: ConfigAction) -> Result<(), ConfigChangeError> {
+    let _one_at_a_time = state.proposal_lock.lock().await;
+    let tried = tokio::time::timeout(DECIDE_DEADLINE, propose_with_retries(state, mesh, act));
+    tried.await.unwrap_or(Err(ConfigChangeError::Busy))
 }
 
-async fn tries(state: &Arc<State>, mesh: &Mesh, mut act: Act) -> Result<(), DecreeError> {
-    let (own, mut heard) = (state.own(), None);
-    let mut patience = PATIENCE;
-    let began = state.roster().standing().version();
+async fn propose_with_retries(state: &Arc<State>, mesh: &Mesh, mut act: ConfigAction) -> Result<(), ConfigChangeError> {
+    let (own, mut highest) = (state.id(), None);
+    let mut patience = RETRIES;
+    let began = state.roster().config().version();
     loop {
         // Another proposer may already have committed this change.
         if state
             .roster()
-            .decrees()
+            .chain()
             .since(began)
             .iter()
-            .any(|step| step.decree.act.is_same(&act))
+            .any(|step| step.decree.act.has_same_effect(&act))
         {
-            return keep(state).await.map_err(DecreeError::from);
+            return persist(state).await.map_err(ConfigChangeError::from);
         }
-        let standing = state.roster().standing().clone();
-        if standing.seat(own).is_none() {
-            return Err(DecreeError::NotAnchor(standing.cluster().anchors.nodes));
+        let config = state.roster().config().clone();
+        if config.anchor(own).is_none() {
+            return Err(ConfigChangeError::NotAnchor(config.cluster().anchors.nodes));
         }
         // If the anchors changed, a former anchor may know the private key of the proposed root.
-        if let Act::AddRoot(root) = &act
-            && !authority::is_made_for(state, root, &standing)
+        if let ConfigAction::AddRoot(root) = &act
+            && !authority::is_bound_to(state, root, &config)
         {
-            return Err(DecreeError::Busy);
+            return Err(ConfigChangeError::Busy);
         }
         // Recompute the last valid write counter of the node being removed, since it may have written more. A cutoff of
         // zero invalidates all its writes and is never raised.
-        if let Act::Remove(removal) = &mut act
+        if let ConfigAction::Remove(removal) = &mut act
             && removal.cut > 0
         {
-            match removal::cut(state, mesh, removal.node).await {
+            match removal::cutoff(state, mesh, removal.node).await {
                 Ok(cut) => removal.cut = cut.max(removal.cut),
                 Err(_) if patience > 0 => {
                     patience -= 1;
@@ -264,9 +265,9 @@ async fn tries(state: &Arc<State>, mesh: &Mesh, mut act: Act) -> Result<(), Decr
                 Err(error) => return Err(error),
             }
         }
-        let wanted = standing.next(act.clone());
-        let after = standing.after(&wanted)?;
-        if let Some(stranded) = stranded(&standing, &after, |node| node == own || mesh.has(node)) {
+        let wanted = config.next_change(act.clone());
+        let after = config.apply(&wanted)?;
+        if let Some(stranded) = quorum_loss(&config, &after, |node| node == own || mesh.is_connected(node)) {
             if patience == 0 {
                 return Err(stranded);
             }
@@ -274,12 +275,12 @@ async fn tries(state: &Arc<State>, mesh: &Mesh, mut act: Act) -> Result<(), Decr
             tokio::time::sleep(PAUSE_MAX).await;
             continue;
         }
-        match propose(state, mesh, &standing, wanted, ballot(heard, own)).await {
-            Outcome::Decided(sealed) => {
-                let done = sealed.decree.act.is_same(&act);
-                learn(state, std::slice::from_ref(&sealed)).await;
-                keep(state).await?;
-                spread(state, mesh, &standing, &sealed);
+        match propose(state, mesh, &config, wanted, ballot(highest, own)).await {
+            Outcome::Decided(decided) => {
+                let done = decided.decree.act.has_same_effect(&act);
+                learn(state, std::slice::from_ref(&decided)).await;
+                persist(state).await?;
+                notify_anchors(state, mesh, &config, &decided);
                 if done {
                     return Ok(());
                 }
@@ -287,24 +288,24 @@ async fn tries(state: &Arc<State>, mesh: &Mesh, mut act: Act) -> Result<(), Decr
             Outcome::Learned(steps) => {
                 // These changes may include the proposed one. If none of them verifies, wait before retrying.
                 learn(state, &steps).await;
-                if state.roster().standing().version() == standing.version() {
+                if state.roster().config().version() == config.version() {
                     tokio::time::sleep(PAUSE_MAX).await;
                 }
             }
-            Outcome::Outbid(higher) => {
-                heard = heard.max(Some(higher));
+            Outcome::Preempted(higher) => {
+                highest = highest.max(Some(higher));
                 let pause = PAUSE_MAX.mul_f64(rand::rng().random::<f64>());
                 tokio::time::sleep(pause).await;
             }
-            Outcome::Refused(why) if why == NOT_SEATED => tokio::time::sleep(PAUSE_MAX).await,
-            Outcome::Refused(why) => return Err(DecreeError::Refused(why)),
-            Outcome::Silent(_) if patience > 0 => {
+            Outcome::Refused(why) if why == HANDOVER_PENDING => tokio::time::sleep(PAUSE_MAX).await,
+            Outcome::Refused(why) => return Err(ConfigChangeError::Refused(why)),
+            Outcome::NoQuorum(_) if patience > 0 => {
                 patience -= 1;
                 tokio::time::sleep(PAUSE_MAX).await;
             }
-            Outcome::Silent(agreed) => {
-                let anchors = standing.cluster().anchors;
-                return Err(DecreeError::NoMajority { agreed, anchors });
+            Outcome::NoQuorum(agreed) => {
+                let anchors = config.cluster().anchors;
+                return Err(ConfigChangeError::NoMajority { agreed, anchors });
             }
         }
     }
@@ -312,19 +313,23 @@ async fn tries(state: &Arc<State>, mesh: &Mesh, mut act: Act) -> Result<(), Decr
 
 /// Returns an error if removing an anchor would lose a quorum that is currently reachable. If there is none now either,
 /// the proposal itself reports that.
-fn stranded(before: &Standing, after: &Standing, is_there: impl Fn(NodeId) -> bool) -> Option<DecreeError> {
-    let lost = |of: &Standing| -> Vec<NodeId> {
-        let nodes = of.seats().iter().map(|seat| seat.node);
+fn quorum_loss(
+    before: &ClusterConfig,
+    after: &ClusterConfig,
+    is_there: impl Fn(NodeId) -> bool,
+) -> Option<ConfigChangeError> {
+    let lost = |of: &ClusterConfig| -> Vec<NodeId> {
+        let nodes = of.anchors().iter().map(|anchor| anchor.node);
         nodes.filter(|node| !is_there(*node)).collect()
     };
-    let decides = |of: &Standing| of.seats().len() - lost(of).len() >= of.majority();
-    let is_shorter = after.seats().len() < before.seats().len();
-    (is_shorter && decides(before) && !decides(after)).then(|| DecreeError::Stranded(lost(after)))
+    let decides = |of: &ClusterConfig| of.anchors().len() - lost(of).len() >= of.majority();
+    let is_shorter = after.anchors().len() < before.anchors().len();
+    (is_shorter && decides(before) && !decides(after)).then(|| ConfigChangeError::Stranded(lost(after)))
 }
 
 /// A ballot above all those seen. It is at least the clock time, so that a restarted node does not reuse a ballot.
-fn ballot(heard: Option<Ballot>, own: NodeId) -> Ballot {
-    let above = Ballot::above(heard, own);
+fn ballot(highest: Option<Ballot>, own: NodeId) -> Ballot {
+    let above = Ballot::above(highest, own);
     let clock = u64::try_from(wallclock::since_epoch().as_millis()).unwrap_or(0);
     Ballot {
         round: above.round.max(clock),
@@ -333,29 +338,29 @@ fn ballot(heard: Option<Ballot>, own: NodeId) -> Ballot {
 }
 
 enum Outcome {
-    Decided(Sealed),
-    Learned(Vec<Sealed>),
-    Outbid(Ballot),
+    Decided(DecidedChange),
+    Learned(Vec<DecidedChange>),
+    Preempted(Ballot),
     Refused(String),
     /// Only this many anchors agreed; the others did not answer.
-    Silent(usize),
+    NoQuorum(usize),
 }
 
-type Asking<'a> = BoxFuture<'a, (NodeId, Result<Answer, String>)>;
+type PendingReply<'a> = BoxFuture<'a, (NodeId, Result<Reply, String>)>;
 
 async fn propose(
     state: &Arc<State>,
     mesh: &Mesh,
-    standing: &Standing,
-    wanted: crate::consensus::decree::Decree,
+    config: &ClusterConfig,
+    wanted: crate::consensus::config_change::ConfigChange,
     ballot: Ballot,
 ) -> Outcome {
-    let (mut proposal, request) = Proposal::new(standing.clone(), wanted, ballot);
-    let mut asking: FuturesUnordered<Asking<'_>> = ask_all(state, mesh, standing, &request).collect();
+    let (mut proposal, request) = Proposal::new(config.clone(), wanted, ballot);
+    let mut asking: FuturesUnordered<PendingReply<'_>> = ask_all(state, mesh, config, &request).collect();
     loop {
         let Some((node, answer)) = asking.next().await else {
-            let Some(request) = proposal.settle() else { break };
-            asking.extend(ask_all(state, mesh, standing, &request));
+            let Some(request) = proposal.stop_waiting() else { break };
+            asking.extend(ask_all(state, mesh, config, &request));
             continue;
         };
         let answer = match answer {
@@ -365,11 +370,11 @@ async fn propose(
                 continue;
             }
         };
-        match proposal.hear(node, answer) {
-            Step::Wait => {}
-            Step::Ask(request) => asking.extend(ask_all(state, mesh, standing, &request)),
-            Step::Teach(node, above) => {
-                let (steps, again) = (state.roster().decrees().since(above), proposal.request());
+        match proposal.handle_reply(node, answer) {
+            ProposerAction::Wait => {}
+            ProposerAction::Ask(request) => asking.extend(ask_all(state, mesh, config, &request)),
+            ProposerAction::Teach(node, above) => {
+                let (steps, again) = (state.roster().chain().since(above), proposal.request());
                 asking.push(Box::pin(async move {
                     let taught = ask(state, mesh, node, &Asked::Learn(steps)).await;
                     match taught {
@@ -378,63 +383,63 @@ async fn propose(
                     }
                 }));
             }
-            Step::Learned(steps) => return Outcome::Learned(steps),
-            Step::Outbid(ballot) => return Outcome::Outbid(ballot),
-            Step::Decided(sealed) => return Outcome::Decided(sealed),
-            Step::Refused(why) => return Outcome::Refused(why),
+            ProposerAction::Learned(steps) => return Outcome::Learned(steps),
+            ProposerAction::Outbid(ballot) => return Outcome::Preempted(ballot),
+            ProposerAction::Decided(decided) => return Outcome::Decided(decided),
+            ProposerAction::Refused(why) => return Outcome::Refused(why),
         }
     }
-    Outcome::Silent(proposal.agreed())
+    Outcome::NoQuorum(proposal.agreed())
 }
 
 fn ask_all<'a>(
     state: &'a Arc<State>,
     mesh: &'a Mesh,
-    standing: &Standing,
+    config: &ClusterConfig,
     request: &Asked,
-) -> impl Iterator<Item = Asking<'a>> {
-    let nodes: Vec<NodeId> = standing.seats().iter().map(|seat| seat.node).collect();
+) -> impl Iterator<Item = PendingReply<'a>> {
+    let nodes: Vec<NodeId> = config.anchors().iter().map(|anchor| anchor.node).collect();
     let request = request.clone();
-    nodes.into_iter().map(move |node| -> Asking<'a> {
+    nodes.into_iter().map(move |node| -> PendingReply<'a> {
         let request = request.clone();
         Box::pin(async move { (node, ask(state, mesh, node, &request).await) })
     })
 }
 
-async fn ask(state: &Arc<State>, mesh: &Mesh, node: NodeId, request: &Asked) -> Result<Answer, String> {
-    if node == state.own() {
+async fn ask(state: &Arc<State>, mesh: &Mesh, node: NodeId, request: &Asked) -> Result<Reply, String> {
+    if node == state.id() {
         return answer(state, node, request.clone()).await;
     }
     rpc::ask(mesh, node, &Request::Decree(request.clone())).await
 }
 
 /// Sends a committed change to the anchors, including a newly added one. Any that miss it receive it as a fact.
-fn spread(state: &Arc<State>, mesh: &Mesh, before: &Standing, sealed: &Sealed) {
-    let mut nodes: Vec<NodeId> = before.seats().iter().map(|seat| seat.node).collect();
-    if let Act::AddAnchor(key) = &sealed.decree.act {
+fn notify_anchors(state: &Arc<State>, mesh: &Mesh, before: &ClusterConfig, decided: &DecidedChange) {
+    let mut nodes: Vec<NodeId> = before.anchors().iter().map(|anchor| anchor.node).collect();
+    if let ConfigAction::AddAnchor(key) = &decided.decree.act {
         nodes.push(NodeId::of_key(key));
     }
     let above = before.version().saturating_sub(8);
-    let steps = state.roster().decrees().since(above);
-    for node in nodes.into_iter().filter(|node| *node != state.own()) {
+    let steps = state.roster().chain().since(above);
+    for node in nodes.into_iter().filter(|node| *node != state.id()) {
         let (state, mesh, steps) = (state.clone(), mesh.clone(), steps.clone());
         tokio::spawn(async move { ask(&state, &mesh, node, &Asked::Learn(steps)).await.map(|_| ()) });
     }
 }
 
 /// Sends the configuration changes to a node. Returns whether it is connected and accepted the request.
-pub(crate) async fn knows_decrees(state: &Arc<State>, mesh: &Mesh, node: NodeId) -> bool {
-    let steps = state.roster().decrees().since(0);
-    mesh.has(node) && ask(state, mesh, node, &Asked::Learn(steps)).await.is_ok()
+pub(crate) async fn send_changes(state: &Arc<State>, mesh: &Mesh, node: NodeId) -> bool {
+    let steps = state.roster().chain().since(0);
+    mesh.is_connected(node) && ask(state, mesh, node, &Asked::Learn(steps)).await.is_ok()
 }
 
-/// Like [`knows_decrees`], with retries.
-pub(crate) async fn comes_to_know_decrees(state: &Arc<State>, mesh: &Mesh, node: NodeId) -> bool {
-    for _ in 0..PATIENCE {
-        if knows_decrees(state, mesh, node).await {
+/// Like [`send_changes`], with retries.
+pub(crate) async fn send_changes_with_retries(state: &Arc<State>, mesh: &Mesh, node: NodeId) -> bool {
+    for _ in 0..RETRIES {
+        if send_changes(state, mesh, node).await {
             return true;
         }
         tokio::time::sleep(PAUSE_MAX).await;
     }
-    knows_decrees(state, mesh, node).await
+    send_changes(state, mesh, node).await
 }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 
-use super::anchors::only_on_anchors;
-use super::reconfigure::{self, DecreeError};
-use crate::consensus::decree::Act;
+use super::anchors::require_anchor;
+use super::reconfigure::{self, ConfigChangeError};
+use crate::consensus::config_change::ConfigAction;
 use crate::id::{Label, NodeId};
 use crate::mesh::Mesh;
 use crate::record::node::NodeRecord;
@@ -49,20 +49,20 @@ impl Membership {
     /// Reports each member's wire versions and whether it blocks the next cluster version.
     #[must_use]
     pub fn upgrade(&self) -> Upgrade {
-        look(&self.0.state)
+        status(&self.0.state)
     }
 
     /// Raises the cluster version by one. Every member must be online and support the new version. Anchors only.
-    pub async fn finish_upgrade(&self) -> Result<u16, DecreeError> {
+    pub async fn finish_upgrade(&self) -> Result<u16, ConfigChangeError> {
         finish(&self.0.state, &self.0.mesh).await
     }
 }
 
-fn look(state: &State) -> Upgrade {
+fn status(state: &State) -> Upgrade {
     let roster = state.roster();
-    let agreed = roster.standing().wire();
+    let agreed = roster.config().wire();
     let wanted = agreed.saturating_add(1);
-    let next = Some(wanted).filter(|next| state.wire.speaks(*next));
+    let next = Some(wanted).filter(|next| state.wire.supports(*next));
     let node = |member: crate::service::Member| UpgradeNode {
         obstacle: obstacle(&member.record, member.liveness, wanted),
         id: member.id,
@@ -75,17 +75,17 @@ fn look(state: &State) -> Upgrade {
     Upgrade { agreed, next, nodes }
 }
 
-async fn finish(state: &Arc<State>, mesh: &Mesh) -> Result<u16, DecreeError> {
-    only_on_anchors(state)?;
-    let Upgrade { agreed, next, nodes } = look(state);
-    let version = next.ok_or(DecreeError::Newest(agreed))?;
+async fn finish(state: &Arc<State>, mesh: &Mesh) -> Result<u16, ConfigChangeError> {
+    require_anchor(state)?;
+    let Upgrade { agreed, next, nodes } = status(state);
+    let version = next.ok_or(ConfigChangeError::Newest(agreed))?;
     let blocked = nodes.iter().filter_map(|node| {
         let obstacle = node.obstacle.as_ref()?;
         Some(format!("{} ({}) {obstacle}", node.name, node.id))
     });
     let who = blocked.collect::<Vec<_>>().join(", ");
     if !who.is_empty() {
-        return Err(DecreeError::Unspoken { version, who });
+        return Err(ConfigChangeError::Unspoken { version, who });
     }
     raise(state, mesh, version).await?;
     Ok(version)
@@ -93,16 +93,16 @@ async fn finish(state: &Arc<State>, mesh: &Mesh) -> Result<u16, DecreeError> {
 
 /// Why a member blocks this version, if it does.
 fn obstacle(record: &NodeRecord, liveness: Liveness, version: u16) -> Option<String> {
-    unspoken(record, version).or_else(|| match liveness {
+    unsupported(record, version).or_else(|| match liveness {
         Liveness::Live => None,
         Liveness::Suspect | Liveness::Dead => Some("is not there".to_owned()),
     })
 }
 
-fn unspoken(record: &NodeRecord, version: u16) -> Option<String> {
+fn unsupported(record: &NodeRecord, version: u16) -> Option<String> {
     match Versions::try_from(record.wire) {
-        Ok(spoken) if spoken.speaks(version) => None,
-        Ok(spoken) => Some(format!("speaks {spoken}")),
+        Ok(supported) if supported.supports(version) => None,
+        Ok(supported) => Some(format!("speaks {supported}")),
         Err(()) => Some("announces its wire versions in an unknown format".to_owned()),
     }
 }
@@ -110,22 +110,28 @@ fn unspoken(record: &NodeRecord, version: u16) -> Option<String> {
 /// Checks that this anchor and all members known to it support a version. The asking anchor may not know of every node
 /// that joined.
 pub(crate) fn objection(state: &State, version: u16) -> Option<String> {
-    if !state.wire.speaks(version) {
-        return Some(format!("anchor {} supports wire version {}", state.own(), state.wire));
+    if !state.wire.supports(version) {
+        return Some(format!("anchor {} supports wire version {}", state.id(), state.wire));
     }
     let roster = state.roster();
     let members = roster.members(&Default::default());
     members.iter().find_map(|member| {
-        let what = unspoken(&member.record, version)?;
+        let what = unsupported(&member.record, version)?;
         Some(format!("{} ({}) {what}", member.record.name, member.id))
     })
 }
 
 /// Raises the cluster version unless another anchor objects. Objections are collected before proposing: later Paxos
 /// proposers must adopt an accepted value, so rejecting it at that stage would block all further configuration changes.
-async fn raise(state: &Arc<State>, mesh: &Mesh, version: u16) -> Result<(), DecreeError> {
-    let anchors: Vec<NodeId> = state.roster().standing().seats().iter().map(|seat| seat.node).collect();
-    let others = anchors.into_iter().filter(|anchor| *anchor != state.own());
+async fn raise(state: &Arc<State>, mesh: &Mesh, version: u16) -> Result<(), ConfigChangeError> {
+    let anchors: Vec<NodeId> = state
+        .roster()
+        .config()
+        .anchors()
+        .iter()
+        .map(|entry| entry.node)
+        .collect();
+    let others = anchors.into_iter().filter(|anchor| *anchor != state.id());
     let asked = others.map(|anchor| async move {
         match rpc::ask(mesh, anchor, &Request::Obstacle { version }).await {
             Ok(obstacle) => obstacle,
@@ -133,9 +139,9 @@ async fn raise(state: &Arc<State>, mesh: &Mesh, version: u16) -> Result<(), Decr
         }
     });
     if let Some(why) = join_all(asked).await.into_iter().flatten().next() {
-        return Err(DecreeError::Refused(why));
+        return Err(ConfigChangeError::Refused(why));
     }
-    reconfigure::decide(state, mesh, Act::RaiseWire(version)).await
+    reconfigure::decide(state, mesh, ConfigAction::RaiseWire(version)).await
 }
 
 #[cfg(test)]
@@ -179,21 +185,21 @@ mod tests {
             data: dirs[at].path().join("data"),
             listen: "127.0.0.1:0".parse().unwrap(),
             advertise: Vec::new(),
-            certificate_life: crate::pki::LEAF_LIFE,
+            certificate_life: crate::pki::LEAF_LIFETIME,
             intent: true,
             wire: Versions::up_to(newest).unwrap(),
         };
         setup::init(&config(0, 1), "one".parse().unwrap(), "lab".parse().unwrap(), None).unwrap();
         let a = started(&config(0, 2)).await;
         let b = joined(&config(1, 1), "two", &a).await;
-        let met = || a.0.mesh.has(b.id()) && a.members().len() == 2 && b.members().len() == 2;
+        let met = || a.0.mesh.is_connected(b.id()) && a.members().len() == 2 && b.members().len() == 2;
         until("both nodes are connected members", met).await;
         a.add_anchor("two").await.unwrap();
 
         let refused = raise(&a.0.state, &a.0.mesh, 2).await;
-        let said = format!("anchor {} supports wire version 1", b.id());
+        let expected = format!("anchor {} supports wire version 1", b.id());
         assert!(
-            matches!(&refused, Err(DecreeError::Refused(why)) if *why == said),
+            matches!(&refused, Err(ConfigChangeError::Refused(why)) if *why == expected),
             "{refused:?}"
         );
         // The third node is promoted automatically, which takes a configuration change by both anchors.

@@ -16,17 +16,17 @@ use crate::consensus::claim::{Acknowledgement, Claim, ClaimError, KEY_MAX};
 use crate::id::{NodeId, Scope};
 use crate::mesh::Mesh;
 use crate::record::node::Cluster;
-use crate::service::rpc::{self, Claimed, NOT_SEATED, Request};
+use crate::service::rpc::{self, Claimed, HANDOVER_PENDING, Request};
 use crate::service::shared::state::State;
 use crate::wallclock;
 
 /// Store table of this node's claims. Claims that were requested but not granted have no acknowledgements.
 pub(crate) const TABLE: &str = "claims-held";
 /// Timeout and poll interval while an anchor completes its ledger handover.
-const SEAT_DEADLINE: Duration = Duration::from_secs(10);
-const SEAT_PAUSE: Duration = Duration::from_millis(250);
+const HANDOVER_DEADLINE: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// How long to retry anchors that do not answer. Connecting after a failure or restart takes a second or two.
-const PATIENCE: Duration = Duration::from_secs(4);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long to wait for the remaining anchors after a quorum has answered, so that a hung anchor delays little.
 const GRACE: Duration = Duration::from_millis(250);
 
@@ -36,65 +36,65 @@ pub(crate) async fn claim(state: &Arc<State>, mesh: &Mesh, scope: Scope, key: &s
         return Err(ClaimError::Key(key.len()));
     }
     // Wait for the initial comparison with a peer, because a restored disk may hold claims that were since released.
-    state.settled().await;
+    state.wait_for_initial_sync().await;
     let began = wallclock::monotonic();
-    if releasing::is_given_up(state, &scope, key).await {
+    if releasing::is_releasing(state, &scope, key).await {
         // The release may still be on its way to an anchor.
-        let (key, holder) = (key.into(), state.own());
+        let (key, holder) = (key.into(), state.id());
         return Err(ClaimError::Held { key, holder });
     }
-    if let Some(held) = held(state, &scope, key).await {
-        return Ok(firmer(state, mesh, held).await);
+    if let Some(held) = load(state, &scope, key).await {
+        return Ok(collect_acknowledgements(state, mesh, held).await);
     }
     // Record the attempt first: whatever the outcome, an anchor may grant the key and it must be released later.
     let asked = Claim {
         scope: scope.clone(),
         key: key.into(),
-        holder: state.own(),
+        holder: state.id(),
         witnesses: Vec::new(),
     };
-    keep(state, &asked).await;
+    persist(state, &asked).await;
     loop {
         let cluster = state.roster().cluster().clone();
         let answers = ask_all(state, mesh, &cluster, &scope, key).await;
         let claim = Claim {
             scope: scope.clone(),
             key: key.into(),
-            holder: state.own(),
-            witnesses: answers.given.clone(),
+            holder: state.id(),
+            witnesses: answers.acknowledgements.clone(),
         };
-        if is_witnessed(state, &claim) {
-            keep(state, &claim).await;
+        if has_valid_proof(state, &claim) {
+            persist(state, &claim).await;
             return Ok(claim);
         }
         // A majority of acknowledgements without a valid proof means that the anchor list changed meanwhile.
-        let changed = answers.given.len() >= cluster.anchors.majority();
-        if let Some(holder) = answers.held {
+        let changed = answers.acknowledgements.len() >= cluster.anchors.majority();
+        if let Some(holder) = answers.other_holder {
             // Release the partial claim through the normal procedure. If it were freed immediately, a delayed request
             // could free a later claim.
-            if let Err(error) = releasing::give_up(state, &scope, key).await {
-                state.note("store-failed", error.to_string());
+            if let Err(error) = releasing::begin_release(state, &scope, key).await {
+                state.raise_alarm("store-failed", error.to_string());
             }
             let key = key.into();
             return Err(ClaimError::Held { key, holder });
         }
-        let patience = if answers.soon || changed {
-            SEAT_DEADLINE
+        let patience = if answers.handover_pending || changed {
+            HANDOVER_DEADLINE
         } else {
-            PATIENCE
+            RETRY_TIMEOUT
         };
         if wallclock::monotonic() >= began + patience {
             return Err(ClaimError::NoMajority {
-                answered: answers.given.len(),
+                answered: answers.acknowledgements.len(),
                 anchors: cluster.anchors,
             });
         }
-        tokio::time::sleep(SEAT_PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// The reachable anchors that have not acknowledged the claim. Empty if the claim is firm.
-fn missing(state: &State, mesh: &Mesh, claim: &Claim) -> Vec<NodeId> {
+fn missing_anchors(state: &State, mesh: &Mesh, claim: &Claim) -> Vec<NodeId> {
     let roster = state.roster();
     let anchors = &roster.cluster().anchors;
     if claim.is_firm(anchors) {
@@ -104,31 +104,33 @@ fn missing(state: &State, mesh: &Mesh, claim: &Claim) -> Vec<NodeId> {
         let mut words = claim.witnesses.iter();
         words.any(|word| word.anchor == *anchor && word.list == anchors.version)
     };
-    let is_there = |anchor: &NodeId| *anchor == state.own() || mesh.has(*anchor);
+    let is_there = |anchor: &NodeId| *anchor == state.id() || mesh.is_connected(*anchor);
     let nodes = anchors.nodes.iter().copied();
     nodes.filter(|anchor| !has_given(anchor) && is_there(anchor)).collect()
 }
 
 /// Whether the claim is not firm and reachable anchors could add acknowledgements.
 pub(crate) fn lacks_witnesses(state: &State, mesh: &Mesh, claim: &Claim) -> bool {
-    !missing(state, mesh, claim).is_empty()
+    !missing_anchors(state, mesh, claim).is_empty()
 }
 
 /// Collects more acknowledgements for a claim that is not firm. The claim is kept even if an anchor reports another
 /// holder.
-pub(crate) async fn firmer(state: &Arc<State>, mesh: &Mesh, held: Claim) -> Claim {
+pub(crate) async fn collect_acknowledgements(state: &Arc<State>, mesh: &Mesh, held: Claim) -> Claim {
     let cluster = state.roster().cluster().clone();
     let mut asked = cluster.clone();
-    asked.anchors.nodes = missing(state, mesh, &held);
+    asked.anchors.nodes = missing_anchors(state, mesh, &held);
     if asked.anchors.nodes.is_empty() {
         return held;
     }
-    let further = ask_all(state, mesh, &asked, &held.scope, &held.key).await.given;
-    let better = held.with(&cluster.anchors, further);
-    if better == held || !is_witnessed(state, &better) {
+    let further = ask_all(state, mesh, &asked, &held.scope, &held.key)
+        .await
+        .acknowledgements;
+    let better = held.with_acknowledgements(&cluster.anchors, further);
+    if better == held || !has_valid_proof(state, &better) {
         return held;
     }
-    keep(state, &better).await;
+    persist(state, &better).await;
     better
 }
 
@@ -140,7 +142,7 @@ async fn ask_all(state: &Arc<State>, mesh: &Mesh, cluster: &Cluster, scope: &Sco
         .map(|anchor| ask(state, mesh, cluster, *anchor, scope, key))
         .collect();
     let mut answers = Answers::default();
-    while answers.given.len() < anchors.majority() {
+    while answers.acknowledgements.len() < anchors.majority() {
         let Some(answer) = asked.next().await else {
             return answers;
         };
@@ -157,31 +159,38 @@ async fn ask_all(state: &Arc<State>, mesh: &Mesh, cluster: &Cluster, scope: &Sco
 
 #[derive(Debug, Default)]
 struct Answers {
-    given: Vec<Acknowledgement>,
-    held: Option<NodeId>,
+    acknowledgements: Vec<Acknowledgement>,
+    other_holder: Option<NodeId>,
     /// An anchor is still completing its ledger handover.
-    soon: bool,
+    handover_pending: bool,
 }
 
-enum Heard {
+enum AnchorReply {
     Claimed(Claimed),
-    Soon,
-    Nothing,
+    HandoverPending,
+    NoReply,
 }
 
 impl Answers {
-    fn add(&mut self, heard: Heard) {
-        match heard {
-            Heard::Claimed(Claimed::Given(word)) => self.given.push(word),
-            Heard::Claimed(Claimed::Held(holder)) => self.held = Some(holder),
-            Heard::Soon => self.soon = true,
-            Heard::Nothing => {}
+    fn add(&mut self, reply: AnchorReply) {
+        match reply {
+            AnchorReply::Claimed(Claimed::Given(word)) => self.acknowledgements.push(word),
+            AnchorReply::Claimed(Claimed::Held(holder)) => self.other_holder = Some(holder),
+            AnchorReply::HandoverPending => self.handover_pending = true,
+            AnchorReply::NoReply => {}
         }
     }
 }
 
-async fn ask(state: &Arc<State>, mesh: &Mesh, cluster: &Cluster, anchor: NodeId, scope: &Scope, key: &str) -> Heard {
-    let claimed = if anchor == state.own() {
+async fn ask(
+    state: &Arc<State>,
+    mesh: &Mesh,
+    cluster: &Cluster,
+    anchor: NodeId,
+    scope: &Scope,
+    key: &str,
+) -> AnchorReply {
+    let claimed = if anchor == state.id() {
         rpc::claim(state, anchor, scope.clone(), key.to_owned()).await
     } else {
         let request = Request::Claim {
@@ -191,23 +200,32 @@ async fn ask(state: &Arc<State>, mesh: &Mesh, cluster: &Cluster, anchor: NodeId,
         rpc::ask(mesh, anchor, &request).await
     };
     match claimed {
-        Ok(Claimed::Given(word)) if !is_good(state, cluster, anchor, &word, scope, key) => Heard::Nothing,
-        Ok(claimed) => Heard::Claimed(claimed),
-        Err(why) if why.contains(NOT_SEATED) => Heard::Soon,
+        Ok(Claimed::Given(word)) if !is_valid_acknowledgement(state, cluster, anchor, &word, scope, key) => {
+            AnchorReply::NoReply
+        }
+        Ok(claimed) => AnchorReply::Claimed(claimed),
+        Err(why) if why.contains(HANDOVER_PENDING) => AnchorReply::HandoverPending,
         Err(why) => {
             tracing::debug!(%anchor, key, "the anchor did not answer a claim: {why}");
-            Heard::Nothing
+            AnchorReply::NoReply
         }
     }
 }
 
-fn is_good(state: &State, cluster: &Cluster, anchor: NodeId, word: &Acknowledgement, scope: &Scope, key: &str) -> bool {
+fn is_valid_acknowledgement(
+    state: &State,
+    cluster: &Cluster,
+    anchor: NodeId,
+    word: &Acknowledgement,
+    scope: &Scope,
+    key: &str,
+) -> bool {
     let core = state.core();
     let keyring = core.replica().keyring();
-    word.anchor == anchor && word.verify(keyring, cluster.id, scope, key, state.own())
+    word.anchor == anchor && word.verify(keyring, cluster.id, scope, key, state.id())
 }
 
-fn is_witnessed(state: &State, claim: &Claim) -> bool {
+fn has_valid_proof(state: &State, claim: &Claim) -> bool {
     let cluster = state.roster().cluster().clone();
     let core = state.core();
     let proof = claim.verify(&cluster.anchors, core.replica().keyring(), cluster.id);
@@ -215,20 +233,20 @@ fn is_witnessed(state: &State, claim: &Claim) -> bool {
 }
 
 /// The stored claim for this key, if its proof is valid.
-async fn held(state: &State, scope: &Scope, key: &str) -> Option<Claim> {
+async fn load(state: &State, scope: &Scope, key: &str) -> Option<Claim> {
     let row = row(scope, key)?;
     let bytes = state.disk.run(move |store| store.get(TABLE, &row)).await.ok()??;
     let claim: Claim = postcard::from_bytes(&bytes).ok()?;
-    (claim.holder == state.own() && is_witnessed(state, &claim)).then_some(claim)
+    (claim.holder == state.id() && has_valid_proof(state, &claim)).then_some(claim)
 }
 
 /// Stores a claim. A failure only costs another request, since the anchors give the same answer again.
-async fn keep(state: &State, claim: &Claim) {
+async fn persist(state: &State, claim: &Claim) {
     let (Some(row), Ok(bytes)) = (row(&claim.scope, &claim.key), postcard::to_stdvec(claim)) else {
         return;
     };
     if let Err(error) = state.disk.run(move |store| store.put(TABLE, &row, &bytes)).await {
-        state.note("store-failed", error.to_string());
+        state.raise_alarm("store-failed", error.to_string());
     }
 }
 

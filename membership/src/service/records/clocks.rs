@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::id::NodeId;
-use crate::liveness::clock_skew::{Heard, Off};
+use crate::liveness::clock_skew::{ClockSample, Skew};
 use crate::mesh::{Mesh, WeakMesh};
 use crate::replica::Change;
 use crate::service::WriteError;
@@ -22,7 +22,7 @@ const TICK: Duration = Duration::from_millis(500);
 const DEADLINE: Duration = Duration::from_secs(2);
 /// How far an honest timestamp can be ahead of this node's clock: 5 s each for the writer's skew, for the writer
 /// following other nodes' timestamps, and for this node's skew in the opposite direction.
-const AHEAD: Duration = Duration::from_secs(15);
+const FUTURE_STAMP_MAX: Duration = Duration::from_secs(15);
 
 /// Runs until the peer stops.
 pub(crate) async fn run(state: Weak<State>, mesh: WeakMesh) {
@@ -36,12 +36,12 @@ pub(crate) async fn run(state: Weak<State>, mesh: WeakMesh) {
         let stop = state.stop.clone();
         tokio::select! {
             () = stop.cancelled() => return,
-            () = ask(&state, &mesh) => {}
+            () = query_peer(&state, &mesh) => {}
         }
     }
 }
 
-async fn ask(state: &Arc<State>, mesh: &Mesh) {
+async fn query_peer(state: &Arc<State>, mesh: &Mesh) {
     let connected: Vec<NodeId> = mesh.peers().into_keys().collect();
     let due = state
         .clocks()
@@ -49,33 +49,33 @@ async fn ask(state: &Arc<State>, mesh: &Mesh) {
     let Some(node) = due else { return };
     let asked = wallclock::since_boot();
     // Older releases do not support this request.
-    let said: Result<u64, String> = rpc::ask_for(mesh, node, &Request::Time, DEADLINE).await;
-    if let Ok(millis) = said {
-        let heard = Heard {
-            asked,
+    let reply: Result<u64, String> = rpc::ask_with_timeout(mesh, node, &Request::Time, DEADLINE).await;
+    if let Ok(millis) = reply {
+        let sample = ClockSample {
+            requested: asked,
             answered: wallclock::since_boot(),
-            shows: Duration::from_millis(millis),
+            remote_time: Duration::from_millis(millis),
         };
-        state.clocks().heard(node, heard);
+        state.clocks().record_sample(node, sample);
     }
 }
 
 /// This node's time, in milliseconds since the Unix epoch.
-pub(crate) fn shown() -> u64 {
+pub(crate) fn now_millis() -> u64 {
     u64::try_from(wallclock::since_epoch().as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Raises an alarm for writers whose timestamps are far in the future. Their versions are accepted, but win every
 /// conflict with a concurrent version.
-pub(crate) fn look_at_stamps(state: &State, change: &Change) {
+pub(crate) fn report_future_stamps(state: &State, change: &Change) {
     let Change::Intents(change) = change else { return };
-    let limit = shown().saturating_add(AHEAD.as_secs() * 1_000);
+    let limit = now_millis().saturating_add(FUTURE_STAMP_MAX.as_secs() * 1_000);
     let written = change.put.iter().map(|version| version.value());
     let ahead: Vec<NodeId> = written
         .filter(|version| version.stamp.millis > limit)
         .map(|version| version.dot.writer)
         .collect();
-    if ahead.is_empty() || state.clock_off().is_some() {
+    if ahead.is_empty() || state.clock_skew().is_some() {
         return;
     }
     state.count("stamps_ahead", u64::try_from(ahead.len()).unwrap_or(u64::MAX));
@@ -84,19 +84,19 @@ pub(crate) fn look_at_stamps(state: &State, change: &Change) {
             "node {writer} wrote objects with a time far ahead of this node's clock: its versions win conflicts \
              until the objects are written again; check both clocks, or remove that node"
         );
-        state.note("stamps-ahead", message);
+        state.raise_alarm("stamps-ahead", message);
     }
 }
 
 impl State {
     /// This node's clock offset, if it exceeds the limit.
-    pub(crate) fn clock_off(&self) -> Option<Off> {
-        self.clocks().off(wallclock::since_epoch(), wallclock::since_boot())
+    pub(crate) fn clock_skew(&self) -> Option<Skew> {
+        self.clocks().skew(wallclock::since_epoch(), wallclock::since_boot())
     }
 
     /// Fails if this node's clock disagrees with most of its peers.
     pub(crate) fn check_clock(&self) -> Result<(), WriteError> {
-        self.clock_off()
+        self.clock_skew()
             .map_or(Ok(()), |off| Err(WriteError::Clock(off.to_string())))
     }
 }
@@ -143,9 +143,9 @@ mod tests {
             data: dirs[at].path().join("data"),
             listen: "127.0.0.1:0".parse().unwrap(),
             advertise: Vec::new(),
-            certificate_life: crate::pki::LEAF_LIFE,
+            certificate_life: crate::pki::LEAF_LIFETIME,
             intent: true,
-            wire: Versions::OWN,
+            wire: Versions::SUPPORTED,
         };
         setup::init(&config(0), "one".parse().unwrap(), "lab".parse().unwrap(), None).unwrap();
         let a = started(&config(0)).await;
@@ -154,19 +154,26 @@ mod tests {
         let b = started(&config(1)).await;
         let state = &a.0.state;
         let asked = async {
-            while state.clocks().known() == 0 {
+            while state.clocks().sample_count() == 0 {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
         tokio::time::timeout(Duration::from_secs(30), asked).await.unwrap();
-        assert_eq!(state.clock_off(), None, "both have the same clock");
+        assert_eq!(state.clock_skew(), None, "both have the same clock");
         write(&a).await.unwrap();
 
         // Three fake peers that are an hour behind, and are never queried again, outvote the two real nodes.
         for node in [1, 2, 3].map(|number| Host::new(number).id()) {
             let shows = wallclock::since_epoch() - Duration::from_secs(3600);
             let (asked, answered) = (wallclock::since_boot(), wallclock::since_boot());
-            state.clocks().heard(node, Heard { asked, answered, shows });
+            state.clocks().record_sample(
+                node,
+                ClockSample {
+                    requested: asked,
+                    answered,
+                    remote_time: shows,
+                },
+            );
         }
         let refused = write(&a).await.unwrap_err().to_string();
         assert!(refused.contains("clock") && refused.contains("ahead"), "{refused}");

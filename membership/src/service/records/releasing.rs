@@ -17,40 +17,43 @@ use crate::service::shared::state::State;
 use crate::service::{Membership, WriteError};
 
 /// Store table of keys whose release has begun, but which an anchor may still hold for this node.
-const GIVEN_UP: &str = "claims-given-up";
+const RELEASING: &str = "claims-given-up";
 
 impl Membership {
     /// The keys that this node claimed or tried to claim, except those being released.
     pub async fn keys_held(&self) -> Result<Vec<(Scope, String)>, WriteError> {
         let state = &self.0.state;
-        let given_up = keys(state, GIVEN_UP).await?;
+        let given_up = keys(state, RELEASING).await?;
         let held = keys(state, HELD).await?.into_iter();
         Ok(held.filter(|key| !given_up.contains(key)).collect())
     }
 
     /// The keys whose release has begun but not finished.
-    pub async fn keys_given_up(&self) -> Result<Vec<(Scope, String)>, WriteError> {
-        Ok(keys(&self.0.state, GIVEN_UP).await?)
+    pub async fn keys_being_released(&self) -> Result<Vec<(Scope, String)>, WriteError> {
+        Ok(keys(&self.0.state, RELEASING).await?)
     }
 
     /// Begins releasing a key: this node stops using and claiming it. Other nodes can claim it only after
     /// [`Self::free`].
-    pub async fn give_up(&self, scope: &Scope, key: &str) -> Result<(), WriteError> {
-        Ok(give_up(&self.0.state, scope, key).await?)
+    pub async fn begin_release(&self, scope: &Scope, key: &str) -> Result<(), WriteError> {
+        Ok(begin_release(&self.0.state, scope, key).await?)
     }
 
-    /// Asks the anchors to free a key after [`Self::give_up`], and returns whether all did. Call it once no node can
+    /// Asks the anchors to free a key after [`Self::begin_release`], and returns whether all did. Call it once no node can
     /// still consider the key this node's, and retry until it returns true.
     pub async fn free(&self, scope: &Scope, key: &str) -> Result<bool, WriteError> {
         let (state, mesh) = (&self.0.state, &self.0.mesh);
         // Wait for the initial comparison with a peer: a restored disk may have release records for keys in use.
-        state.settled().await;
-        let _no_doubt_meanwhile = state.freeing.read().await;
-        if !is_given_up(state, scope, key).await {
+        state.wait_for_initial_sync().await;
+        let _guard = state.release_lock.read().await;
+        if !is_releasing(state, scope, key).await {
             return Ok(true);
         }
         let anchors = state.roster().cluster().anchors.clone();
-        let asked = anchors.nodes.iter().map(|anchor| ask(state, mesh, *anchor, scope, key));
+        let asked = anchors
+            .nodes
+            .iter()
+            .map(|anchor| request_release(state, mesh, *anchor, scope, key));
         let freed = join_all(asked).await.into_iter().all(|freed| freed);
         if !freed {
             return Ok(false);
@@ -63,7 +66,7 @@ impl Membership {
         let Some(row) = row(scope, key) else { return Ok(true) };
         let forgotten = state.disk.run(move |store| {
             store.delete(HELD, &row)?;
-            store.delete(GIVEN_UP, &row)
+            store.delete(RELEASING, &row)
         });
         forgotten.await?;
         Ok(true)
@@ -71,33 +74,33 @@ impl Membership {
 }
 
 /// Whether the key's release is in progress. Returns true if the store cannot be read.
-pub(crate) async fn is_given_up(state: &State, scope: &Scope, key: &str) -> bool {
+pub(crate) async fn is_releasing(state: &State, scope: &Scope, key: &str) -> bool {
     let Some(row) = row(scope, key) else { return true };
-    let found = state.disk.run(move |store| store.get(GIVEN_UP, &row)).await;
+    let found = state.disk.run(move |store| store.get(RELEASING, &row)).await;
     !matches!(found, Ok(None))
 }
 
 /// Records on disk that the key's release has begun.
-pub(crate) async fn give_up(state: &State, scope: &Scope, key: &str) -> Result<(), DiskError> {
+pub(crate) async fn begin_release(state: &State, scope: &Scope, key: &str) -> Result<(), DiskError> {
     let Some(row) = row(scope, key) else { return Ok(()) };
-    state.disk.run(move |store| store.put(GIVEN_UP, &row, &[])).await
+    state.disk.run(move |store| store.put(RELEASING, &row, &[])).await
 }
 
 /// Discards all claim proofs and release records after a disk restore, keeping only the keys. Any key may have been
 /// released or claimed since the backup. Keys in use are claimed from the anchors again, and unused ones are released
 /// again.
-pub(crate) async fn doubt(state: &State) -> Result<(), DiskError> {
-    let _nothing_is_freed_meanwhile = state.freeing.write().await;
-    let holder = state.own();
+pub(crate) async fn discard_proofs(state: &State) -> Result<(), DiskError> {
+    let _nothing_is_freed_meanwhile = state.release_lock.write().await;
+    let holder = state.id();
     let forgotten = state.disk.run(move |store| {
         let mut rows = store.entries(HELD)?;
-        rows.extend(store.entries(GIVEN_UP)?);
+        rows.extend(store.entries(RELEASING)?);
         for (row, _) in rows {
-            match asked(&row, holder) {
+            match unacknowledged_claim(&row, holder) {
                 Some(asked) => store.put(HELD, &row, &asked)?,
                 None => store.delete(HELD, &row)?,
             }
-            store.delete(GIVEN_UP, &row)?;
+            store.delete(RELEASING, &row)?;
         }
         Ok(())
     });
@@ -105,7 +108,7 @@ pub(crate) async fn doubt(state: &State) -> Result<(), DiskError> {
 }
 
 /// The encoded claim for a row, without acknowledgements.
-fn asked(row: &[u8], holder: NodeId) -> Option<Vec<u8>> {
+fn unacknowledged_claim(row: &[u8], holder: NodeId) -> Option<Vec<u8>> {
     let (scope, key): (Scope, String) = postcard::from_bytes(row).ok()?;
     let claim = Claim {
         scope,
@@ -124,9 +127,9 @@ async fn keys(state: &State, table: &'static str) -> Result<Vec<(Scope, String)>
         .collect())
 }
 
-async fn ask(state: &Arc<State>, mesh: &Mesh, anchor: NodeId, scope: &Scope, key: &str) -> bool {
+async fn request_release(state: &Arc<State>, mesh: &Mesh, anchor: NodeId, scope: &Scope, key: &str) -> bool {
     let (scope, key) = (scope.clone(), key.to_owned());
-    let freed = if anchor == state.own() {
+    let freed = if anchor == state.id() {
         rpc::release(state, anchor, scope, key).await
     } else {
         rpc::ask(mesh, anchor, &Request::Release { scope, key }).await

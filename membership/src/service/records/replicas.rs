@@ -17,23 +17,23 @@ use crate::service::shared::state::{Command, State};
 use crate::service::{Mark, Membership};
 
 /// The first wire version that supports this request.
-const SINCE: u16 = 2;
+const MIN_WIRE_VERSION: u16 = 2;
 /// How long a peer waits for the write to arrive. After that, other peers are asked too.
-const TRY: Duration = Duration::from_secs(2);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Allowance for the network round trip.
-const TRAVEL: Duration = Duration::from_secs(1);
+const RTT_ALLOWANCE: Duration = Duration::from_secs(1);
 /// Delay before a peer is asked again.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum request size in bytes. Decoded, it is several times larger and stays in memory until the peer replies.
 const REQUEST_MAX: usize = 64 * 1024;
 /// Upper bound on the bytes before the marks: the request tag and the number of marks.
-const REQUEST_HEAD: usize = 8;
+const REQUEST_HEADER_MAX: usize = 8;
 /// Number of extra peers asked in parallel. Asking all peers would make each of them sync its disk.
-const SPARE: usize = 2;
+const EXTRA_PEERS: usize = 2;
 
 /// The peers, grouped by whether they can confirm that a write is on their disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Keepers {
+pub struct ReplicaPeers {
     /// Peers that support confirmations.
     pub able: Vec<NodeId>,
     /// Peers with which the common wire version is too old.
@@ -60,8 +60,8 @@ impl Mark {
 impl Membership {
     /// The peers that [`Self::replicated`] can count, whether connected or not.
     #[must_use]
-    pub fn keepers(&self) -> Keepers {
-        keepers(&self.0.state)
+    pub fn replica_peers(&self) -> ReplicaPeers {
+        replica_peers(&self.0.state)
     }
 
     /// Waits until `wanted` peers have these writes, or versions that supersede them, on disk. Returns the number of
@@ -70,20 +70,20 @@ impl Membership {
         let (mut have, requests) = (0, requests(marks));
         let (state, mesh) = (&self.0.state, &self.0.mesh);
         // On timeout, return the confirmations received so far.
-        let _late = timeout(wait, gather(state, mesh, &requests, wanted, &mut have)).await;
+        let _late = timeout(wait, collect_confirmations(state, mesh, &requests, wanted, &mut have)).await;
         have
     }
 }
 
 /// Splits the marks into requests within the size limit.
 fn requests(marks: &[Mark]) -> Vec<Request> {
-    let (mut requests, mut part, mut bytes) = (Vec::new(), Vec::new(), REQUEST_HEAD);
-    for mark in marks.iter().flat_map(single) {
+    let (mut requests, mut part, mut bytes) = (Vec::new(), Vec::new(), REQUEST_HEADER_MAX);
+    for mark in marks.iter().flat_map(split_mark) {
         // Serializing a mark cannot fail.
         let more = postcard::to_stdvec(&mark).map_or(0, |mark| mark.len());
         if bytes + more > REQUEST_MAX {
             requests.push(Request::Keep(std::mem::take(&mut part)));
-            bytes = REQUEST_HEAD;
+            bytes = REQUEST_HEADER_MAX;
         }
         bytes += more;
         part.push(mark);
@@ -95,7 +95,7 @@ fn requests(marks: &[Mark]) -> Vec<Request> {
 }
 
 /// Splits a mark into one mark per version.
-fn single(mark: &Mark) -> Vec<Mark> {
+fn split_mark(mark: &Mark) -> Vec<Mark> {
     match mark {
         Mark::Facts { .. } => vec![mark.clone()],
         Mark::Intents { scope, versions } => {
@@ -108,27 +108,27 @@ fn single(mark: &Mark) -> Vec<Mark> {
     }
 }
 
-fn keepers(state: &State) -> Keepers {
+fn replica_peers(state: &State) -> ReplicaPeers {
     let roster = state.roster();
-    let (agreed, mut keepers) = (roster.standing().wire(), Keepers::default());
+    let (agreed, mut keepers) = (roster.config().wire(), ReplicaPeers::default());
     for member in roster.members(&Default::default()) {
         let (min, max) = member.record.wire;
         let common = state.wire.max().min(max);
-        match member.id == state.own() {
+        match member.id == state.id() {
             true => {}
-            false if common >= SINCE.max(min).max(agreed) => keepers.able.push(member.id),
+            false if common >= MIN_WIRE_VERSION.max(min).max(agreed) => keepers.able.push(member.id),
             false => keepers.too_old.push(member.id),
         }
     }
     keepers
 }
 
-async fn gather(state: &State, mesh: &Mesh, requests: &[Request], wanted: usize, have: &mut usize) {
+async fn collect_confirmations(state: &State, mesh: &Mesh, requests: &[Request], wanted: usize, have: &mut usize) {
     // Each peer with the number of requests that it has confirmed.
-    let mut waiting: VecDeque<(NodeId, usize)> = keepers(state).able.into_iter().map(|node| (node, 0)).collect();
+    let mut waiting: VecDeque<(NodeId, usize)> = replica_peers(state).able.into_iter().map(|node| (node, 0)).collect();
     let mut asked = FuturesUnordered::new();
     while *have < wanted {
-        while asked.len() < wanted - *have + SPARE
+        while asked.len() < wanted - *have + EXTRA_PEERS
             && let Some((node, kept)) = waiting.pop_front()
         {
             asked.push(ask(mesh, node, requests, kept));
@@ -144,13 +144,13 @@ async fn gather(state: &State, mesh: &Mesh, requests: &[Request], wanted: usize,
 /// Sends the requests in order from index `kept`, until one is not confirmed. Returns the total number confirmed.
 async fn ask(mesh: &Mesh, node: NodeId, requests: &[Request], mut kept: usize) -> (NodeId, usize) {
     while let Some(request) = requests.get(kept) {
-        let keeps = rpc::ask_for(mesh, node, request, TRY + TRAVEL).await;
+        let keeps = rpc::ask_with_timeout(mesh, node, request, CONFIRM_TIMEOUT + RTT_ALLOWANCE).await;
         let keeps = keeps.unwrap_or_else(|why| {
             tracing::debug!(%node, why, "no confirmation that the peer stored a write");
             false
         });
         if !keeps {
-            sleep(PAUSE).await;
+            sleep(RETRY_INTERVAL).await;
             break;
         }
         kept += 1;
@@ -159,15 +159,17 @@ async fn ask(mesh: &Mesh, node: NodeId, requests: &[Request], mut kept: usize) -
 }
 
 /// Handles a confirmation request of size `bytes`. Waits briefly for the writes, and returns whether they are on disk.
-pub(crate) async fn keep(state: &State, bytes: usize, marks: Vec<Mark>) -> Result<bool, String> {
+pub(crate) async fn handle_request(state: &State, bytes: usize, marks: Vec<Mark>) -> Result<bool, String> {
     let is_empty = |mark: &Mark| matches!(mark, Mark::Intents { versions, .. } if versions.is_empty());
     if bytes > REQUEST_MAX || marks.is_empty() || marks.iter().any(is_empty) {
         return Err(format!("1 to {REQUEST_MAX} bytes of writes can be asked for at once"));
     }
-    Ok(timeout(TRY, kept(state, marks)).await.unwrap_or(false))
+    Ok(timeout(CONFIRM_TIMEOUT, wait_until_durable(state, marks))
+        .await
+        .unwrap_or(false))
 }
 
-async fn kept(state: &State, mut marks: Vec<Mark>) -> bool {
+async fn wait_until_durable(state: &State, mut marks: Vec<Mark>) -> bool {
     let mut changes = state.changes.subscribe();
     while !is_all_held(&mut marks, state.core().replica()) {
         if let Err(RecvError::Closed) = changes.recv().await {
@@ -176,8 +178,8 @@ async fn kept(state: &State, mut marks: Vec<Mark>) -> bool {
     }
     // A write in the replica may not be queued for the disk yet. An empty command to the engine acts as a barrier.
     let (done, handed) = oneshot::channel();
-    let told = state.commands.send(Command::Local(Vec::new(), done)).await;
-    told.is_ok() && handed.await.is_ok() && state.disk.commit(Vec::new()).await.is_ok()
+    let sent = state.commands.send(Command::Local(Vec::new(), done)).await;
+    sent.is_ok() && handed.await.is_ok() && state.disk.commit(Vec::new()).await.is_ok()
 }
 
 /// Pops received writes off the end of `marks` and returns whether none remain. Each change thus costs one failed
@@ -225,6 +227,6 @@ mod tests {
             Request::Keep(marks) => marks.clone(),
             other => panic!("{other:?}"),
         });
-        assert!(asked.eq(marks.iter().flat_map(single)));
+        assert!(asked.eq(marks.iter().flat_map(split_mark)));
     }
 }

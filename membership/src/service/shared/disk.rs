@@ -11,7 +11,7 @@ use crate::replica::Change;
 use crate::store::{Recovering, Store, StoreError};
 
 /// Capacity of the job queue. Senders block when it is full.
-const WAITING: usize = 1_024;
+const QUEUE_CAPACITY: usize = 1_024;
 /// Maximum number of jobs per commit.
 const GROUP_MAX: usize = 256;
 
@@ -51,7 +51,7 @@ pub(crate) struct Disk {
 impl Disk {
     /// Starts the thread. `failed` is called for failed commits, which may have no waiting caller.
     pub(crate) fn start(store: Store, failed: impl Fn(String) + Send + 'static) -> std::io::Result<Self> {
-        let (jobs, queue) = mpsc::channel(WAITING);
+        let (jobs, queue) = mpsc::channel(QUEUE_CAPACITY);
         thread::Builder::new()
             .name("fabric-store".to_owned())
             .spawn(move || work(Recovering::new(store), queue, &failed))?;

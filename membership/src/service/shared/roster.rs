@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::consensus::decree::{Chain, Sealed, Standing, Taken};
+use crate::consensus::config_change::{Chain, ClusterConfig, DecidedChange, MergeOutcome};
 use crate::id::{Label, NodeId, Scope};
 use crate::pki::Leaf;
 use crate::record::node::{CLUSTER_KIND, Cluster, NodeRecord};
@@ -14,7 +14,7 @@ use crate::service::{Liveness, Member};
 use crate::store::data_dir::Bootstrap;
 
 /// Encoding version of facts that carry configuration changes.
-const DECREE_VERSION: u16 = 2;
+const CHANGE_BODY_VERSION: u16 = 2;
 
 /// The members of a cluster.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(crate) struct Roster {
     nodes: BTreeMap<NodeId, NodeRecord>,
     liveness: BTreeMap<NodeId, Liveness>,
     /// Whether `liveness` is reliable enough to act on.
-    certain: bool,
+    liveness_reliable: bool,
 }
 
 /// The result of [`Roster::refresh`].
@@ -35,7 +35,7 @@ pub(crate) struct Refreshed {
     /// Whether the member list changed.
     pub(crate) members: bool,
     /// The effect on the cluster configuration.
-    pub(crate) decrees: Taken,
+    pub(crate) config: MergeOutcome,
 }
 
 impl Roster {
@@ -45,40 +45,43 @@ impl Roster {
             own,
             nodes: bootstrap.nodes.iter().cloned().collect(),
             bootstrap,
-            cluster: chain.now().cluster(),
+            cluster: chain.current().cluster(),
             chain,
             liveness: BTreeMap::new(),
-            certain: true,
+            liveness_reliable: true,
         }
     }
 
     /// Updates the configuration and the members from the system scope.
     pub(crate) fn refresh(&mut self, replica: &Replica) -> Refreshed {
-        let decrees = self.learn_all(&said_in(replica));
+        let decrees = self.learn_all(&published_changes(replica));
         let mut nodes: BTreeMap<_, _> = self.bootstrap.nodes.iter().cloned().collect();
         nodes.extend(
             replica
                 .facts(&Scope::System)
                 .filter_map(|fact| Some((fact.origin, keyring::node_record(fact)?))),
         );
-        let removed = self.chain.now().removed();
+        let removed = self.chain.current().removed();
         // A removed node has no peers.
         let out = removed.contains_key(&self.own);
         nodes.retain(|id, _| *id == self.own || !(out || removed.contains_key(id)));
         let members = nodes != self.nodes;
         self.nodes = nodes;
-        Refreshed { members, decrees }
+        Refreshed {
+            members,
+            config: decrees,
+        }
     }
 
     /// Applies each member's published changes separately, so that one member's invalid changes cannot crowd out valid
     /// ones.
-    fn learn_all(&mut self, said: &BTreeMap<NodeId, Vec<Sealed>>) -> Taken {
-        let mut all = Taken::default();
+    fn learn_all(&mut self, by_node: &BTreeMap<NodeId, Vec<DecidedChange>>) -> MergeOutcome {
+        let mut all = MergeOutcome::default();
         loop {
             let mut changed = false;
             all.missing = None;
-            for decrees in said.values() {
-                let taken = self.learn(decrees);
+            for changes in by_node.values() {
+                let taken = self.learn(changes);
                 changed |= taken.changed;
                 all.forked = all.forked.or(taken.forked);
                 all.missing = all.missing.max(taken.missing);
@@ -92,18 +95,18 @@ impl Roster {
     }
 
     /// Verifies and applies configuration changes from any source.
-    pub(crate) fn learn(&mut self, decrees: &[Sealed]) -> Taken {
-        let taken = self.chain.take(decrees);
+    pub(crate) fn learn(&mut self, changes: &[DecidedChange]) -> MergeOutcome {
+        let taken = self.chain.merge(changes);
         if taken.changed {
-            self.cluster = self.chain.now().cluster();
+            self.cluster = self.chain.current().cluster();
         }
         taken
     }
 
     /// Updates the peers' liveness and its reliability. Returns whether either changed.
-    pub(crate) fn looks(&mut self, liveness: BTreeMap<NodeId, Liveness>, certain: bool) -> bool {
-        let changed = liveness != self.liveness || certain != self.certain;
-        (self.liveness, self.certain) = (liveness, certain);
+    pub(crate) fn set_liveness(&mut self, liveness: BTreeMap<NodeId, Liveness>, certain: bool) -> bool {
+        let changed = liveness != self.liveness || certain != self.liveness_reliable;
+        (self.liveness, self.liveness_reliable) = (liveness, certain);
         changed
     }
 
@@ -112,23 +115,23 @@ impl Roster {
     }
 
     /// The cluster configuration with the chain of changes that led to it.
-    pub(crate) fn decrees(&self) -> &Chain {
+    pub(crate) fn chain(&self) -> &Chain {
         &self.chain
     }
 
     /// The current cluster configuration.
-    pub(crate) fn standing(&self) -> &Standing {
-        self.chain.now()
+    pub(crate) fn config(&self) -> &ClusterConfig {
+        self.chain.current()
     }
 
     /// Whether this node was removed.
-    pub(crate) fn is_out(&self) -> bool {
-        self.standing().removed().contains_key(&self.own)
+    pub(crate) fn is_removed(&self) -> bool {
+        self.config().removed().contains_key(&self.own)
     }
 
     /// The removed nodes other than this one. They are rejected regardless of their certificates.
-    pub(crate) fn banished(&self) -> BTreeSet<NodeId> {
-        self.standing()
+    pub(crate) fn removed_nodes(&self) -> BTreeSet<NodeId> {
+        self.config()
             .removed()
             .keys()
             .copied()
@@ -159,7 +162,7 @@ impl Roster {
             id: *id,
             record: record.clone(),
             liveness: self.liveness(*id),
-            certain: *id == self.own || self.certain,
+            certain: *id == self.own || self.liveness_reliable,
             rtt: round_trips.get(id).copied(),
         };
         self.nodes.iter().map(member).collect()
@@ -174,7 +177,7 @@ impl Roster {
     }
 
     /// Finds another member with this name. Dead members keep their names.
-    pub(crate) fn namesake(&self, name: &Label, node: NodeId) -> Option<NodeId> {
+    pub(crate) fn other_with_name(&self, name: &Label, node: NodeId) -> Option<NodeId> {
         let clash = |id: NodeId, record: &NodeRecord| id != node && record.name == *name;
         self.nodes
             .iter()
@@ -183,9 +186,9 @@ impl Roster {
     }
 
     /// Live members that can become anchors, oldest certificate first.
-    pub(crate) fn candidates(&self) -> Vec<NodeId> {
+    pub(crate) fn anchor_candidates(&self) -> Vec<NodeId> {
         let let_in = |record: &NodeRecord| Leaf::parse(&record.certificate).ok().map(|leaf| leaf.not_before);
-        let free = self.nodes.iter().filter(|(id, _)| self.standing().seat(**id).is_none());
+        let free = self.nodes.iter().filter(|(id, _)| self.config().anchor(**id).is_none());
         let mut free: Vec<_> = free.filter_map(|(id, record)| Some((let_in(record)?, *id))).collect();
         free.retain(|(_, id)| self.liveness(*id) == Liveness::Live);
         free.sort_unstable();
@@ -206,34 +209,34 @@ impl Roster {
         Bootstrap {
             cluster: self.cluster.clone(),
             nodes,
-            decrees: Some(self.chain.keep()),
+            decrees: Some(self.chain.to_stored()),
         }
     }
 }
 
 /// The configuration changes that each member publishes.
-fn said_in(replica: &Replica) -> BTreeMap<NodeId, Vec<Sealed>> {
+fn published_changes(replica: &Replica) -> BTreeMap<NodeId, Vec<DecidedChange>> {
     let facts = replica.facts(&Scope::System);
-    let mut said: BTreeMap<NodeId, Vec<Sealed>> = BTreeMap::new();
+    let mut by_node: BTreeMap<NodeId, Vec<DecidedChange>> = BTreeMap::new();
     for fact in facts.filter(|fact| &*fact.key.kind == CLUSTER_KIND) {
-        said.entry(fact.origin).or_default().extend(read_decree(fact));
+        by_node.entry(fact.origin).or_default().extend(decode_change(fact));
     }
-    said
+    by_node
 }
 
-fn read_decree(fact: &Fact) -> Option<Sealed> {
-    let body = fact.body.as_ref().filter(|body| body.version == DECREE_VERSION)?;
+fn decode_change(fact: &Fact) -> Option<DecidedChange> {
+    let body = fact.body.as_ref().filter(|body| body.version == CHANGE_BODY_VERSION)?;
     postcard::from_bytes(&body.bytes).ok()
 }
 
 /// Encodes a configuration change as a fact.
-pub(crate) fn decree_fact(sealed: &Sealed) -> Option<(Key, Body)> {
-    let bytes = postcard::to_stdvec(sealed).ok()?.into();
+pub(crate) fn change_fact(decided: &DecidedChange) -> Option<(Key, Body)> {
+    let bytes = postcard::to_stdvec(decided).ok()?.into();
     let body = Body {
-        version: DECREE_VERSION,
+        version: CHANGE_BODY_VERSION,
         bytes,
     };
-    Some((Key::new(CLUSTER_KIND, &sealed.decree.version.to_string()), body))
+    Some((Key::new(CLUSTER_KIND, &decided.decree.version.to_string()), body))
 }
 
 #[cfg(test)]
@@ -241,7 +244,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::consensus::decree::{Act, Ballot, Decree, Seal};
+    use crate::consensus::config_change::{Ballot, ConfigAction, ConfigChange, SignedAccept};
     use crate::id::ClusterId;
     use crate::record::Digest;
     use crate::record::node::Anchors;
@@ -249,8 +252,8 @@ mod tests {
     use crate::replica::writer::Write;
     use crate::sim::fixture::Host;
 
-    fn said(sealed: &Sealed, name: &str) -> Write {
-        let (key, body) = decree_fact(sealed).unwrap();
+    fn change_write(decided: &DecidedChange, name: &str) -> Write {
+        let (key, body) = change_fact(decided).unwrap();
         let key = Key::new(&key.kind, name);
         Write { key, body: Some(body) }
     }
@@ -260,51 +263,51 @@ mod tests {
     fn flood_of_invalid_changes_does_not_hide_valid_one() {
         let mut hosts = [1, 2, 3].map(Host::new);
         hosts.sort_by_key(Host::id);
-        let [enemy, anchor, own] = hosts;
+        let [attacker, anchor, own] = hosts;
         let keys = BTreeMap::from([(anchor.id(), anchor.public())]);
         let cluster = Cluster {
             id: ClusterId::from_random([1; 16]),
             name: "lab".parse().unwrap(),
             roots: vec![Bytes::from_static(b"root")],
-            anchors: Anchors::of(1, vec![anchor.id()]),
+            anchors: Anchors::new(1, vec![anchor.id()]),
         };
-        let standing = Standing::founding(&cluster, &keys).unwrap();
+        let config = ClusterConfig::initial(&cluster, &keys).unwrap();
         let ballot = Ballot {
             round: 1,
             by: anchor.id(),
         };
-        let decree = standing.next(Act::AddAnchor(own.public()));
-        let sealed = |decree: Decree| Sealed {
-            seals: vec![Seal::sign(&anchor, ballot, &decree)],
-            decree,
+        let decided = config.next_change(ConfigAction::AddAnchor(own.public()));
+        let to_decided = |decided: ConfigChange| DecidedChange {
+            seals: vec![SignedAccept::sign(&anchor, ballot, &decided)],
+            decree: decided,
             ballot,
         };
         let mut replica = Replica::default();
         let junk = (0..200u8).map(|n| {
             let previous = Digest([n; 32]);
-            said(
-                &sealed(Decree {
+            change_write(
+                &to_decided(ConfigChange {
                     previous,
-                    ..decree.clone()
+                    ..decided.clone()
                 }),
                 &n.to_string(),
             )
         });
-        enemy.says(&mut replica, &Scope::System, 1, junk.collect());
-        anchor.says(
+        attacker.write_facts(&mut replica, &Scope::System, 1, junk.collect());
+        anchor.write_facts(
             &mut replica,
             &Scope::System,
             1,
-            vec![said(&sealed(decree.clone()), "2")],
+            vec![change_write(&to_decided(decided.clone()), "2")],
         );
         let bootstrap = Bootstrap {
             cluster,
             nodes: Vec::new(),
             decrees: None,
         };
-        let mut roster = Roster::new(own.id(), bootstrap, Chain::new(standing));
-        assert!(roster.refresh(&replica).decrees.changed);
-        assert_eq!(roster.standing().version(), decree.version);
-        assert!(!roster.refresh(&replica).decrees.changed);
+        let mut roster = Roster::new(own.id(), bootstrap, Chain::new(config));
+        assert!(roster.refresh(&replica).config.changed);
+        assert_eq!(roster.config().version(), decided.version);
+        assert!(!roster.refresh(&replica).config.changed);
     }
 }

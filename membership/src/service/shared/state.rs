@@ -17,7 +17,7 @@ use super::roster::Roster;
 use super::trust::Trust;
 use crate::counter::Counters;
 use crate::id::{NodeId, Scope};
-use crate::liveness::clock_skew::Clocks;
+use crate::liveness::clock_skew::SkewEstimator;
 use crate::liveness::health::Health;
 use crate::pki::identity::NodeKey;
 use crate::pki::{Authority, Leaf};
@@ -27,10 +27,10 @@ use crate::record::hlc::{Clock, Stamp};
 use crate::record::node::NodeRecord;
 use crate::service::CallHandler;
 use crate::service::alarms::Events;
-use crate::service::cluster::removal::Voids;
-use crate::service::records::writing::Wish;
-use crate::store::data_dir::Home;
-use crate::sync::{Sync, TICK};
+use crate::service::cluster::removal::InvalidatedQueue;
+use crate::service::records::writing::PendingWrite;
+use crate::store::data_dir::DataDir;
+use crate::sync::{Replicator, TICK};
 use crate::wallclock;
 use crate::wire::Versions;
 
@@ -39,10 +39,10 @@ const STAMP_BOUND: Duration = Duration::from_secs(5);
 
 /// How long local writes wait after startup for a comparison with a peer. Without it, a restored disk could contradict
 /// facts that were already published.
-const SETTLE: Duration = Duration::from_secs(3);
+const INITIAL_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long writes stay suspended for a removal whose outcome is never reported. No removal takes longer.
-const REST_MAX: Duration = Duration::from_secs(60);
+const SUSPEND_MAX: Duration = Duration::from_secs(60);
 
 /// A request to the engine from another task.
 #[derive(Debug)]
@@ -50,14 +50,14 @@ pub(crate) enum Command {
     /// Merge and push these committed local batches in order, and reply once they are readable.
     Local(Vec<Batch>, oneshot::Sender<()>),
     /// Refresh the member list after a configuration change.
-    Look,
+    RefreshMembers,
 }
 
 /// The shared state of one peer.
 pub(crate) struct State {
     pub(crate) key: NodeKey,
     own: NodeId,
-    pub(crate) home: Home,
+    pub(crate) data_dir: DataDir,
     pub(crate) disk: Disk,
     pub(crate) handler: CallHandler,
     pub(crate) commands: mpsc::Sender<Command>,
@@ -65,12 +65,12 @@ pub(crate) struct State {
     /// Lifetime of the node certificates that this node issues.
     pub(crate) certificate_life: Duration,
     /// Serializes this node's proposals of configuration changes.
-    pub(crate) deciding: tokio::sync::Mutex<()>,
+    pub(crate) proposal_lock: tokio::sync::Mutex<()>,
     /// Queue of the single writer task. Each local write builds on the previous one.
-    pub(crate) wishes: mpsc::Sender<Wish>,
+    pub(crate) write_queue: mpsc::Sender<PendingWrite>,
     /// Read-locked while freeing keys, write-locked while discarding the claim state of a restored disk, whose release
     /// records may cover keys in use.
-    pub(crate) freeing: tokio::sync::RwLock<()>,
+    pub(crate) release_lock: tokio::sync::RwLock<()>,
     pub(crate) changes: broadcast::Sender<Scope>,
     pub(crate) members_changed: watch::Sender<u64>,
     pub(crate) credentials_changed: watch::Sender<u64>,
@@ -81,43 +81,43 @@ pub(crate) struct State {
     pub(crate) intent: bool,
     pub(crate) stop: CancellationToken,
     /// An anchor rejects this node as removed, though the configuration change may not have arrived.
-    shut_out: AtomicBool,
+    rejected_as_removed: AtomicBool,
     /// An anchor confirmed this node's leave request.
     left: AtomicBool,
     /// The anchor that is removing this node, and the time until which object writes are suspended.
-    resting: Mutex<Option<(NodeId, Instant)>>,
+    suspended: Mutex<Option<(NodeId, Instant)>>,
     /// Whether the initial comparison with a peer has finished, so that local writes may proceed.
-    settled: watch::Sender<bool>,
+    initial_sync_done: watch::Sender<bool>,
     /// When local writes proceed even without that comparison.
-    settled_by: Instant,
-    core: Mutex<Sync>,
+    initial_sync_deadline: Instant,
+    core: Mutex<Replicator>,
     clock: Mutex<Clock>,
     roster: Mutex<Roster>,
     events: Arc<Mutex<Events>>,
     health: Mutex<Health>,
-    clocks: Mutex<Clocks>,
+    clocks: Mutex<SkewEstimator>,
     counts: Mutex<BTreeMap<&'static str, u64>>,
     identity: Mutex<Arc<Identity>>,
     /// This node's record, once it has been published.
     record: Mutex<Option<NodeRecord>>,
     /// The error of the last failed certificate renewal.
-    unrenewed: Mutex<Option<String>>,
+    renewal_error: Mutex<Option<String>>,
     /// The CA keys. Only anchors have any.
-    authorities: Mutex<Vec<Kept>>,
+    authorities: Mutex<Vec<StoredAuthority>>,
     /// Held while CA keys are written to or deleted from disk.
-    pub(crate) keeping: Mutex<()>,
+    pub(crate) authority_lock: Mutex<()>,
     /// Invalidated writes of removed nodes, queued for the disk.
-    voids: Mutex<Voids>,
+    invalidated: Mutex<InvalidatedQueue>,
     /// The anchor list version for which this node has completed the claim ledger handover.
-    seated: Mutex<Option<u64>>,
+    handover_version: Mutex<Option<u64>>,
 }
 
 /// A CA whose key is stored on this node.
 #[derive(Debug, Clone)]
-pub(crate) struct Kept {
+pub(crate) struct StoredAuthority {
     pub(crate) authority: Arc<Authority>,
     /// For a root created by a rotation, the digest of the anchor list and roots to which it is bound.
-    pub(crate) made_for: Option<Digest>,
+    pub(crate) binding: Option<Digest>,
 }
 
 /// This node's certificate.
@@ -131,19 +131,19 @@ pub(crate) struct Identity {
 
 /// The arguments of [`State::new`].
 pub(crate) struct Parts {
-    pub(crate) home: Home,
+    pub(crate) data_dir: DataDir,
     pub(crate) key: NodeKey,
     pub(crate) identity: Identity,
     pub(crate) trust: Arc<Trust>,
     pub(crate) certificate_life: Duration,
-    pub(crate) authorities: Vec<Kept>,
-    pub(crate) seated: Option<u64>,
+    pub(crate) authorities: Vec<StoredAuthority>,
+    pub(crate) handover_version: Option<u64>,
     pub(crate) disk: Disk,
     pub(crate) handler: CallHandler,
     pub(crate) commands: mpsc::Sender<Command>,
-    pub(crate) wishes: mpsc::Sender<Wish>,
+    pub(crate) write_queue: mpsc::Sender<PendingWrite>,
     pub(crate) counters: Arc<Counters>,
-    pub(crate) core: Sync,
+    pub(crate) core: Replicator,
     pub(crate) wire: Versions,
     pub(crate) intent: bool,
     pub(crate) roster: Roster,
@@ -151,22 +151,22 @@ pub(crate) struct Parts {
 }
 
 /// Number of scope changes that a reader may lag behind before it must reread everything.
-const CHANGES: usize = 256;
+const CHANGES_CAPACITY: usize = 256;
 
 impl State {
     pub(crate) fn new(parts: Parts) -> Self {
         let Parts {
-            home,
+            data_dir: home,
             key,
             identity,
             trust,
             certificate_life,
             authorities,
-            seated,
+            handover_version: seated,
             disk,
             handler,
             commands,
-            wishes,
+            write_queue: wishes,
             counters,
             core,
             wire,
@@ -175,36 +175,36 @@ impl State {
             events,
         } = parts;
         Self {
-            home,
+            data_dir: home,
             own: key.id(),
             key,
             trust,
             certificate_life,
             identity: Mutex::new(Arc::new(identity)),
             record: Mutex::default(),
-            unrenewed: Mutex::default(),
+            renewal_error: Mutex::default(),
             authorities: Mutex::new(authorities),
-            keeping: Mutex::default(),
-            voids: Mutex::default(),
-            seated: Mutex::new(seated),
-            shut_out: AtomicBool::new(false),
+            authority_lock: Mutex::default(),
+            invalidated: Mutex::default(),
+            handover_version: Mutex::new(seated),
+            rejected_as_removed: AtomicBool::new(false),
             left: AtomicBool::new(false),
-            resting: Mutex::default(),
+            suspended: Mutex::default(),
             disk,
             handler,
             commands,
-            deciding: tokio::sync::Mutex::new(()),
-            wishes,
-            freeing: tokio::sync::RwLock::new(()),
-            changes: broadcast::Sender::new(CHANGES),
+            proposal_lock: tokio::sync::Mutex::new(()),
+            write_queue: wishes,
+            release_lock: tokio::sync::RwLock::new(()),
+            changes: broadcast::Sender::new(CHANGES_CAPACITY),
             members_changed: watch::Sender::new(0),
             credentials_changed: watch::Sender::new(0),
             counters,
             wire,
             intent,
             stop: CancellationToken::new(),
-            settled: watch::Sender::new(false),
-            settled_by: wallclock::monotonic() + SETTLE,
+            initial_sync_done: watch::Sender::new(false),
+            initial_sync_deadline: wallclock::monotonic() + INITIAL_SYNC_TIMEOUT,
             core: Mutex::new(core),
             clock: Mutex::default(),
             roster: Mutex::new(roster),
@@ -215,7 +215,7 @@ impl State {
         }
     }
 
-    pub(crate) fn own(&self) -> NodeId {
+    pub(crate) fn id(&self) -> NodeId {
         self.own
     }
 
@@ -237,15 +237,15 @@ impl State {
     }
 
     /// The error of the last renewal attempt, if it failed.
-    pub(crate) fn unrenewed(&self) -> Option<String> {
-        lock(&self.unrenewed).clone()
+    pub(crate) fn renewal_error(&self) -> Option<String> {
+        lock(&self.renewal_error).clone()
     }
 
-    pub(crate) fn set_unrenewed(&self, why: Option<String>) {
-        *lock(&self.unrenewed) = why;
+    pub(crate) fn set_renewal_error(&self, why: Option<String>) {
+        *lock(&self.renewal_error) = why;
     }
 
-    pub(crate) fn core(&self) -> MutexGuard<'_, Sync> {
+    pub(crate) fn core(&self) -> MutexGuard<'_, Replicator> {
         lock(&self.core)
     }
 
@@ -258,7 +258,7 @@ impl State {
     }
 
     /// The measurements of the peers' clocks.
-    pub(crate) fn clocks(&self) -> MutexGuard<'_, Clocks> {
+    pub(crate) fn clocks(&self) -> MutexGuard<'_, SkewEstimator> {
         lock(&self.clocks)
     }
 
@@ -272,50 +272,50 @@ impl State {
     }
 
     /// The CAs whose keys this node holds, trusted or not.
-    pub(crate) fn authorities(&self) -> Vec<Kept> {
+    pub(crate) fn authorities(&self) -> Vec<StoredAuthority> {
         lock(&self.authorities).clone()
     }
 
     /// Adds a CA, replacing any with the same certificate.
-    pub(crate) fn add_authority(&self, kept: Kept) {
+    pub(crate) fn add_authority(&self, kept: StoredAuthority) {
         let mut held = lock(&self.authorities);
         held.retain(|other| other.authority.certificate() != kept.authority.certificate());
         held.push(kept);
     }
 
     /// Retains only the CAs that match the predicate.
-    pub(crate) fn keep_authorities(&self, keep: impl Fn(&Authority) -> bool) {
+    pub(crate) fn retain_authorities(&self, keep: impl Fn(&Authority) -> bool) {
         lock(&self.authorities).retain(|kept| keep(&kept.authority));
     }
 
     /// The anchor list version of the last completed claim ledger handover.
-    pub(crate) fn seated(&self) -> Option<u64> {
-        *lock(&self.seated)
+    pub(crate) fn handover_version(&self) -> Option<u64> {
+        *lock(&self.handover_version)
     }
 
-    pub(crate) fn sit(&self, since: u64) {
-        *lock(&self.seated) = Some(since);
+    pub(crate) fn set_handover_version(&self, since: u64) {
+        *lock(&self.handover_version) = Some(since);
     }
 
     /// Unblocks local writes, once state has been compared with a peer and lost facts have been republished.
-    pub(crate) fn settle(&self) {
-        self.settled
+    pub(crate) fn finish_initial_sync(&self) {
+        self.initial_sync_done
             .send_if_modified(|settled| !std::mem::replace(settled, true));
     }
 
-    pub(crate) fn is_settled(&self) -> bool {
-        *self.settled.borrow()
+    pub(crate) fn is_initial_sync_done(&self) -> bool {
+        *self.initial_sync_done.borrow()
     }
 
     /// Waits until local writes may proceed after startup. A node without peers does not wait.
-    pub(crate) async fn settled(&self) {
+    pub(crate) async fn wait_for_initial_sync(&self) {
         if self.roster().others().is_empty() {
             return;
         }
-        let mut settled = self.settled.subscribe();
+        let mut settled = self.initial_sync_done.subscribe();
         tokio::select! {
             _ended = settled.wait_for(|settled| *settled) => {}
-            () = tokio::time::sleep_until(self.settled_by.into()) => {}
+            () = tokio::time::sleep_until(self.initial_sync_deadline.into()) => {}
             () = self.stop.cancelled() => {}
         }
     }
@@ -331,42 +331,42 @@ impl State {
     }
 
     /// Raises an alarm event, and logs it unless it is a repeat.
-    pub(crate) fn note(&self, name: &str, message: String) {
-        if self.events().note(name, message.clone(), wallclock::monotonic()) {
+    pub(crate) fn raise_alarm(&self, name: &str, message: String) {
+        if self.events().record(name, message.clone(), wallclock::monotonic()) {
             tracing::warn!(alarm = name, "{message}");
         }
     }
 
     /// Whether this node was removed from the cluster.
-    pub(crate) fn is_out(&self) -> bool {
-        let is_told = self.shut_out.load(Ordering::Relaxed) || self.left.load(Ordering::Relaxed);
-        is_told || self.roster().is_out()
+    pub(crate) fn is_removed(&self) -> bool {
+        let is_notified = self.rejected_as_removed.load(Ordering::Relaxed) || self.left.load(Ordering::Relaxed);
+        is_notified || self.roster().is_removed()
     }
 
     /// Records that this node's leave request succeeded.
-    pub(crate) fn left(&self) {
+    pub(crate) fn mark_left(&self) {
         self.left.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn voids(&self) -> MutexGuard<'_, Voids> {
-        lock(&self.voids)
+    pub(crate) fn invalidated(&self) -> MutexGuard<'_, InvalidatedQueue> {
+        lock(&self.invalidated)
     }
 
     /// Whether object writes are suspended because this node is being removed, which could invalidate them.
-    pub(crate) fn is_resting(&self) -> bool {
-        let asked = *lock(&self.resting);
+    pub(crate) fn is_suspended(&self) -> bool {
+        let asked = *lock(&self.suspended);
         // If two anchors remove each other, the survivor resumes writing.
-        asked.is_some_and(|(by, until)| wallclock::monotonic() < until && self.roster().standing().seat(by).is_some())
+        asked.is_some_and(|(by, until)| wallclock::monotonic() < until && self.roster().config().anchor(by).is_some())
     }
 
-    /// Suspends object writes for [`REST_MAX`] at an anchor's request. `None` resumes them.
-    pub(crate) fn rest(&self, by: Option<NodeId>) {
-        *lock(&self.resting) = by.map(|by| (by, wallclock::monotonic() + REST_MAX));
+    /// Suspends object writes for [`SUSPEND_MAX`] at an anchor's request. `None` resumes them.
+    pub(crate) fn set_suspended(&self, by: Option<NodeId>) {
+        *lock(&self.suspended) = by.map(|by| (by, wallclock::monotonic() + SUSPEND_MAX));
     }
 
     /// Records whether the anchors reject this node as removed.
-    pub(crate) fn shut_out(&self, is_out: bool) {
-        self.shut_out.store(is_out, Ordering::Relaxed);
+    pub(crate) fn set_rejected_as_removed(&self, is_out: bool) {
+        self.rejected_as_removed.store(is_out, Ordering::Relaxed);
     }
 
     /// Adds to a replication counter.
@@ -375,7 +375,7 @@ impl State {
     }
 
     /// All counters.
-    pub(crate) fn counted(&self) -> Vec<(&'static str, u64)> {
+    pub(crate) fn all_counters(&self) -> Vec<(&'static str, u64)> {
         let mut all = self.counters.all();
         all.extend(lock(&self.counts).iter().map(|(name, n)| (*name, *n)));
         all
@@ -388,9 +388,7 @@ impl State {
 
 impl fmt::Debug for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("State")
-            .field("own", &self.own())
-            .finish_non_exhaustive()
+        f.debug_struct("State").field("own", &self.id()).finish_non_exhaustive()
     }
 }
 

@@ -18,19 +18,19 @@ use crate::store::data_dir::Bootstrap;
 pub(crate) struct Trust {
     roots: Mutex<(Vec<Bytes>, Roots)>,
     /// Nodes whose certificate was verified once. Their records stay valid after its root is dropped.
-    known: Mutex<BTreeMap<NodeId, Known>>,
+    known: Mutex<BTreeMap<NodeId, CertifiedNode>>,
 }
 
 /// A node's verified key and name.
 #[derive(Debug, Clone)]
-struct Known {
+struct CertifiedNode {
     key: [u8; 32],
     /// The certified name, if any. It never changes, so that a node cannot impersonate a host that is referenced by
     /// name.
     name: Option<Label>,
 }
 
-impl Known {
+impl CertifiedNode {
     fn of(leaf: &Leaf) -> Self {
         Self {
             key: leaf.key,
@@ -48,16 +48,16 @@ impl Trust {
         bootstrap: &Bootstrap,
         replica: &Replica,
     ) -> Result<Self, PkiError> {
-        let told = bootstrap.nodes.iter().map(|(_, record)| record.clone());
-        let said = replica.facts(&Scope::System).filter_map(keyring::node_record);
-        let known = told.chain(said).filter_map(|record| {
+        let bootstrapped = bootstrap.nodes.iter().map(|(_, record)| record.clone());
+        let replicated = replica.facts(&Scope::System).filter_map(keyring::node_record);
+        let known = bootstrapped.chain(replicated).filter_map(|record| {
             let leaf = Leaf::parse(&record.certificate).ok()?;
             // Stored records were already verified, including their names.
             let name = Some(record.name);
-            (leaf.cluster == cluster).then_some((leaf.node, Known { key: leaf.key, name }))
+            (leaf.cluster == cluster).then_some((leaf.node, CertifiedNode { key: leaf.key, name }))
         });
         Ok(Self {
-            roots: Mutex::new((roots.to_vec(), usable(cluster, roots)?)),
+            roots: Mutex::new((roots.to_vec(), usable_roots(cluster, roots)?)),
             known: Mutex::new(known.collect()),
         })
     }
@@ -68,19 +68,19 @@ impl Trust {
     }
 
     /// Replaces the trusted roots. Returns whether they changed.
-    pub(crate) fn trust(&self, roots: &[Bytes]) -> Result<bool, PkiError> {
+    pub(crate) fn set_roots(&self, roots: &[Bytes]) -> Result<bool, PkiError> {
         let mut held = lock(&self.roots);
         if held.0 == roots {
             return Ok(false);
         }
         let cluster = held.1.cluster();
-        *held = (roots.to_vec(), usable(cluster, roots)?);
+        *held = (roots.to_vec(), usable_roots(cluster, roots)?);
         Ok(true)
     }
 }
 
 /// Skips roots that cannot be parsed, so that they do not affect certificates from the other roots.
-fn usable(cluster: ClusterId, roots: &[Bytes]) -> Result<Roots, PkiError> {
+fn usable_roots(cluster: ClusterId, roots: &[Bytes]) -> Result<Roots, PkiError> {
     let good = roots
         .iter()
         .filter(|root| Roots::new(cluster, std::slice::from_ref(*root)).is_ok());
@@ -100,7 +100,7 @@ impl Certify for Certifier {
         }
         let known = lock(&self.0.known).get(&leaf.node).cloned();
         let known = known.filter(|known| leaf.cluster == roots.cluster() && known.key == leaf.key);
-        if let Some(Known { key, name }) = &known
+        if let Some(CertifiedNode { key, name }) = &known
             && (name.is_some() || leaf.name.is_none())
         {
             // Anchors of earlier releases omit the name when renewing.
@@ -108,7 +108,7 @@ impl Certify for Certifier {
         }
         match roots.check_record(&record.certificate) {
             Ok(leaf) => {
-                lock(&self.0.known).insert(leaf.node, Known::of(&leaf));
+                lock(&self.0.known).insert(leaf.node, CertifiedNode::of(&leaf));
                 Some(leaf.key)
             }
             // Accept a known key: the certificate that added the node's name may be from a root that was since dropped.
@@ -123,7 +123,7 @@ mod tests {
 
     use super::*;
     use crate::pki::identity::NodeKey;
-    use crate::pki::{Authority, LEAF_LIFE};
+    use crate::pki::{Authority, LEAF_LIFETIME};
     use crate::record::node::{Anchors, Cluster};
 
     const NOW: Duration = Duration::from_secs(1_800_000_000);
@@ -145,7 +145,7 @@ mod tests {
                 id: cluster,
                 name: "lab".parse().unwrap(),
                 roots: roots.to_vec(),
-                anchors: Anchors::of(1, Vec::new()),
+                anchors: Anchors::new(1, Vec::new()),
             },
             nodes,
             decrees: None,
@@ -164,7 +164,7 @@ mod tests {
             "other".parse().unwrap(),
         );
         let issued =
-            |by: &Authority, name: Option<&Label>| record(by.issue(name, &key.public(), LEAF_LIFE, NOW).unwrap());
+            |by: &Authority, name: Option<&Label>| record(by.issue(name, &key.public(), LEAF_LIFETIME, NOW).unwrap());
         let bootstrap = bootstrap(cluster, &roots, Vec::new());
         let certifier = || {
             Certifier(Arc::new(
@@ -212,7 +212,7 @@ mod tests {
         let roots = [old.certificate().clone(), new.certificate().clone()];
         let record_of = |authority: &Authority, seed: u8| {
             let key = NodeKey::from_seed(&[seed; 32]);
-            record(authority.issue(None, &key.public(), LEAF_LIFE, NOW).unwrap())
+            record(authority.issue(None, &key.public(), LEAF_LIFETIME, NOW).unwrap())
         };
         let (member, guest, thief) = (record_of(&old, 10), record_of(&old, 11), record_of(&old, 12));
         let nodes = vec![(NodeKey::from_seed(&[10; 32]).id(), member.clone())];
@@ -220,8 +220,8 @@ mod tests {
         let trust = Arc::new(Trust::new(cluster, &roots, &bootstrap, &Replica::default()).unwrap());
         let certifier = Certifier(trust.clone());
         assert!(certifier.public_key(&guest).is_some(), "both roots are trusted");
-        assert_eq!(trust.trust(&roots), Ok(false));
-        assert_eq!(trust.trust(&roots[1..]), Ok(true));
+        assert_eq!(trust.set_roots(&roots), Ok(false));
+        assert_eq!(trust.set_roots(&roots[1..]), Ok(true));
         assert!(certifier.public_key(&member).is_some() && certifier.public_key(&guest).is_some());
         assert_eq!(
             certifier.public_key(&thief),
@@ -229,7 +229,10 @@ mod tests {
             "the dropped root admits no new nodes"
         );
         assert!(certifier.public_key(&record_of(&new, 12)).is_some());
-        assert_eq!(trust.trust(&[roots[1].clone(), Bytes::from_static(b"junk")]), Ok(true));
+        assert_eq!(
+            trust.set_roots(&[roots[1].clone(), Bytes::from_static(b"junk")]),
+            Ok(true)
+        );
         assert!(
             certifier.public_key(&record_of(&new, 13)).is_some(),
             "the valid root is still trusted"

@@ -3,13 +3,13 @@
 
 use bytes::Bytes;
 
-use super::{Home, HomeError, draft_of};
-use crate::consensus::decree::{ANCHORS_MAX, ROOTS_MAX};
+use super::{DataDir, DataDirError, temp_name};
+use crate::consensus::config_change::{ANCHORS_MAX, ROOTS_MAX};
 use crate::pki::identity::NodeKey;
 use crate::record::Digest;
 
 /// CA slots: two for trusted roots, plus one for each anchor that may prepare a root concurrently.
-pub(super) const PLACES: usize = ROOTS_MAX + ANCHORS_MAX;
+pub(super) const CA_SLOTS: usize = ROOTS_MAX + ANCHORS_MAX;
 
 /// A CA's key and certificate (DER).
 #[derive(Debug)]
@@ -22,15 +22,15 @@ pub(crate) struct AuthorityFiles {
 
 /// The file names of one CA slot. The key marks the slot as used, so it is written last and removed first.
 #[derive(Debug)]
-struct Place {
+struct CaSlot {
     key: String,
     certificate: String,
     made_for: String,
 }
 
-impl Place {
+impl CaSlot {
     fn all() -> impl Iterator<Item = Self> {
-        (1..=PLACES).map(|number| {
+        (1..=CA_SLOTS).map(|number| {
             let stem = if number == 1 {
                 "authority".to_owned()
             } else {
@@ -49,24 +49,24 @@ impl Place {
     }
 }
 
-impl Home {
+impl DataDir {
     /// Stores a CA in its existing slot, or in a free one.
-    pub(crate) fn keep_authority(&self, authority: &AuthorityFiles) -> Result<(), HomeError> {
+    pub(crate) fn store_authority(&self, authority: &AuthorityFiles) -> Result<(), DataDirError> {
         let (mut own, mut free) = (None, None);
-        for place in Place::all() {
+        for place in CaSlot::all() {
             match self.authority(&place)? {
                 Some(held) if held.certificate == authority.certificate => own = Some(place),
                 Some(_) => {}
                 None => free = free.or(Some(place)),
             }
         }
-        let place = own.or(free).ok_or_else(|| HomeError::Full(self.0.clone()))?;
+        let place = own.or(free).ok_or_else(|| DataDirError::Full(self.0.clone()))?;
         self.write_authority(&place, authority)
     }
 
     /// Removes the CA with this certificate.
-    pub(crate) fn drop_authority(&self, certificate: &[u8]) -> Result<(), HomeError> {
-        for place in Place::all() {
+    pub(crate) fn drop_authority(&self, certificate: &[u8]) -> Result<(), DataDirError> {
+        for place in CaSlot::all() {
             let held = self.authority(&place)?;
             if held.is_some_and(|held| held.certificate == certificate) {
                 self.clear(&place)?;
@@ -76,36 +76,36 @@ impl Home {
     }
 
     /// Removes all CAs, for example when the node stops being an anchor.
-    pub(crate) fn drop_authorities(&self) -> Result<(), HomeError> {
-        Place::all().try_for_each(|place| self.clear(&place))
+    pub(crate) fn drop_authorities(&self) -> Result<(), DataDirError> {
+        CaSlot::all().try_for_each(|place| self.clear(&place))
     }
 
     /// Removes temporary CA files left by a crash.
-    pub(crate) fn drop_authority_drafts(&self) -> Result<(), HomeError> {
-        for place in Place::all() {
+    pub(crate) fn drop_authority_drafts(&self) -> Result<(), DataDirError> {
+        for place in CaSlot::all() {
             for name in place.files() {
-                self.remove(&draft_of(name))?;
+                self.remove(&temp_name(name))?;
             }
         }
         Ok(())
     }
 
     /// Removes a slot's files, the key first, and any temporary files left by a crash.
-    fn clear(&self, place: &Place) -> Result<(), HomeError> {
+    fn clear(&self, place: &CaSlot) -> Result<(), DataDirError> {
         for name in place.files() {
             self.remove(name)?;
-            self.remove(&draft_of(name))?;
+            self.remove(&temp_name(name))?;
         }
         Ok(())
     }
 
     /// Reads all stored CAs.
-    pub(super) fn authorities(&self) -> Result<Vec<AuthorityFiles>, HomeError> {
-        let held = Place::all().map(|place| self.authority(&place));
+    pub(super) fn authorities(&self) -> Result<Vec<AuthorityFiles>, DataDirError> {
+        let held = CaSlot::all().map(|place| self.authority(&place));
         held.filter_map(Result::transpose).collect()
     }
 
-    fn authority(&self, place: &Place) -> Result<Option<AuthorityFiles>, HomeError> {
+    fn authority(&self, place: &CaSlot) -> Result<Option<AuthorityFiles>, DataDirError> {
         let Some(key) = self.key(&place.key)? else {
             return Ok(None);
         };
@@ -117,7 +117,7 @@ impl Home {
         }))
     }
 
-    fn write_authority(&self, place: &Place, authority: &AuthorityFiles) -> Result<(), HomeError> {
+    fn write_authority(&self, place: &CaSlot, authority: &AuthorityFiles) -> Result<(), DataDirError> {
         self.clear(place)?;
         self.write(&place.certificate, &authority.certificate)?;
         if let Some(made_for) = authority.made_for {
@@ -137,10 +137,10 @@ mod tests {
     #[test]
     fn authorities_are_stored_and_removed_independently() {
         let dir = tempfile::tempdir().unwrap();
-        let home = Home::at(dir.path());
+        let data_dir = DataDir::at(dir.path());
         let mut files = files();
         let first = files.authorities.remove(0);
-        home.found(&files).unwrap();
+        data_dir.create_node(&files).unwrap();
         let made = |certificate: &'static [u8]| AuthorityFiles {
             key: NodeKey::generate(),
             certificate: Bytes::from_static(certificate),
@@ -148,25 +148,25 @@ mod tests {
         };
         let (second, third) = (made(b"second"), made(b"third"));
         let held = || {
-            let held = home.node().unwrap().unwrap().authorities.into_iter();
+            let held = data_dir.node().unwrap().unwrap().authorities.into_iter();
             held.map(|held| (held.key.public(), held.certificate, held.made_for))
                 .collect::<Vec<_>>()
         };
-        let said = |files: &AuthorityFiles| (files.key.public(), files.certificate.clone(), files.made_for);
+        let summary = |files: &AuthorityFiles| (files.key.public(), files.certificate.clone(), files.made_for);
         for authority in [&first, &second, &second] {
-            home.keep_authority(authority).unwrap();
+            data_dir.store_authority(authority).unwrap();
         }
-        assert_eq!(held(), [said(&first), said(&second)]);
-        home.drop_authority(b"third").unwrap();
-        home.drop_authority(&first.certificate).unwrap();
-        assert_eq!(held(), [said(&second)]);
+        assert_eq!(held(), [summary(&first), summary(&second)]);
+        data_dir.drop_authority(b"third").unwrap();
+        data_dir.drop_authority(&first.certificate).unwrap();
+        assert_eq!(held(), [summary(&second)]);
         // A crash between writing the certificate and the key leaves the slot unused.
-        home.write("authority.der", &third.certificate).unwrap();
-        assert_eq!(held(), [said(&second)]);
-        home.keep_authority(&third).unwrap();
-        assert_eq!(held(), [said(&third), said(&second)]);
+        data_dir.write("authority.der", &third.certificate).unwrap();
+        assert_eq!(held(), [summary(&second)]);
+        data_dir.store_authority(&third).unwrap();
+        assert_eq!(held(), [summary(&third), summary(&second)]);
         // There are enough slots for every anchor to prepare a CA concurrently.
-        let further: Vec<Bytes> = (0..PLACES)
+        let further: Vec<Bytes> = (0..CA_SLOTS)
             .map(|n| Bytes::from(vec![0, u8::try_from(n).unwrap()]))
             .collect();
         for (at, certificate) in further.into_iter().enumerate() {
@@ -174,16 +174,16 @@ mod tests {
                 certificate,
                 ..made(b"")
             };
-            let kept = home.keep_authority(&files);
-            assert_eq!(kept.is_ok(), at + 2 < PLACES, "{kept:?}");
+            let kept = data_dir.store_authority(&files);
+            assert_eq!(kept.is_ok(), at + 2 < CA_SLOTS, "{kept:?}");
         }
-        assert_eq!(held().len(), PLACES);
+        assert_eq!(held().len(), CA_SLOTS);
         // A crash while writing a key leaves a temporary file.
-        home.write(&draft_of("authority.key"), b"key").unwrap();
-        home.write(&draft_of("authority-2.key"), b"key").unwrap();
-        home.drop_authority(&third.certificate).unwrap();
-        assert!(!home.0.join(draft_of("authority.key")).exists());
-        home.drop_authorities().unwrap();
+        data_dir.write(&temp_name("authority.key"), b"key").unwrap();
+        data_dir.write(&temp_name("authority-2.key"), b"key").unwrap();
+        data_dir.drop_authority(&third.certificate).unwrap();
+        assert!(!data_dir.0.join(temp_name("authority.key")).exists());
+        data_dir.drop_authorities().unwrap();
         assert!(held().is_empty());
         let left = fs::read_dir(dir.path()).unwrap();
         assert!(

@@ -29,8 +29,8 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 pub(crate) use self::authorities::AuthorityFiles;
-use self::authorities::PLACES;
-use crate::consensus::decree::Kept;
+use self::authorities::CA_SLOTS;
+use crate::consensus::config_change::StoredChain;
 use crate::id::{ClusterId, Label, NodeId};
 use crate::pki::identity::{KeyError, NodeKey};
 use crate::record::node::{Cluster, NodeRecord};
@@ -50,7 +50,7 @@ const LOCK: &str = "setup.lock";
 
 /// Why the directory cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum HomeError {
+pub(crate) enum DataDirError {
     /// An I/O error.
     #[error("{0}: {1}")]
     Io(PathBuf, #[source] io::Error),
@@ -68,7 +68,7 @@ pub(crate) enum HomeError {
     Busy(PathBuf),
     /// All CA slots are in use.
     #[error(
-        "{0} holds {PLACES} authorities already; untrusted ones are deleted when a CA rotation finishes or is aborted"
+        "{0} holds {CA_SLOTS} authorities already; untrusted ones are deleted when a CA rotation finishes or is aborted"
     )]
     Full(PathBuf),
     /// The directory has a store from a previous node.
@@ -115,18 +115,18 @@ pub(crate) struct Bootstrap {
     /// The nodes known at setup.
     pub(crate) nodes: Vec<(NodeId, NodeRecord)>,
     /// The chain of configuration changes. `None` on the first node of a cluster created by an older release.
-    pub(crate) decrees: Option<Kept>,
+    pub(crate) decrees: Option<StoredChain>,
 }
 
 /// The legacy format of [`Bootstrap`], which lacks the chain of cluster configuration changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Unchained {
+pub(crate) struct LegacyBootstrap {
     cluster: Cluster,
     nodes: Vec<(NodeId, NodeRecord)>,
 }
 
-impl From<Unchained> for Bootstrap {
-    fn from(Unchained { cluster, nodes }: Unchained) -> Self {
+impl From<LegacyBootstrap> for Bootstrap {
+    fn from(LegacyBootstrap { cluster, nodes }: LegacyBootstrap) -> Self {
         Self {
             cluster,
             nodes,
@@ -151,28 +151,28 @@ pub(crate) struct SetupLock(#[expect(dead_code, reason = "closing it frees the l
 
 /// A data directory.
 #[derive(Debug, Clone)]
-pub(crate) struct Home(PathBuf);
+pub(crate) struct DataDir(PathBuf);
 
-impl Home {
+impl DataDir {
     /// Refers to the directory at `path`, which need not exist.
     pub(crate) fn at(path: &Path) -> Self {
         Self(path.to_owned())
     }
 
     /// Reads the manifest; `None` if the directory has no node.
-    pub(crate) fn manifest(&self) -> Result<Option<Manifest>, HomeError> {
+    pub(crate) fn manifest(&self) -> Result<Option<Manifest>, DataDirError> {
         let Some(bytes) = self.read(MANIFEST)? else {
             return Ok(None);
         };
         let manifest: Manifest = serde_json::from_slice(&bytes).map_err(|error| self.damaged(MANIFEST, error))?;
         match manifest.format {
             FORMAT => Ok(Some(manifest)),
-            other => Err(HomeError::Format(self.0.join(MANIFEST), other)),
+            other => Err(DataDirError::Format(self.0.join(MANIFEST), other)),
         }
     }
 
     /// Reads all of the node's files except the store; `None` if the directory has no node.
-    pub(crate) fn node(&self) -> Result<Option<NodeFiles>, HomeError> {
+    pub(crate) fn node(&self) -> Result<Option<NodeFiles>, DataDirError> {
         let Some(manifest) = self.manifest()? else {
             return Ok(None);
         };
@@ -193,25 +193,25 @@ impl Home {
     }
 
     /// Reads the cluster state saved at setup.
-    pub(crate) fn bootstrap(&self) -> Result<Bootstrap, HomeError> {
+    pub(crate) fn bootstrap(&self) -> Result<Bootstrap, DataDirError> {
         let bytes = self.required(BOOTSTRAP)?;
-        let unchained = || postcard::from_bytes::<Unchained>(&bytes).map(Bootstrap::from);
+        let unchained = || postcard::from_bytes::<LegacyBootstrap>(&bytes).map(Bootstrap::from);
         let read = postcard::from_bytes(&bytes).or_else(|_| unchained());
         read.map_err(|error| self.damaged(BOOTSTRAP, error))
     }
 
     /// Whether the manifest records a store, but its file is missing or empty.
-    pub(crate) fn lost_store(&self, manifest: &Manifest) -> Result<bool, HomeError> {
+    pub(crate) fn is_store_lost(&self, manifest: &Manifest) -> Result<bool, DataDirError> {
         match fs::metadata(self.store()) {
             _ if !manifest.has_store => Ok(false),
             Ok(metadata) => Ok(metadata.len() == 0),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
-            Err(error) => Err(HomeError::Io(self.store(), error)),
+            Err(error) => Err(DataDirError::Io(self.store(), error)),
         }
     }
 
     /// Records in the manifest that the store exists.
-    pub(crate) fn note_store(&self, manifest: &Manifest) -> Result<(), HomeError> {
+    pub(crate) fn mark_store_created(&self, manifest: &Manifest) -> Result<(), DataDirError> {
         if manifest.has_store {
             return Ok(());
         }
@@ -222,12 +222,12 @@ impl Home {
     }
 
     /// Replaces the node's certificate.
-    pub(crate) fn keep_certificate(&self, certificate: &[u8]) -> Result<(), HomeError> {
+    pub(crate) fn store_certificate(&self, certificate: &[u8]) -> Result<(), DataDirError> {
         self.write(CERTIFICATE, certificate)
     }
 
-    /// Writes a new node's files, `node.json` last. If `has_store` is set, the store comes from [`Self::store_draft`].
-    pub(crate) fn found(&self, files: &NodeFiles) -> Result<(), HomeError> {
+    /// Writes a new node's files, `node.json` last. If `has_store` is set, the store comes from [`Self::temp_store_path`].
+    pub(crate) fn create_node(&self, files: &NodeFiles) -> Result<(), DataDirError> {
         self.write_key(KEY, &files.key)?;
         self.write(CERTIFICATE, &files.certificate)?;
         let bootstrap = postcard::to_stdvec(&files.bootstrap).map_err(|error| self.damaged(BOOTSTRAP, error))?;
@@ -235,25 +235,25 @@ impl Home {
         // An interrupted `init` may have left an unused CA.
         self.drop_authorities()?;
         for authority in &files.authorities {
-            self.keep_authority(authority)?;
+            self.store_authority(authority)?;
         }
         if files.manifest.has_store {
-            let io = |error| HomeError::Io(self.store(), error);
-            fs::rename(self.store_draft(), self.store()).map_err(io)?;
+            let io = |error| DataDirError::Io(self.store(), error);
+            fs::rename(self.temp_store_path(), self.store()).map_err(io)?;
         }
         self.write_manifest(&files.manifest)
     }
 
-    fn write_manifest(&self, manifest: &Manifest) -> Result<(), HomeError> {
+    fn write_manifest(&self, manifest: &Manifest) -> Result<(), DataDirError> {
         let manifest = serde_json::to_vec_pretty(manifest).map_err(|error| self.damaged(MANIFEST, error))?;
         self.write(MANIFEST, &manifest)
     }
 
     /// Begins a setup: creates the directory, takes the setup lock, and checks that no previous node's store is left.
-    pub(crate) fn begin(&self) -> Result<SetupLock, HomeError> {
-        self.make()?;
+    pub(crate) fn begin_setup(&self) -> Result<SetupLock, DataDirError> {
+        self.create_dir()?;
         let path = self.0.join(LOCK);
-        let io = |error| HomeError::Io(path.clone(), error);
+        let io = |error| DataDirError::Io(path.clone(), error);
         let file = OpenOptions::new()
             .write(true)
             .create(true)
@@ -263,20 +263,20 @@ impl Home {
             .map_err(io)?;
         match file.try_lock() {
             Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(HomeError::Busy(self.0.clone())),
+            Err(TryLockError::WouldBlock) => return Err(DataDirError::Busy(self.0.clone())),
             Err(TryLockError::Error(error)) => return Err(io(error)),
         }
         if self.manifest()?.is_none() && self.store().exists() {
-            return Err(HomeError::Leftover(self.store()));
+            return Err(DataDirError::Leftover(self.store()));
         }
         // Left by an interrupted restore.
-        self.remove(&draft_of(STORE))?;
+        self.remove(&temp_name(STORE))?;
         Ok(SetupLock(file))
     }
 
     /// Returns the key for a setup in progress, creating it if needed. A retry must reuse the key, because the token
     /// may already be bound to it.
-    pub(crate) fn pending_key(&self) -> Result<NodeKey, HomeError> {
+    pub(crate) fn pending_key(&self) -> Result<NodeKey, DataDirError> {
         if let Some(key) = self.key(KEY)? {
             return Ok(key);
         }
@@ -286,7 +286,7 @@ impl Home {
     }
 
     /// Persists and returns a generation that is above every earlier one, and at least `at_least`.
-    pub(crate) fn next_generation(&self, at_least: u64) -> Result<u64, HomeError> {
+    pub(crate) fn next_generation(&self, at_least: u64) -> Result<u64, DataDirError> {
         let last = self
             .read(GENERATION)?
             .and_then(|bytes| String::from_utf8(bytes).ok()?.trim().parse::<u64>().ok());
@@ -297,15 +297,15 @@ impl Home {
 
     /// Deletes the node's files, starting with the manifest so that no partial node remains. Other files are left
     /// alone.
-    pub(crate) fn forget(&self) -> Result<(), HomeError> {
+    pub(crate) fn delete_node(&self) -> Result<(), DataDirError> {
         for name in [MANIFEST, KEY] {
             self.remove(name)?;
-            self.remove(&draft_of(name))?;
+            self.remove(&temp_name(name))?;
         }
         self.drop_authorities()?;
         for name in [CERTIFICATE, BOOTSTRAP, GENERATION, STORE, LOCK] {
             self.remove(name)?;
-            self.remove(&draft_of(name))?;
+            self.remove(&temp_name(name))?;
         }
         Ok(())
     }
@@ -316,12 +316,12 @@ impl Home {
     }
 
     /// The temporary path at which setup prepares a restored store.
-    pub(crate) fn store_draft(&self) -> PathBuf {
-        self.0.join(draft_of(STORE))
+    pub(crate) fn temp_store_path(&self) -> PathBuf {
+        self.0.join(temp_name(STORE))
     }
 
-    fn make(&self) -> Result<(), HomeError> {
-        let io = |error| HomeError::Io(self.0.clone(), error);
+    fn create_dir(&self) -> Result<(), DataDirError> {
+        let io = |error| DataDirError::Io(self.0.clone(), error);
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -330,44 +330,46 @@ impl Home {
         fs::set_permissions(&self.0, Permissions::from_mode(0o700)).map_err(io)
     }
 
-    fn key(&self, name: &str) -> Result<Option<NodeKey>, HomeError> {
+    fn key(&self, name: &str) -> Result<Option<NodeKey>, DataDirError> {
         let Some(bytes) = self.read(name)?.map(Zeroizing::new) else {
             return Ok(None);
         };
         let text = std::str::from_utf8(&bytes).map_err(|error| self.damaged(name, error))?;
         NodeKey::from_pem(text)
             .map(Some)
-            .map_err(|error| HomeError::Key(self.0.join(name), error))
+            .map_err(|error| DataDirError::Key(self.0.join(name), error))
     }
 
-    fn write_key(&self, name: &str, key: &NodeKey) -> Result<(), HomeError> {
-        let pem = key.to_pem().map_err(|error| HomeError::Key(self.0.join(name), error))?;
+    fn write_key(&self, name: &str, key: &NodeKey) -> Result<(), DataDirError> {
+        let pem = key
+            .to_pem()
+            .map_err(|error| DataDirError::Key(self.0.join(name), error))?;
         self.write(name, pem.as_bytes())
     }
 
-    fn required(&self, name: &str) -> Result<Bytes, HomeError> {
+    fn required(&self, name: &str) -> Result<Bytes, DataDirError> {
         Ok(self
             .read(name)?
             .ok_or_else(|| self.damaged(name, "it is missing"))?
             .into())
     }
 
-    fn read(&self, name: &str) -> Result<Option<Vec<u8>>, HomeError> {
+    fn read(&self, name: &str) -> Result<Option<Vec<u8>>, DataDirError> {
         let path = self.0.join(name);
         let size = match fs::metadata(&path) {
             Ok(metadata) => metadata.len(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(HomeError::Io(path, error)),
+            Err(error) => return Err(DataDirError::Io(path, error)),
         };
         if size > FILE_MAX {
             return Err(self.damaged(name, "it is too large"));
         }
-        fs::read(&path).map(Some).map_err(|error| HomeError::Io(path, error))
+        fs::read(&path).map(Some).map_err(|error| DataDirError::Io(path, error))
     }
 
     /// Writes a file atomically and durably.
-    fn write(&self, name: &str, content: &[u8]) -> Result<(), HomeError> {
-        let (path, draft) = (self.0.join(name), self.0.join(draft_of(name)));
+    fn write(&self, name: &str, content: &[u8]) -> Result<(), DataDirError> {
+        let (path, draft) = (self.0.join(name), self.0.join(temp_name(name)));
         let write = || {
             let mut file = OpenOptions::new()
                 .write(true)
@@ -381,24 +383,24 @@ impl Home {
             fs::rename(&draft, &path)?;
             File::open(&self.0)?.sync_all()
         };
-        write().map_err(|error| HomeError::Io(path.clone(), error))
+        write().map_err(|error| DataDirError::Io(path.clone(), error))
     }
 
-    fn remove(&self, name: &str) -> Result<(), HomeError> {
+    fn remove(&self, name: &str) -> Result<(), DataDirError> {
         let path = self.0.join(name);
         match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(HomeError::Io(path, error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(DataDirError::Io(path, error)),
             _ => Ok(()),
         }
     }
 
-    fn damaged(&self, name: &str, why: impl ToString) -> HomeError {
-        HomeError::Damaged(self.0.join(name), why.to_string())
+    fn damaged(&self, name: &str, why: impl ToString) -> DataDirError {
+        DataDirError::Damaged(self.0.join(name), why.to_string())
     }
 }
 
 /// The temporary name under which a file is written before it is renamed.
-fn draft_of(name: &str) -> String {
+fn temp_name(name: &str) -> String {
     format!(".{name}.draft")
 }
 
@@ -413,7 +415,7 @@ mod tests {
             id: ClusterId::from_random([1; 16]),
             name: "lab".parse().unwrap(),
             roots: vec![Bytes::from_static(b"root")],
-            anchors: Anchors::of(1, vec![key.id()]),
+            anchors: Anchors::new(1, vec![key.id()]),
         };
         NodeFiles {
             manifest: Manifest::new(key.id(), "one".parse().unwrap(), &cluster, Some("machine".to_owned())),
@@ -435,20 +437,20 @@ mod tests {
     #[test]
     fn node_files_round_trip_with_owner_only_permissions() {
         let dir = tempfile::tempdir().unwrap();
-        let home = Home::at(&dir.path().join("deep/home"));
-        assert!(home.node().unwrap().is_none());
+        let data_dir = DataDir::at(&dir.path().join("deep/home"));
+        assert!(data_dir.node().unwrap().is_none());
         let files = files();
-        let lock = home.begin().unwrap();
-        home.found(&files).unwrap();
-        assert!(matches!(home.begin(), Err(HomeError::Busy(_))));
+        let lock = data_dir.begin_setup().unwrap();
+        data_dir.create_node(&files).unwrap();
+        assert!(matches!(data_dir.begin_setup(), Err(DataDirError::Busy(_))));
         drop(lock);
-        home.begin().unwrap();
-        let back = home.node().unwrap().unwrap();
+        data_dir.begin_setup().unwrap();
+        let back = data_dir.node().unwrap().unwrap();
         assert_eq!((&back.manifest, &back.bootstrap), (&files.manifest, &files.bootstrap));
         assert_eq!(back.authorities[0].key.public(), files.key.public());
         let mode = |path: PathBuf| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-        assert_eq!(mode(home.0.clone()), 0o700);
-        for file in fs::read_dir(&home.0).unwrap() {
+        assert_eq!(mode(data_dir.0.clone()), 0o700);
+        for file in fs::read_dir(&data_dir.0).unwrap() {
             assert_eq!(mode(file.unwrap().path()), 0o600);
         }
     }
@@ -456,90 +458,90 @@ mod tests {
     #[test]
     fn interrupted_setup_leaves_no_node_but_keeps_key() {
         let dir = tempfile::tempdir().unwrap();
-        let home = Home::at(dir.path());
-        let first = home.pending_key().unwrap();
-        assert!(home.node().unwrap().is_none());
-        assert_eq!(home.pending_key().unwrap().public(), first.public());
+        let data_dir = DataDir::at(dir.path());
+        let first = data_dir.pending_key().unwrap();
+        assert!(data_dir.node().unwrap().is_none());
+        assert_eq!(data_dir.pending_key().unwrap().public(), first.public());
     }
 
     #[test]
     fn leftovers_of_previous_node_are_not_reused() {
         let dir = tempfile::tempdir().unwrap();
-        let home = Home::at(dir.path());
+        let data_dir = DataDir::at(dir.path());
         // Simulate an `init` interrupted after storing its CA, followed by a `join`.
         let mut files = files();
         let authority = files.authorities.remove(0);
-        home.keep_authority(&authority).unwrap();
-        home.found(&files).unwrap();
-        assert!(home.node().unwrap().unwrap().authorities.is_empty());
+        data_dir.store_authority(&authority).unwrap();
+        data_dir.create_node(&files).unwrap();
+        assert!(data_dir.node().unwrap().unwrap().authorities.is_empty());
         // Only the manifest was deleted.
-        home.write(STORE, b"records").unwrap();
-        home.begin().unwrap();
-        home.remove(MANIFEST).unwrap();
-        assert!(matches!(home.begin(), Err(HomeError::Leftover(_))));
+        data_dir.write(STORE, b"records").unwrap();
+        data_dir.begin_setup().unwrap();
+        data_dir.remove(MANIFEST).unwrap();
+        assert!(matches!(data_dir.begin_setup(), Err(DataDirError::Leftover(_))));
     }
 
     #[test]
     fn interrupted_restore_can_be_retried() {
         let dir = tempfile::tempdir().unwrap();
-        let home = Home::at(dir.path());
+        let data_dir = DataDir::at(dir.path());
         for content in [b"half", b"full"] {
-            let _alone = home.begin().unwrap();
-            assert!(!home.store_draft().exists());
-            fs::write(home.store_draft(), content).unwrap();
+            let _alone = data_dir.begin_setup().unwrap();
+            assert!(!data_dir.temp_store_path().exists());
+            fs::write(data_dir.temp_store_path(), content).unwrap();
         }
         let mut files = files();
         files.manifest.has_store = true;
-        home.found(&files).unwrap();
-        assert_eq!(fs::read(home.store()).unwrap(), b"full");
-        assert!(!home.store_draft().exists());
+        data_dir.create_node(&files).unwrap();
+        assert_eq!(fs::read(data_dir.store()).unwrap(), b"full");
+        assert!(!data_dir.temp_store_path().exists());
     }
 
     #[test]
     fn legacy_bootstrap_is_readable() {
         let dir = tempfile::tempdir().unwrap();
-        let home = Home::at(dir.path());
+        let data_dir = DataDir::at(dir.path());
         let files = files();
-        home.found(&files).unwrap();
+        data_dir.create_node(&files).unwrap();
         let Bootstrap { cluster, nodes, .. } = files.bootstrap.clone();
-        let old = postcard::to_stdvec(&Unchained { cluster, nodes }).unwrap();
-        home.write(BOOTSTRAP, &old).unwrap();
-        assert_eq!(home.bootstrap().unwrap(), files.bootstrap);
+        let old = postcard::to_stdvec(&LegacyBootstrap { cluster, nodes }).unwrap();
+        data_dir.write(BOOTSTRAP, &old).unwrap();
+        assert_eq!(data_dir.bootstrap().unwrap(), files.bootstrap);
     }
 
     #[test]
     fn deleting_node_leaves_unrelated_files() {
         let dir = tempfile::tempdir().unwrap();
-        let home = Home::at(dir.path());
-        home.found(&files()).unwrap();
-        home.write(STORE, b"records").unwrap();
-        home.next_generation(1).unwrap();
+        let data_dir = DataDir::at(dir.path());
+        data_dir.create_node(&files()).unwrap();
+        data_dir.write(STORE, b"records").unwrap();
+        data_dir.next_generation(1).unwrap();
         fs::write(dir.path().join("note"), "an operator's").unwrap();
-        home.forget().unwrap();
+        data_dir.delete_node().unwrap();
         let left: Vec<_> = fs::read_dir(dir.path())
             .unwrap()
             .map(|entry| entry.unwrap().file_name())
             .collect();
         assert_eq!(left, ["note"]);
-        home.begin().unwrap();
-        home.forget().unwrap();
+        data_dir.begin_setup().unwrap();
+        data_dir.delete_node().unwrap();
     }
 
     #[test]
     fn key_of_another_node_is_detected() {
         let dir = tempfile::tempdir().unwrap();
-        let home = Home::at(dir.path());
-        home.found(&files()).unwrap();
-        home.write_key(KEY, &NodeKey::generate()).unwrap();
-        assert!(matches!(home.node(), Err(HomeError::Damaged(path, _)) if path.ends_with(KEY)));
+        let data_dir = DataDir::at(dir.path());
+        data_dir.create_node(&files()).unwrap();
+        data_dir.write_key(KEY, &NodeKey::generate()).unwrap();
+        assert!(matches!(data_dir.node(), Err(DataDirError::Damaged(path, _)) if path.ends_with(KEY)));
     }
 
     #[test]
     fn generation_increases_when_clock_goes_back() {
         let dir = tempfile::tempdir().unwrap();
-        let home = Home::at(dir.path());
+        let data_dir = DataDir::at(dir.path());
         assert_eq!(
-            [100, 50, 200].map(|clock| home.next_generation(clock).unwrap()),
+            [100, 50, 200].map(|clock| data_dir.next_generation(clock).unwrap()),
             [100, 101, 200]
         );
     }

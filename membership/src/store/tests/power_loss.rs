@@ -23,7 +23,7 @@ use crate::store::{Durable, Store};
 type Pending = (usize, Vec<u8>);
 
 #[derive(Debug)]
-struct Platter {
+struct DiskState {
     live: Vec<u8>,
     synced: Vec<u8>,
     pending: Vec<Pending>,
@@ -37,14 +37,14 @@ struct Platter {
 /// A disk that records the images that power failures at random points would leave.
 #[derive(Debug, Clone)]
 struct Disk {
-    platter: Arc<Mutex<Platter>>,
+    platter: Arc<Mutex<DiskState>>,
     acknowledged: Arc<AtomicUsize>,
 }
 
 impl Disk {
     fn new(seed: u64, one_of: u32) -> Self {
         Self {
-            platter: Arc::new(Mutex::new(Platter {
+            platter: Arc::new(Mutex::new(DiskState {
                 live: Vec::new(),
                 synced: Vec::new(),
                 pending: Vec::new(),
@@ -56,7 +56,7 @@ impl Disk {
         }
     }
 
-    fn holding(image: Vec<u8>) -> Self {
+    fn from_image(image: Vec<u8>) -> Self {
         let disk = Self::new(0, u32::MAX);
         disk.platter.lock().unwrap().live.clone_from(&image);
         disk.platter.lock().unwrap().synced = image;
@@ -65,7 +65,7 @@ impl Disk {
 
     fn open(&self) -> Store {
         let mut builder = Database::builder();
-        Store::with(
+        Store::from_database(
             builder
                 .set_cache_size(1 << 20)
                 .create_with_backend(self.clone())
@@ -75,7 +75,7 @@ impl Disk {
     }
 
     /// Randomly records a crash image. Called before each write and sync.
-    fn may_crash(&self, platter: &mut Platter) {
+    fn may_crash(&self, platter: &mut DiskState) {
         // There is nothing to lose before the first acknowledgement.
         let acknowledged = self.acknowledged.load(Ordering::Relaxed);
         if acknowledged == 0 || !platter.rng.random_ratio(1, platter.one_of) {
@@ -120,7 +120,7 @@ impl StorageBackend for Disk {
         let mut platter = self.platter.lock().unwrap();
         self.may_crash(&mut platter);
         platter.pending.clear();
-        let Platter { live, synced, .. } = &mut *platter;
+        let DiskState { live, synced, .. } = &mut *platter;
         synced.clone_from(live);
         Ok(())
     }
@@ -136,20 +136,20 @@ impl StorageBackend for Disk {
 }
 
 /// Identifies an acknowledged write.
-enum Mark {
+enum AcknowledgedWrite {
     Facts { epoch: u64, seq: u64 },
     Objects(Vec<(Key, Dot)>),
 }
 
-fn is_there(replica: &Replica, host: &Host, scope: &Scope, mark: &Mark) -> bool {
+fn is_stored(replica: &Replica, host: &Host, scope: &Scope, mark: &AcknowledgedWrite) -> bool {
     match mark {
-        Mark::Facts { epoch, seq } => replica.has_facts(scope, host.id(), *epoch, *seq),
-        Mark::Objects(dots) => dots.iter().all(|(key, dot)| replica.has_version(scope, key, *dot)),
+        AcknowledgedWrite::Facts { epoch, seq } => replica.has_facts(scope, host.id(), *epoch, *seq),
+        AcknowledgedWrite::Objects(dots) => dots.iter().all(|(key, dot)| replica.has_version(scope, key, *dot)),
     }
 }
 
 /// Commits a random mix of local and remote writes, and returns the acknowledged ones.
-fn work(disk: &Disk, seed: u64, host: &Host) -> Vec<Mark> {
+fn run_workload(disk: &Disk, seed: u64, host: &Host) -> Vec<AcknowledgedWrite> {
     let (other, red, store) = (Host::new(2), domain("red"), disk.open());
     let mut rng = StdRng::seed_from_u64(seed);
     let (mut replica, mut theirs, mut marks) = (Replica::default(), Replica::default(), Vec::new());
@@ -172,7 +172,7 @@ fn work(disk: &Disk, seed: u64, host: &Host) -> Vec<Mark> {
                 let made = writer::intents(&replica, host, &red, "x", writes, stamp).unwrap();
                 replica.merge(&made.batch).unwrap();
                 waiting.push(made.change);
-                Mark::Objects(made.dots)
+                AcknowledgedWrite::Objects(made.dots)
             }
             _ => {
                 let made = writer::facts(&replica, host, &red, writes, stamp).unwrap();
@@ -182,7 +182,7 @@ fn work(disk: &Disk, seed: u64, host: &Host) -> Vec<Mark> {
                     unreachable!()
                 };
                 let Head { epoch, seq, .. } = *batch.head().value();
-                Mark::Facts { epoch, seq }
+                AcknowledgedWrite::Facts { epoch, seq }
             }
         };
         store.commit(&std::mem::take(&mut waiting), Durable::Before).unwrap();
@@ -203,12 +203,12 @@ fn acknowledged_writes_survive_any_crash() {
     let (mut points, mut torn) = (0, 0);
     for seed in 0.. {
         let disk = Disk::new(seed, 8);
-        let marks = work(&disk, seed, &host);
+        let marks = run_workload(&disk, seed, &host);
         let crashes = std::mem::take(&mut disk.platter.lock().unwrap().crashes);
         for (acknowledged, image) in crashes {
-            let loaded = Disk::holding(image).open().load(host.id()).unwrap();
+            let loaded = Disk::from_image(image).open().load(host.id()).unwrap();
             assert_eq!(loaded.forgotten, 0, "seed {seed}: the crash left a partial transaction");
-            let there = |mark: &&Mark| is_there(&loaded.replica, &host, &red, mark);
+            let there = |mark: &&AcknowledgedWrite| is_stored(&loaded.replica, &host, &red, mark);
             let lost = marks[..acknowledged].iter().find(|mark| !there(mark));
             assert!(
                 lost.is_none(),

@@ -3,32 +3,32 @@
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
-use super::ring::pushed;
+use super::ring::push_frame;
 use crate::record::signed::{Signed, Signer as _};
 use crate::record::{Dot, Intent, Key, RECORD_MAX, VersionVector};
 use crate::replica::{Limits, writer};
-use crate::sim::fixture::{Host, Trusting, domain, stamp, write};
+use crate::sim::fixture::{Host, StubCertifier, domain, stamp, write};
 use crate::sync::*;
 use crate::wire::{self, Item, Pull};
 
-struct Stage {
-    honest: Sync,
+struct Harness {
+    honest: Replicator,
     now: Duration,
     rng: StdRng,
 }
 
-impl Stage {
+impl Harness {
     /// An honest node that knows these hosts and is connected to them.
     fn new(others: &[&Host]) -> Self {
-        Self::allowing(Limits::default(), others)
+        Self::with_limits(Limits::default(), others)
     }
 
     /// Like `new`, with custom storage limits.
-    fn allowing(limits: Limits, others: &[&Host]) -> Self {
+    fn with_limits(limits: Limits, others: &[&Host]) -> Self {
         let own = Host::new(1);
-        let replica = Replica::default().allowing(limits);
+        let replica = Replica::default().with_limits(limits);
         let mut stage = Self {
-            honest: Sync::new(&own.public(), replica, Box::new(Trusting)),
+            honest: Replicator::new(&own.public(), replica, Box::new(StubCertifier)),
             now: Duration::ZERO,
             rng: StdRng::seed_from_u64(1),
         };
@@ -52,9 +52,9 @@ impl Stage {
 
     /// Pushes a batch and returns the reason of the quota alarm, if one is raised.
     fn push(&mut self, host: &Host, batch: &Batch) -> Option<&'static str> {
-        let effects = self.event(Event::Frame(host.id(), pushed(batch)));
+        let effects = self.event(Event::Frame(host.id(), push_frame(batch)));
         effects.into_iter().find_map(|effect| match effect {
-            Effect::Alarm(Trouble::OverQuota { origin, why }) if origin == host.id() => Some(why),
+            Effect::Alarm(ReplicationAlarm::OverQuota { origin, why }) if origin == host.id() => Some(why),
             _ => None,
         })
     }
@@ -69,16 +69,16 @@ fn versions(host: &Host, scope: &Scope, at: u64, names: std::ops::Range<usize>, 
 
 #[test]
 fn flood_is_rate_limited_without_affecting_others() {
-    let (enemy, friend) = (Host::new(2), Host::new(3));
-    let mut stage = Stage::new(&[&enemy, &friend]);
+    let (attacker, friend) = (Host::new(2), Host::new(3));
+    let mut stage = Harness::new(&[&attacker, &friend]);
     let red = domain("red");
     let large = "x".repeat(15_000);
-    let (mut book, mut taken, mut reasons) = (Replica::default(), 0, BTreeSet::new());
+    let (mut attacker_replica, mut taken, mut reasons) = (Replica::default(), 0, BTreeSet::new());
     // Overwrite the same facts repeatedly: first in one burst, then spread over a second.
     for round in 0..160 {
         let writes = (0..60).map(|name| write(&name.to_string(), Some(&large))).collect();
-        let batch = enemy.says(&mut book, &red, round, writes).batch;
-        let refused = stage.push(&enemy, &batch);
+        let batch = attacker.write_facts(&mut attacker_replica, &red, round, writes).batch;
+        let refused = stage.push(&attacker, &batch);
         taken += usize::from(refused.is_none());
         reasons.extend(refused);
         if round >= 120 {
@@ -89,7 +89,7 @@ fn flood_is_rate_limited_without_affecting_others() {
     let bytes = taken * 60 * 15_000;
     let most = (PUSHED_BYTES_PER_SECOND as usize) * 11;
     assert!(bytes <= most && bytes > most / 10 * 8, "{bytes} of {most}");
-    assert!(stage.honest.replica().usage(enemy.id()).fact_bytes < 1 << 20);
+    assert!(stage.honest.replica().usage(attacker.id()).fact_bytes < 1 << 20);
     assert_eq!(stage.push(&friend, &versions(&friend, &red, 1, 0..60, &large)), None);
     let facts = writer::facts(
         &Replica::default(),
@@ -115,16 +115,16 @@ fn storage_per_writer_is_bounded() {
         version_bytes: VERSION_BYTES_MAX / smaller,
         ..Limits::default()
     };
-    let (enemy, friend) = (Host::new(2), Host::new(3));
-    let mut stage = Stage::allowing(limits, &[&enemy, &friend]);
+    let (attacker, friend) = (Host::new(2), Host::new(3));
+    let mut stage = Harness::with_limits(limits, &[&attacker, &friend]);
     let (red, large) = (domain("red"), "x".repeat(16_000));
     let (mut reasons, mut pushed) = (BTreeSet::new(), 0);
     for round in 0.. {
         stage.now += Duration::from_secs(1);
         let names = 60 * round..60 * (round + 1);
-        let batch = versions(&enemy, &red, 1_000 * (round as u64 + 1), names, &large);
+        let batch = versions(&attacker, &red, 1_000 * (round as u64 + 1), names, &large);
         pushed += 60 * large.len();
-        reasons.extend(stage.push(&enemy, &batch));
+        reasons.extend(stage.push(&attacker, &batch));
         if pushed > (1 << 30) / smaller {
             break;
         }
@@ -133,7 +133,7 @@ fn storage_per_writer_is_bounded() {
         reasons,
         ["it has written too many objects; the oldest are dropped"].into()
     );
-    let usage = stage.honest.replica().usage(enemy.id());
+    let usage = stage.honest.replica().usage(attacker.id());
     let most = limits.version_bytes;
     assert!(usage.version_bytes < most + RECORD_MAX && usage.version_bytes > most / 10 * 9);
     assert_eq!(stage.push(&friend, &versions(&friend, &red, 1, 0..60, &large)), None);
@@ -142,8 +142,8 @@ fn storage_per_writer_is_bounded() {
 
 #[test]
 fn siblings_per_writer_are_bounded() {
-    let enemy = Host::new(2);
-    let mut stage = Stage::new(&[&enemy]);
+    let attacker = Host::new(2);
+    let mut stage = Harness::new(&[&attacker]);
     let red = domain("red");
     let mut refused = 0;
     for counter in 1..100 {
@@ -151,7 +151,7 @@ fn siblings_per_writer_are_bounded() {
             scope: red.clone(),
             key: Key::new("K", "a"),
             dot: Dot {
-                writer: enemy.id(),
+                writer: attacker.id(),
                 counter,
             },
             context: VersionVector::default(),
@@ -159,9 +159,9 @@ fn siblings_per_writer_are_bounded() {
             author: "x".into(),
             body: None,
         };
-        let versions = vec![Signed::sign(intent, &enemy).unwrap()];
+        let versions = vec![Signed::sign(intent, &attacker).unwrap()];
         let batch = crate::record::batch::IntentBatch::new(red.clone(), versions).unwrap();
-        refused += usize::from(stage.push(&enemy, &Batch::Intents(batch)).is_some());
+        refused += usize::from(stage.push(&attacker, &Batch::Intents(batch)).is_some());
     }
     let held = stage.honest.replica().intent(&red, &Key::new("K", "a")).unwrap();
     assert_eq!((held.all().count(), refused), (SIBLINGS_MAX, 99 - SIBLINGS_MAX));
@@ -169,15 +169,15 @@ fn siblings_per_writer_are_bounded() {
 
 #[test]
 fn pull_response_starts_with_writer_that_uses_least_storage() {
-    let (enemy, friend) = (Host::new(2), Host::new(3));
-    let mut stage = Stage::new(&[&enemy, &friend]);
+    let (attacker, friend) = (Host::new(2), Host::new(3));
+    let mut stage = Harness::new(&[&attacker, &friend]);
     let (red, large) = (domain("red"), "x".repeat(15_000));
     for round in 0..5_usize {
         let at = 1_000 * (round as u64 + 1);
         assert_eq!(
             stage.push(
-                &enemy,
-                &versions(&enemy, &red, at, 60 * round..60 * (round + 1), &large)
+                &attacker,
+                &versions(&attacker, &red, at, 60 * round..60 * (round + 1), &large)
             ),
             None
         );
@@ -211,7 +211,11 @@ fn pull_response_starts_with_writer_that_uses_least_storage() {
         panic!("no object")
     };
     assert_eq!(
-        Signed::<Intent>::trust(raw.clone()).unwrap().value().dot.writer,
+        Signed::<Intent>::decode_unverified(raw.clone())
+            .unwrap()
+            .value()
+            .dot
+            .writer,
         friend.id()
     );
 }

@@ -17,17 +17,17 @@ use super::*;
 use crate::record::signed::{Raw, Signed, Signer};
 use crate::replica::writer;
 use crate::sim::crash_disk::CrashDisk;
-use crate::sim::fixture::{Host, Trusting, domain, stamp, write};
+use crate::sim::fixture::{Host, StubCertifier, domain, stamp, write};
 use crate::store::Durable;
 use crate::wire::{self, Item, Part, RawBatch};
 
 struct Net {
     hosts: Vec<Host>,
-    syncs: Vec<Sync>,
+    syncs: Vec<Replicator>,
     queue: Vec<(NodeId, NodeId, Bytes)>,
     sent: usize,
     largest: usize,
-    others: Vec<(NodeId, Effect)>,
+    other_effects: Vec<(NodeId, Effect)>,
     now: Duration,
     rng: StdRng,
 }
@@ -36,20 +36,20 @@ impl Net {
     /// Creates unconnected nodes, each with its own node record.
     fn new(nodes: u8) -> Self {
         let hosts: Vec<Host> = (1..=nodes).map(Host::new).collect();
-        let sync = |host: &Host| Sync::new(&host.public(), Replica::default(), Box::new(Trusting));
+        let sync = |host: &Host| Replicator::new(&host.public(), Replica::default(), Box::new(StubCertifier));
         let mut net = Self {
             syncs: hosts.iter().map(sync).collect(),
             hosts,
             queue: Vec::new(),
             sent: 0,
             largest: 0,
-            others: Vec::new(),
+            other_effects: Vec::new(),
             now: Duration::ZERO,
             rng: StdRng::seed_from_u64(1),
         };
         for node in 0..net.syncs.len() {
             let host = net.hosts[node].clone();
-            net.say(node, &Scope::System, vec![host.record()]);
+            net.write_facts(node, &Scope::System, vec![host.record()]);
         }
         net
     }
@@ -68,12 +68,12 @@ impl Net {
         }
     }
 
-    fn say(&mut self, node: usize, scope: &Scope, writes: Vec<writer::Write>) {
+    fn write_facts(&mut self, node: usize, scope: &Scope, writes: Vec<writer::Write>) {
         let made = writer::facts(self.syncs[node].replica(), &self.hosts[node], scope, writes, stamp(1)).unwrap();
         self.event(node, Event::LocalBatch(made.batch));
     }
 
-    fn want(&mut self, node: usize, scope: &Scope, writes: Vec<writer::Write>) {
+    fn write_objects(&mut self, node: usize, scope: &Scope, writes: Vec<writer::Write>) {
         let made = writer::intents(
             self.syncs[node].replica(),
             &self.hosts[node],
@@ -95,7 +95,7 @@ impl Net {
                     self.largest = self.largest.max(frame.len());
                     self.queue.push((from, to, frame));
                 }
-                other => self.others.push((from, other)),
+                other => self.other_effects.push((from, other)),
             }
         }
     }
@@ -112,7 +112,7 @@ impl Net {
         }
     }
 
-    fn agree(&self) -> bool {
+    fn is_converged(&self) -> bool {
         let mut roots = self.syncs.iter().map(|sync| sync.replica().root_of_roots());
         let first = roots.next();
         roots.all(|root| Some(root) == first)
@@ -123,7 +123,7 @@ impl Net {
             Effect::Count(counted, count) if *counted == name => *count,
             _ => 0,
         };
-        self.others.iter().map(count).sum()
+        self.other_effects.iter().map(count).sum()
     }
 }
 
@@ -135,15 +135,15 @@ fn joiner_pulls_scope_larger_than_one_response() {
     for batch in 0..12 {
         let names: Vec<_> = (0..200).map(|number| format!("{batch}-{number}")).collect();
         let writes = || names.iter().map(|name| write(name, Some(&text))).collect();
-        net.want(0, &red, writes());
+        net.write_objects(0, &red, writes());
         if batch < 4 {
-            net.say(0, &red, writes());
+            net.write_facts(0, &red, writes());
         }
     }
-    net.want(1, &red, vec![write("mine", Some("1"))]);
+    net.write_objects(1, &red, vec![write("mine", Some("1"))]);
     net.connect_all();
     net.settle();
-    assert!(net.agree());
+    assert!(net.is_converged());
     assert_eq!(net.syncs[1].replica().intents(&red).count(), 2_401);
     assert_eq!(net.syncs[1].replica().facts(&red).count(), 800);
     assert!((FRAME_MAX / 2..=FRAME_MAX).contains(&net.largest), "{}", net.largest);
@@ -157,20 +157,20 @@ fn small_difference_in_large_scope_is_cheap_to_repair() {
     net.connect_all();
     for batch in 0..20 {
         let names: Vec<_> = (0..100).map(|number| format!("{batch}-{number}")).collect();
-        net.want(0, &red, names.iter().map(|name| write(name, Some("x"))).collect());
+        net.write_objects(0, &red, names.iter().map(|name| write(name, Some("x"))).collect());
     }
     net.settle();
-    assert!(net.agree());
+    assert!(net.is_converged());
     for node in 0..2 {
         let other = net.hosts[1 - node].id();
         net.event(node, Event::PeerDown(other));
     }
-    net.want(0, &red, vec![write("0-0", Some("left")), write("new", Some("left"))]);
-    net.want(1, &red, vec![write("0-1", Some("right"))]);
+    net.write_objects(0, &red, vec![write("0-0", Some("left")), write("new", Some("left"))]);
+    net.write_objects(1, &red, vec![write("0-1", Some("right"))]);
     let (sent, largest) = (net.sent, std::mem::take(&mut net.largest));
     net.connect_all();
     net.settle();
-    assert!(net.agree());
+    assert!(net.is_converged());
     assert!(largest > 10_000 && net.largest < 15_000, "{largest} {}", net.largest);
     assert!(net.sent - sent <= 20, "{}", net.sent - sent);
     let (sent, _) = (net.sent, net.now = Duration::from_secs(5));
@@ -184,9 +184,9 @@ fn large_cluster_forwards_pushes_with_limited_fanout() {
     let mut net = Net::new(40);
     net.connect_all();
     net.settle();
-    assert!(net.agree());
+    assert!(net.is_converged());
     let sent = net.sent;
-    net.want(0, &domain("red"), vec![write("a", Some("1"))]);
+    net.write_objects(0, &domain("red"), vec![write("a", Some("1"))]);
     assert_eq!(net.queue.len(), 6);
     net.settle();
     let reached = net
@@ -203,10 +203,10 @@ fn facts_of_an_unknown_origin_wait_for_its_record() {
     let mut net = Net::new(2);
     net.connect_all();
     net.queue.clear();
-    net.say(0, &domain("red"), vec![write("a", Some("1"))]);
+    net.write_facts(0, &domain("red"), vec![write("a", Some("1"))]);
     net.settle();
     assert_eq!(net.count("records_of_unknown_origin"), 1);
-    assert!(net.agree(), "the record was pulled, then the facts");
+    assert!(net.is_converged(), "the record was pulled, then the facts");
     let stranger = Host::new(99);
     let made = writer::intents(
         &Replica::default(),
@@ -254,11 +254,11 @@ fn facts_signed_for_another_origin_are_rejected() {
     };
     let frame = wire::encode(&Message::Push(RawBatch::Facts(batch.to_raw()))).unwrap();
     net.event(2, Event::Frame(net.hosts[0].id(), frame));
-    let alarm = net.others.iter().find_map(|(_, effect)| match effect {
-        Effect::Alarm(trouble) => Some(trouble),
+    let alarm = net.other_effects.iter().find_map(|(_, effect)| match effect {
+        Effect::Alarm(raised) => Some(raised),
         _ => None,
     });
-    let expected = Trouble::BadFrame {
+    let expected = ReplicationAlarm::BadFrame {
         from: net.hosts[0].id(),
         reason: format!("a record has a bad signature of node {}", net.hosts[1].id()),
     };
@@ -286,7 +286,7 @@ fn malformed_and_unsolicited_frames_change_nothing() {
     let mut net = Net::new(2);
     net.connect_all();
     net.settle();
-    net.want(0, &domain("red"), vec![write("a", Some("1"))]);
+    net.write_objects(0, &domain("red"), vec![write("a", Some("1"))]);
     let (from, _, push) = net.queue.pop().unwrap();
     let root = net.syncs[1].replica().root_of_roots();
     for cut in 0..push.len() {
@@ -350,10 +350,10 @@ fn restored_node_recovers_its_facts_from_peers() {
     }
     let loaded = backup.unwrap().open().load(host.id()).unwrap().replica;
     assert_eq!(loaded.head(&red, host.id()).map(|head| head.seq), Some(1));
-    net.syncs[0] = Sync::new(&host.public(), loaded, Box::new(Trusting));
+    net.syncs[0] = Replicator::new(&host.public(), loaded, Box::new(StubCertifier));
     net.connect(0);
     net.settle();
-    let reclaim = net.others.iter().find_map(|(node, effect)| match effect {
+    let reclaim = net.other_effects.iter().find_map(|(node, effect)| match effect {
         Effect::Reclaim(theirs) if *node == host.id() && theirs.head().value().scope == red => Some(theirs.clone()),
         _ => None,
     });
@@ -384,7 +384,7 @@ fn cloned_disk_is_reported_and_peers_converge() {
     let red = domain("red");
     net.connect_all();
     net.settle();
-    net.say(0, &red, vec![write("a", Some("1"))]);
+    net.write_facts(0, &red, vec![write("a", Some("1"))]);
     net.settle();
     // Two batches with the same sequence number, each sent to a different peer.
     let host = net.hosts[0].clone();
@@ -404,15 +404,18 @@ fn cloned_disk_is_reported_and_peers_converge() {
         net.settle();
     }
     assert_eq!(net.syncs[1].replica().root(&red), net.syncs[2].replica().root(&red));
-    let forked = |(_, effect): &(NodeId, Effect)| matches!(effect, Effect::Alarm(Trouble::Forked { origin, .. }) if *origin == host.id());
-    assert!(net.others.iter().any(forked));
+    let forked = |(_, effect): &(NodeId, Effect)| matches!(effect, Effect::Alarm(ReplicationAlarm::Forked { origin, .. }) if *origin == host.id());
+    assert!(net.other_effects.iter().any(forked));
 }
 
 #[test]
 fn signature_is_bound_to_signer_and_record_type() {
     let [one, two] = [Host::new(1), Host::new(2)];
     let mut replica = Replica::default();
-    let Batch::Facts(batch) = one.says(&mut replica, &Scope::System, 1, vec![one.record()]).batch else {
+    let Batch::Facts(batch) = one
+        .write_facts(&mut replica, &Scope::System, 1, vec![one.record()])
+        .batch
+    else {
         unreachable!()
     };
     let (head, fact) = (batch.head(), &batch.facts()[0]);

@@ -10,18 +10,18 @@ use crate::record::signed::Signer as _;
 use crate::record::{Dot, Key, VersionVector};
 use crate::replica::writer::{self, AuthorError};
 use crate::replica::{Limits, Usage};
-use crate::sim::fixture::{Host, Trusting, domain, stamp, write};
+use crate::sim::fixture::{Host, StubCertifier, domain, stamp, write};
 use crate::sync::*;
 
 const SCOPES: [&str; 3] = ["blue", "green", "red"];
 
 /// A distinct object for each counter, spread over the scopes. Without `text`, it is a tombstone.
-fn object(writer: &Host, counter: u64, text: Option<&str>, saw: VersionVector) -> Batch {
+fn object(writer: &Host, counter: u64, text: Option<&str>, context: VersionVector) -> Batch {
     let scope = domain(SCOPES[counter as usize % SCOPES.len()]);
-    version(writer, scope, &format!("o{counter}"), counter, text, saw)
+    version(writer, scope, &format!("o{counter}"), counter, text, context)
 }
 
-fn version(writer: &Host, scope: Scope, name: &str, counter: u64, text: Option<&str>, saw: VersionVector) -> Batch {
+fn version(writer: &Host, scope: Scope, name: &str, counter: u64, text: Option<&str>, context: VersionVector) -> Batch {
     let writer::Write { key, body } = write(name, text);
     let intent = Intent {
         scope: scope.clone(),
@@ -30,7 +30,7 @@ fn version(writer: &Host, scope: Scope, name: &str, counter: u64, text: Option<&
             writer: writer.id(),
             counter,
         },
-        context: saw,
+        context,
         stamp: stamp(counter),
         author: "x".into(),
         body,
@@ -46,7 +46,7 @@ fn shuffled(counters: std::ops::RangeInclusive<u64>, seed: u64) -> Vec<u64> {
 }
 
 /// The counters of the writer's versions that a node holds.
-fn held(sync: &Sync, writer: NodeId) -> BTreeSet<u64> {
+fn held(sync: &Replicator, writer: NodeId) -> BTreeSet<u64> {
     let replica = sync.replica();
     let siblings = replica.scopes().flat_map(|scope| replica.intents(scope));
     let dots = siblings.flat_map(|(_, siblings)| siblings.all().map(|version| version.dot));
@@ -56,12 +56,15 @@ fn held(sync: &Sync, writer: NodeId) -> BTreeSet<u64> {
 impl Ring {
     /// Asserts that all nodes have converged, keep exactly these versions of the attacker, and report only the
     /// attacker.
-    fn has_only(&self, counters: std::ops::RangeInclusive<u64>) {
+    fn assert_keeps_only(&self, counters: std::ops::RangeInclusive<u64>) {
         for sync in &self.syncs {
-            assert_eq!(held(sync, self.enemy.id()), counters.clone().collect());
+            assert_eq!(held(sync, self.attacker.id()), counters.clone().collect());
         }
-        assert!(self.agree());
-        assert_eq!(self.named, (0..HONEST).map(|node| (node, self.enemy.id())).collect());
+        assert!(self.is_converged());
+        assert_eq!(
+            self.reported,
+            (0..HONEST).map(|node| (node, self.attacker.id())).collect()
+        );
         assert_eq!(self.counts.get("scopes_in_doubt"), None);
     }
 }
@@ -73,36 +76,36 @@ fn object_count_limit_keeps_newest_versions_on_all_nodes() {
         ..Limits::default()
     };
     for seed in 0..3 {
-        let mut ring = Ring::allowing(limits);
-        let enemy = ring.enemy.clone();
-        let before = ring.wants(0, "before", "mine");
+        let mut ring = Ring::with_limits(limits);
+        let attacker = ring.attacker.clone();
+        let before = ring.write_object(0, "before", "mine");
         // Before the nodes exchange anything, each receives a different subset that exceeds the limit.
         for counter in shuffled(1..=240, seed) {
-            let batch = object(&enemy, counter, Some("x"), VersionVector::default());
-            ring.hears(counter as usize % HONEST, &batch);
+            let batch = object(&attacker, counter, Some("x"), VersionVector::default());
+            ring.attacker_pushes(counter as usize % HONEST, &batch);
         }
-        ring.pass(40);
-        ring.has_only(191..=240);
-        let after = ring.wants(1, "after", "mine");
-        ring.pass(5);
+        ring.run_seconds(40);
+        ring.assert_keeps_only(191..=240);
+        let after = ring.write_object(1, "after", "mine");
+        ring.run_seconds(5);
         for node in 0..HONEST {
             assert_eq!(
-                (ring.held(node, "before"), ring.held(node, "after")),
+                (ring.dots(node, "before"), ring.dots(node, "after")),
                 (vec![before], vec![after])
             );
         }
 
         // Deletions take effect on all nodes, and evicted versions do not return.
         for counter in shuffled(221..=240, seed) {
-            let saw = VersionVector([(enemy.id(), counter)].into());
+            let context = VersionVector([(attacker.id(), counter)].into());
             let scope = domain(SCOPES[counter as usize % SCOPES.len()]);
-            let batch = version(&enemy, scope, &format!("o{counter}"), 100 + counter, None, saw);
-            ring.hears(counter as usize % HONEST, &batch);
+            let batch = version(&attacker, scope, &format!("o{counter}"), 100 + counter, None, context);
+            ring.attacker_pushes(counter as usize % HONEST, &batch);
         }
-        ring.pass(40);
-        assert!(ring.agree());
+        ring.run_seconds(40);
+        assert!(ring.is_converged());
         let expected: BTreeSet<u64> = (191..=220).chain(321..=340).collect();
-        assert_eq!(held(&ring.syncs[0], enemy.id()), expected);
+        assert_eq!(held(&ring.syncs[0], attacker.id()), expected);
     }
 }
 
@@ -112,13 +115,13 @@ fn object_byte_limit_keeps_newest_versions_on_all_nodes() {
         version_bytes: 20_000,
         ..Limits::default()
     };
-    let mut ring = Ring::allowing(limits);
-    let enemy = ring.enemy.clone();
+    let mut ring = Ring::with_limits(limits);
+    let attacker = ring.attacker.clone();
     // Varying sizes leave spare room that an older, smaller version would fit into.
     let text = |counter: u64| "x".repeat((counter as usize * 977) % 3_000);
     let (mut first, mut bytes) = (90, 0);
     for counter in (1..=90).rev() {
-        let batch = object(&enemy, counter, Some(&text(counter)), VersionVector::default());
+        let batch = object(&attacker, counter, Some(&text(counter)), VersionVector::default());
         let Batch::Intents(batch) = batch else { unreachable!() };
         if bytes < limits.version_bytes {
             first = counter;
@@ -126,11 +129,11 @@ fn object_byte_limit_keeps_newest_versions_on_all_nodes() {
         bytes += batch.versions()[0].raw().len();
     }
     for counter in shuffled(1..=90, 7) {
-        let batch = object(&enemy, counter, Some(&text(counter)), VersionVector::default());
-        ring.hears(counter as usize % HONEST, &batch);
+        let batch = object(&attacker, counter, Some(&text(counter)), VersionVector::default());
+        ring.attacker_pushes(counter as usize % HONEST, &batch);
     }
-    ring.pass(40);
-    ring.has_only(first..=90);
+    ring.run_seconds(40);
+    ring.assert_keeps_only(first..=90);
 }
 
 #[test]
@@ -139,74 +142,74 @@ fn fact_limit_keeps_first_scopes_on_all_nodes() {
         facts: 35,
         ..Limits::default()
     };
-    let mut ring = Ring::allowing(limits);
-    let enemy = ring.enemy.clone();
-    let mut book = Replica::default();
-    enemy.says(&mut book, &Scope::System, 1, vec![enemy.record()]);
-    let facts = |book: &mut Replica, scope: &Scope, names: std::ops::Range<u8>| {
+    let mut ring = Ring::with_limits(limits);
+    let attacker = ring.attacker.clone();
+    let mut attacker_replica = Replica::default();
+    attacker.write_facts(&mut attacker_replica, &Scope::System, 1, vec![attacker.record()]);
+    let facts = |attacker_replica: &mut Replica, scope: &Scope, names: std::ops::Range<u8>| {
         let writes = names.map(|name| write(&name.to_string(), Some("x"))).collect();
-        enemy.says(book, scope, 1, writes).batch
+        attacker.write_facts(attacker_replica, scope, 1, writes).batch
     };
     let scopes: Vec<Scope> = (0..9).map(|n| domain(&format!("s{n}"))).collect();
     for (at, scope) in scopes.iter().enumerate().rev() {
-        let batch = facts(&mut book, scope, 0..10);
-        ring.hears(at % HONEST, &batch);
+        let batch = facts(&mut attacker_replica, scope, 0..10);
+        ring.attacker_pushes(at % HONEST, &batch);
     }
-    ring.pass(60);
+    ring.run_seconds(60);
     let kept = |ring: &Ring, node: usize| -> Vec<usize> {
         let replica = ring.syncs[node].replica();
-        let of = |scope| replica.facts_from(scope, enemy.id()).count();
+        let of = |scope| replica.facts_from(scope, attacker.id()).count();
         scopes.iter().map(of).collect()
     };
     // The node record counts as one fact, so the first four scopes fill the limit.
     for node in 0..HONEST {
         assert_eq!(kept(&ring, node), [10, 10, 10, 10, 0, 0, 0, 0, 0]);
     }
-    assert!(ring.agree());
-    assert_eq!(ring.named, (0..HONEST).map(|node| (node, enemy.id())).collect());
+    assert!(ring.is_converged());
+    assert_eq!(ring.reported, (0..HONEST).map(|node| (node, attacker.id())).collect());
 
     // More facts in an early scope evict the last scope that was kept.
-    let batch = facts(&mut book, &scopes[1], 10..16);
-    ring.hears(1, &batch);
-    let own = ring.wants(2, "own", "x");
-    ring.pass(60);
+    let batch = facts(&mut attacker_replica, &scopes[1], 10..16);
+    ring.attacker_pushes(1, &batch);
+    let own = ring.write_object(2, "own", "x");
+    ring.run_seconds(60);
     for node in 0..HONEST {
         assert_eq!(kept(&ring, node), [10, 16, 10, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(ring.held(node, "own"), [own]);
+        assert_eq!(ring.dots(node, "own"), [own]);
     }
-    assert!(ring.agree());
+    assert!(ring.is_converged());
 }
 
 /// Evicted records that a crash restored are removed at startup, from memory and from disk.
 #[test]
 fn quota_is_enforced_again_at_startup() {
-    let (own, enemy) = (Host::new(1), Host::new(9));
+    let (own, attacker) = (Host::new(1), Host::new(9));
     let mut replica = Replica::default();
     for counter in 1..=20 {
-        let batch = object(&enemy, counter, Some("x"), VersionVector::default());
+        let batch = object(&attacker, counter, Some("x"), VersionVector::default());
         replica.merge(&batch).unwrap();
     }
-    enemy.says(
+    attacker.write_facts(
         &mut replica,
         &domain("s0"),
         1,
         vec![write("a", Some("1")), write("b", Some("1"))],
     );
-    enemy.says(&mut replica, &domain("s1"), 1, vec![write("a", Some("1"))]);
+    attacker.write_facts(&mut replica, &domain("s1"), 1, vec![write("a", Some("1"))]);
     let limits = Limits {
         versions: 5,
         facts: 2,
         ..Limits::default()
     };
-    let mut sync = Sync::new(&own.public(), replica.allowing(limits), Box::new(Trusting));
-    assert_eq!(held(&sync, enemy.id()), (16..=20).collect());
-    let Usage { versions, facts, .. } = sync.replica().usage(enemy.id());
+    let mut sync = Replicator::new(&own.public(), replica.with_limits(limits), Box::new(StubCertifier));
+    assert_eq!(held(&sync, attacker.id()), (16..=20).collect());
+    let Usage { versions, facts, .. } = sync.replica().usage(attacker.id());
     assert_eq!((versions, facts), (5, 2));
     let effects = sync.handle(Event::Tick, Duration::ZERO, &mut StdRng::seed_from_u64(1));
     let removed = effects.iter().map(|effect| match effect {
         Effect::Persist(Change::Intents(change)) => change.removed.len(),
         Effect::Persist(Change::Forgotten(scope, node)) => {
-            assert_eq!((scope, *node), (&domain("s1"), enemy.id()));
+            assert_eq!((scope, *node), (&domain("s1"), attacker.id()));
             100
         }
         _ => 0,
@@ -223,9 +226,9 @@ fn writer_refuses_writes_above_its_quota() {
         facts: 3,
         ..Limits::default()
     };
-    let mut replica = Replica::default().allowing(limits);
+    let mut replica = Replica::default().with_limits(limits);
     for n in 0..30 {
-        host.wants(&mut replica, &red, n, vec![write(&n.to_string(), Some("x"))]);
+        host.write_intents(&mut replica, &red, n, vec![write(&n.to_string(), Some("x"))]);
     }
     let wants = |replica: &Replica, text| {
         writer::intents(replica, &host, &red, "me", vec![write("more", text)], stamp(99)).map(drop)
@@ -233,30 +236,30 @@ fn writer_refuses_writes_above_its_quota() {
     assert_eq!(wants(&replica, Some("x")), Err(AuthorError::FullOfObjects));
     assert_eq!(wants(&replica, None), Ok(()));
 
-    host.says(
+    host.write_facts(
         &mut replica,
         &red,
         1,
         vec![write("a", Some("1")), write("b", Some("1"))],
     );
-    let says = |scope: &str, names: &[&str]| {
+    let write_facts = |scope: &str, names: &[&str]| {
         let writes = names.iter().map(|name| write(name, Some("2"))).collect();
         writer::facts(&replica, &host, &domain(scope), writes, stamp(99)).map(drop)
     };
     assert_eq!(
-        says("red", &["a", "b", "c"]),
+        write_facts("red", &["a", "b", "c"]),
         Ok(()),
         "overwritten facts do not count twice"
     );
-    assert_eq!(says("blue", &["a"]), Ok(()));
-    assert_eq!(says("blue", &["a", "b"]), Err(AuthorError::FullOfFacts));
+    assert_eq!(write_facts("blue", &["a"]), Ok(()));
+    assert_eq!(write_facts("blue", &["a", "b"]), Err(AuthorError::FullOfFacts));
 }
 
 /// One writer's versions, some of which replace others, arrive in random order. Once they are all offered again, every
 /// order yields the same state.
 #[test]
 fn eviction_is_independent_of_arrival_order() {
-    let enemy = Host::new(9);
+    let attacker = Host::new(9);
     let limits = Limits {
         versions: 12,
         version_bytes: 9_000,
@@ -267,36 +270,36 @@ fn eviction_is_independent_of_arrival_order() {
             .map(|counter| {
                 let name = format!("o{}", counter * 7 % 23);
                 // A later version of the same object either replaces the earlier one or becomes its sibling.
-                let saw = match counter % 4 {
+                let context = match counter % 4 {
                     0 => VersionVector::default(),
-                    _ => VersionVector([(enemy.id(), counter - 1)].into()),
+                    _ => VersionVector([(attacker.id(), counter - 1)].into()),
                 };
                 let text = "x".repeat((counter as usize * (seed as usize + 131)) % 1_500);
                 let scope = domain(SCOPES[(counter * 7 % 23) as usize % SCOPES.len()]);
                 version(
-                    &enemy,
+                    &attacker,
                     scope,
                     &name,
                     counter,
                     (counter % 5 != 0).then_some(text.as_str()),
-                    saw,
+                    context,
                 )
             })
             .collect();
         let run = |seed: u64| {
-            let mut replica = Replica::default().allowing(limits);
+            let mut replica = Replica::default().with_limits(limits);
             for round in 0..3 {
                 for at in shuffled(0..=39, seed * 3 + round) {
                     let Batch::Intents(batch) = &batches[at as usize] else {
                         unreachable!()
                     };
-                    if !replica.is_crowded_out(&batch.versions()[0]) {
+                    if !replica.is_over_version_quota(&batch.versions()[0]) {
                         replica.merge(&batches[at as usize]).unwrap();
-                        replica.trim(enemy.id());
+                        replica.enforce_quota(attacker.id());
                     }
                 }
             }
-            let usage = replica.usage(enemy.id());
+            let usage = replica.usage(attacker.id());
             assert!(usage.versions <= 12 && usage.version_bytes < 9_000 + 2_000, "{usage:?}");
             replica.root_of_roots()
         };
@@ -313,14 +316,14 @@ fn evicted_facts_are_deleted_from_disk() {
     let (host, other, mut replica) = (Host::new(1), Host::new(2), Replica::default());
     let (red, blue) = (domain("red"), domain("blue"));
     let made = [
-        host.says(
+        host.write_facts(
             &mut replica,
             &red,
             1,
             vec![write("a", Some("1")), write("b", Some("1"))],
         ),
-        host.says(&mut replica, &blue, 1, vec![write("a", Some("1"))]),
-        other.says(&mut replica, &red, 1, vec![write("a", Some("1"))]),
+        host.write_facts(&mut replica, &blue, 1, vec![write("a", Some("1"))]),
+        other.write_facts(&mut replica, &red, 1, vec![write("a", Some("1"))]),
     ];
     let changes: Vec<Change> = made.into_iter().map(|made| made.change).collect();
     store.commit(&changes, crate::store::Durable::Before).unwrap();

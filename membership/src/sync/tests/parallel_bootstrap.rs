@@ -5,7 +5,7 @@ use rand::rngs::StdRng;
 
 use crate::record::signed::Signer as _;
 use crate::replica::writer;
-use crate::sim::fixture::{Host, Trusting, domain, stamp, write};
+use crate::sim::fixture::{Host, StubCertifier, domain, stamp, write};
 use crate::sync::*;
 use crate::wire;
 
@@ -15,17 +15,17 @@ const FAST: usize = 10 << 20;
 /// A peer with all the data, and its link to the joiner.
 struct Peer {
     id: NodeId,
-    sync: Sync,
+    sync: Replicator,
     speed: usize,
     /// When the link becomes idle.
-    free: Duration,
+    idle_at: Duration,
     parts: usize,
     bytes: usize,
 }
 
-struct Stage {
+struct Harness {
     me: NodeId,
-    joiner: Sync,
+    joiner: Replicator,
     peers: Vec<Peer>,
     /// Frames to the joiner, each with the peer that sent it.
     arriving: BTreeMap<(Duration, u64), (usize, Bytes)>,
@@ -37,23 +37,30 @@ struct Stage {
 /// The batches that the joiner must fetch, and their approximate size in bytes.
 fn contents(writer: &Host, hosts: &[Host], objects: usize) -> (Vec<Batch>, usize) {
     let (red, text) = (domain("red"), "x".repeat(3_000));
-    let mut book = Replica::default();
+    let mut replica = Replica::default();
     let mut batches = Vec::new();
     for host in hosts {
-        batches.push(host.says(&mut book, &Scope::System, 1, vec![host.record()]).batch);
+        batches.push(
+            host.write_facts(&mut replica, &Scope::System, 1, vec![host.record()])
+                .batch,
+        );
         let facts = (0..40).map(|n| write(&n.to_string(), Some(&text))).collect();
-        batches.push(host.says(&mut book, &red, 1, facts).batch);
+        batches.push(host.write_facts(&mut replica, &red, 1, facts).batch);
     }
     for from in (0..objects).step_by(200) {
         let writes = (from..from + 200)
             .map(|n| write(&format!("o{n}"), Some(&text)))
             .collect();
-        batches.push(writer.wants(&mut book, &red, 10_000 + from as u64, writes).batch);
+        batches.push(
+            writer
+                .write_intents(&mut replica, &red, 10_000 + from as u64, writes)
+                .batch,
+        );
     }
     (batches, (objects + 40 * hosts.len()) * 3_200)
 }
 
-impl Stage {
+impl Harness {
     fn new(speeds: &[usize], objects: usize) -> (Self, usize) {
         let hosts: Vec<Host> = (1..).map(Host::new).take(speeds.len()).collect();
         let (batches, bytes) = contents(&hosts[0], &hosts, objects);
@@ -65,16 +72,16 @@ impl Stage {
             }
             Peer {
                 id: host.id(),
-                sync: Sync::new(&host.public(), replica, Box::new(Trusting)),
+                sync: Replicator::new(&host.public(), replica, Box::new(StubCertifier)),
                 speed,
-                free: Duration::ZERO,
+                idle_at: Duration::ZERO,
                 parts: 0,
                 bytes: 0,
             }
         });
         let own = Host::new(99);
         let peers = peers.collect();
-        let mut joiner = Sync::new(&own.public(), Replica::default(), Box::new(Trusting));
+        let mut joiner = Replicator::new(&own.public(), Replica::default(), Box::new(StubCertifier));
         let record = writer::facts(joiner.replica(), &own, &Scope::System, vec![own.record()], stamp(1)).unwrap();
         joiner.handle(Event::LocalBatch(record.batch), Duration::ZERO, &mut rng);
         let stage = Self {
@@ -97,12 +104,12 @@ impl Stage {
             self.peer_sends(peer, effects);
         }
         for peer in 0..self.peers.len() {
-            self.joiner_hears(Event::PeerUp(self.peers[peer].id));
+            self.joiner_event(Event::PeerUp(self.peers[peer].id));
         }
     }
 
     /// Handles an event on the joiner. Its requests are small, so they are delivered without delay.
-    fn joiner_hears(&mut self, event: Event) {
+    fn joiner_event(&mut self, event: Event) {
         for effect in self.joiner.handle(event, self.now, &mut self.rng) {
             if let Effect::Send { to, frame } = effect {
                 let peer = self.peers.iter().position(|peer| peer.id == to).unwrap();
@@ -119,11 +126,11 @@ impl Stage {
             assert_eq!(to, self.me);
             let peer = &mut self.peers[index];
             let took = Duration::from_secs(1).mul_f64(frame.len() as f64 / peer.speed as f64);
-            peer.free = peer.free.max(self.now) + took;
+            peer.idle_at = peer.idle_at.max(self.now) + took;
             peer.parts += usize::from(matches!(wire::decode(&frame), Ok(Message::Part(_))));
             peer.bytes += frame.len();
             self.order += 1;
-            self.arriving.insert((peer.free, self.order), (index, frame));
+            self.arriving.insert((peer.idle_at, self.order), (index, frame));
         }
     }
 
@@ -136,15 +143,15 @@ impl Stage {
                 Some(key) => {
                     let (peer, frame) = self.arriving.remove(&key).unwrap();
                     self.now = key.0;
-                    self.joiner_hears(Event::Frame(self.peers[peer].id, frame));
+                    self.joiner_event(Event::Frame(self.peers[peer].id, frame));
                 }
                 None => {
                     self.now = tick;
                     tick += TICK;
-                    self.joiner_hears(Event::Tick);
+                    self.joiner_event(Event::Tick);
                 }
             }
-            let held: usize = self.joiner.held_bytes();
+            let held: usize = self.joiner.buffered_bytes();
             assert!(
                 held <= 5 << 20 << self.peers.len().ilog2(),
                 "{held} bytes of responses are buffered"
@@ -161,10 +168,10 @@ impl Stage {
 
 #[test]
 fn joiner_pulls_from_all_peers_in_parallel() {
-    let (mut one, bytes) = Stage::new(&[FAST], 6_000);
+    let (mut one, bytes) = Harness::new(&[FAST], 6_000);
     one.connect();
     let alone = one.run();
-    let (mut four, _) = Stage::new(&[FAST; 4], 6_000);
+    let (mut four, _) = Harness::new(&[FAST; 4], 6_000);
     four.connect();
     let together = four.run();
     let shares = four.shares();
@@ -180,10 +187,10 @@ fn joiner_pulls_from_all_peers_in_parallel() {
 
 #[test]
 fn slow_peer_does_not_delay_transfer() {
-    let (mut fast, bytes) = Stage::new(&[FAST; 3], 6_000);
+    let (mut fast, bytes) = Harness::new(&[FAST; 3], 6_000);
     fast.connect();
     let without = fast.run();
-    let (mut mixed, _) = Stage::new(&[FAST / 200, FAST, FAST, FAST], 6_000);
+    let (mut mixed, _) = Harness::new(&[FAST / 200, FAST, FAST, FAST], 6_000);
     mixed.connect();
     let with = mixed.run();
     println!("{bytes} bytes: without {without:?}, with {with:?} {:?}", mixed.shares());

@@ -6,14 +6,14 @@ use rand::rngs::StdRng;
 use crate::record::signed::Signer as _;
 use crate::record::{Dot, Key, VersionVector};
 use crate::replica::{Limits, writer};
-use crate::sim::fixture::{Host, Trusting, domain, stamp, write};
+use crate::sim::fixture::{Host, StubCertifier, domain, stamp, write};
 use crate::sync::*;
 use crate::wire::{self, RawBatch};
 
 pub(crate) const HONEST: usize = 3;
 
 /// The frame in which a batch is pushed.
-pub(crate) fn pushed(batch: &Batch) -> Bytes {
+pub(crate) fn push_frame(batch: &Batch) -> Bytes {
     let raw = match batch {
         Batch::Facts(batch) => RawBatch::Facts(batch.to_raw()),
         Batch::Intents(batch) => RawBatch::Intents {
@@ -28,39 +28,45 @@ pub(crate) fn pushed(batch: &Batch) -> Bytes {
 /// Fully connected honest nodes, and an attacker that is a known member connected to each of them.
 pub(crate) struct Ring {
     pub(crate) hosts: Vec<Host>,
-    pub(crate) enemy: Host,
-    pub(crate) syncs: Vec<Sync>,
+    pub(crate) attacker: Host,
+    pub(crate) syncs: Vec<Replicator>,
     queue: Vec<(NodeId, NodeId, Bytes)>,
     pub(crate) counts: BTreeMap<&'static str, u64>,
     /// Quota alarms as (reporting node, origin).
-    pub(crate) named: BTreeSet<(usize, NodeId)>,
+    pub(crate) reported: BTreeSet<(usize, NodeId)>,
     now: Duration,
     rng: StdRng,
 }
 
 impl Ring {
     pub(crate) fn new() -> Self {
-        Self::allowing(Limits::default())
+        Self::with_limits(Limits::default())
     }
 
     /// Like `new`, with custom storage limits.
-    pub(crate) fn allowing(limits: Limits) -> Self {
+    pub(crate) fn with_limits(limits: Limits) -> Self {
         let hosts: Vec<Host> = (1..).take(HONEST).map(Host::new).collect();
-        let sync = |host: &Host| Sync::new(&host.public(), Replica::default().allowing(limits), Box::new(Trusting));
+        let sync = |host: &Host| {
+            Replicator::new(
+                &host.public(),
+                Replica::default().with_limits(limits),
+                Box::new(StubCertifier),
+            )
+        };
         let mut ring = Self {
             syncs: hosts.iter().map(sync).collect(),
             hosts,
-            enemy: Host::new(9),
+            attacker: Host::new(9),
             queue: Vec::new(),
             counts: BTreeMap::new(),
-            named: BTreeSet::new(),
+            reported: BTreeSet::new(),
             now: Duration::ZERO,
             rng: StdRng::seed_from_u64(1),
         };
-        let everybody: Vec<Host> = ring.hosts.iter().chain([&ring.enemy]).cloned().collect();
+        let all_hosts: Vec<Host> = ring.hosts.iter().chain([&ring.attacker]).cloned().collect();
         for node in 0..HONEST {
             let host = ring.hosts[node].clone();
-            for other in everybody.iter().filter(|other| other.id() != host.id()) {
+            for other in all_hosts.iter().filter(|other| other.id() != host.id()) {
                 ring.event(node, Event::PeerUp(other.id()));
             }
             let made = writer::facts(
@@ -72,17 +78,17 @@ impl Ring {
             );
             ring.event(node, Event::LocalBatch(made.unwrap().batch));
         }
-        let enemy = ring.enemy.clone();
+        let attacker = ring.attacker.clone();
         let record = writer::facts(
             &Replica::default(),
-            &enemy,
+            &attacker,
             &Scope::System,
-            vec![enemy.record()],
+            vec![attacker.record()],
             stamp(1),
         );
         let record = record.unwrap().batch;
-        (0..HONEST).for_each(|node| ring.hears(node, &record));
-        ring.pass(20);
+        (0..HONEST).for_each(|node| ring.attacker_pushes(node, &record));
+        ring.run_seconds(20);
         ring
     }
 
@@ -91,15 +97,15 @@ impl Ring {
             match effect {
                 Effect::Send { to, frame } => self.queue.push((self.hosts[node].id(), to, frame)),
                 Effect::Count(name, n) => *self.counts.entry(name).or_default() += n,
-                Effect::Alarm(Trouble::OverQuota { origin, .. }) => drop(self.named.insert((node, origin))),
+                Effect::Alarm(ReplicationAlarm::OverQuota { origin, .. }) => drop(self.reported.insert((node, origin))),
                 _ => {}
             }
         }
     }
 
     /// Pushes a batch from the attacker to one node.
-    pub(crate) fn hears(&mut self, node: usize, batch: &Batch) {
-        self.event(node, Event::Frame(self.enemy.id(), pushed(batch)));
+    pub(crate) fn attacker_pushes(&mut self, node: usize, batch: &Batch) {
+        self.event(node, Event::Frame(self.attacker.id(), push_frame(batch)));
     }
 
     /// Delivers all queued frames. Those sent to the attacker are dropped.
@@ -118,7 +124,7 @@ impl Ring {
         panic!("the message exchange does not terminate");
     }
 
-    pub(crate) fn pass(&mut self, seconds: u32) {
+    pub(crate) fn run_seconds(&mut self, seconds: u32) {
         for _ in 0..seconds * 4 {
             self.now += TICK;
             (0..HONEST).for_each(|node| self.event(node, Event::Tick));
@@ -126,7 +132,7 @@ impl Ring {
         }
     }
 
-    pub(crate) fn wants(&mut self, node: usize, name: &str, text: &str) -> Dot {
+    pub(crate) fn write_object(&mut self, node: usize, name: &str, text: &str) -> Dot {
         let (replica, host) = (self.syncs[node].replica(), &self.hosts[node]);
         let writes = vec![write(name, Some(text))];
         let made = writer::intents(replica, host, &domain("red"), "me", writes, stamp(5_000)).unwrap();
@@ -134,15 +140,15 @@ impl Ring {
         made.dots[0].1
     }
 
-    pub(crate) fn held(&self, node: usize, name: &str) -> Vec<Dot> {
+    pub(crate) fn dots(&self, node: usize, name: &str) -> Vec<Dot> {
         let held = self.syncs[node].replica().intent(&domain("red"), &Key::new("K", name));
         held.into_iter()
             .flat_map(|held| held.all().map(|version| version.dot))
             .collect()
     }
 
-    pub(crate) fn agree(&self) -> bool {
-        let root = |sync: &Sync| sync.replica().root_of_roots();
+    pub(crate) fn is_converged(&self) -> bool {
+        let root = |sync: &Replicator| sync.replica().root_of_roots();
         self.syncs.iter().all(|sync| root(sync) == root(&self.syncs[0]))
     }
 }

@@ -8,7 +8,7 @@ use crate::sim::fixture::{Host, domain, stamp};
 use crate::sync::*;
 
 /// One version of an object, with `saw` as its context.
-fn version(writer: &Host, name: &str, counter: u64, saw: VersionVector) -> Batch {
+fn version(writer: &Host, name: &str, counter: u64, context: VersionVector) -> Batch {
     let intent = Intent {
         scope: domain("red"),
         key: Key::new("K", name),
@@ -16,7 +16,7 @@ fn version(writer: &Host, name: &str, counter: u64, saw: VersionVector) -> Batch
             writer: writer.id(),
             counter,
         },
-        context: saw,
+        context,
         stamp: stamp(1_000 - counter),
         author: "x".into(),
         body: None,
@@ -28,45 +28,48 @@ fn version(writer: &Host, name: &str, counter: u64, saw: VersionVector) -> Batch
 #[test]
 fn nodes_converge_after_receiving_different_excess_siblings() {
     let mut ring = Ring::new();
-    let honest = ring.wants(0, "a", "mine");
+    let honest = ring.write_object(0, "a", "mine");
     ring.settle();
     // Before the nodes exchange anything, each receives a different subset that exceeds the limit.
     for counter in 1..=30 {
-        let batch = version(&ring.enemy.clone(), "a", counter, VersionVector::default());
-        ring.hears(counter as usize % HONEST, &batch);
+        let batch = version(&ring.attacker.clone(), "a", counter, VersionVector::default());
+        ring.attacker_pushes(counter as usize % HONEST, &batch);
     }
-    ring.pass(60);
+    ring.run_seconds(60);
     assert!(
-        ring.agree(),
+        ring.is_converged(),
         "{:?}",
-        (0..HONEST).map(|node| ring.held(node, "a")).collect::<Vec<_>>()
+        (0..HONEST).map(|node| ring.dots(node, "a")).collect::<Vec<_>>()
     );
     let mut kept: Vec<u64> = ring
-        .held(0, "a")
+        .dots(0, "a")
         .into_iter()
-        .filter(|dot| dot.writer == ring.enemy.id())
+        .filter(|dot| dot.writer == ring.attacker.id())
         .map(|dot| dot.counter)
         .collect();
     kept.sort_unstable();
     assert_eq!(kept, (23..=30).collect::<Vec<u64>>(), "the highest counters are kept");
     assert!(
-        ring.held(0, "a").contains(&honest),
+        ring.dots(0, "a").contains(&honest),
         "another writer's version is not evicted"
     );
     assert_eq!(ring.counts.get("scopes_in_doubt"), None);
-    assert_eq!(ring.named, (0..HONEST).map(|node| (node, ring.enemy.id())).collect());
+    assert_eq!(
+        ring.reported,
+        (0..HONEST).map(|node| (node, ring.attacker.id())).collect()
+    );
 
     // While more siblings arrive in reverse order, honest writes still replicate, and one resolves the conflict.
     for counter in (31..=90).rev() {
-        let batch = version(&ring.enemy.clone(), "a", counter, VersionVector::default());
-        ring.hears(counter as usize % HONEST, &batch);
+        let batch = version(&ring.attacker.clone(), "a", counter, VersionVector::default());
+        ring.attacker_pushes(counter as usize % HONEST, &batch);
     }
-    let other = ring.wants(1, "b", "meanwhile");
-    ring.pass(5);
-    assert!(ring.agree());
-    assert!((0..HONEST).all(|node| ring.held(node, "b") == [other]));
-    let last = ring.wants(2, "a", "resolved");
-    ring.pass(5);
-    assert!((0..HONEST).all(|node| ring.held(node, "a") == [last]));
-    assert!(ring.agree());
+    let other = ring.write_object(1, "b", "meanwhile");
+    ring.run_seconds(5);
+    assert!(ring.is_converged());
+    assert!((0..HONEST).all(|node| ring.dots(node, "b") == [other]));
+    let last = ring.write_object(2, "a", "resolved");
+    ring.run_seconds(5);
+    assert!((0..HONEST).all(|node| ring.dots(node, "a") == [last]));
+    assert!(ring.is_converged());
 }

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use crate::record::Key;
 use crate::record::signed::Signer as _;
 use crate::replica::writer::{self, Write};
-use crate::sim::fixture::{Host, Trusting, domain, stamp, write};
+use crate::sim::fixture::{Host, StubCertifier, domain, stamp, write};
 use crate::sync::*;
 use crate::wire::versions::FIRST;
 use crate::wire::{self, Versions};
@@ -17,11 +17,11 @@ use crate::wire::{self, Versions};
 /// A chain of nodes, each connected only to its neighbours.
 struct Line {
     hosts: Vec<Host>,
-    speak: Vec<Versions>,
-    syncs: Vec<Sync>,
+    supported: Vec<Versions>,
+    syncs: Vec<Replicator>,
     /// The (sender, receiver, wire version) of the frames sent.
     labels: BTreeSet<(usize, usize, u8)>,
-    troubles: Vec<(usize, Trouble)>,
+    alarms: Vec<(usize, ReplicationAlarm)>,
     queue: Vec<(usize, usize, Bytes)>,
     now: Duration,
     rng: StdRng,
@@ -32,21 +32,21 @@ impl Line {
         let hosts: Vec<Host> = (1..).take(newest.len()).map(Host::new).collect();
         let speak: Vec<Versions> = newest.iter().map(|max| Versions::up_to(*max).unwrap()).collect();
         let sync = |(host, speak): (&Host, &Versions)| {
-            Sync::new(&host.public(), Replica::default(), Box::new(Trusting)).speaking(*speak)
+            Replicator::new(&host.public(), Replica::default(), Box::new(StubCertifier)).with_wire_versions(*speak)
         };
         let mut line = Self {
             syncs: hosts.iter().zip(&speak).map(sync).collect(),
             hosts,
-            speak,
+            supported: speak,
             labels: BTreeSet::new(),
-            troubles: Vec::new(),
+            alarms: Vec::new(),
             queue: Vec::new(),
             now: Duration::ZERO,
             rng: StdRng::seed_from_u64(1),
         };
         for node in 0..line.syncs.len() {
             let write = line.hosts[node].record();
-            line.say(node, &Scope::System, vec![write]);
+            line.write_facts(node, &Scope::System, vec![write]);
         }
         line
     }
@@ -54,22 +54,22 @@ impl Line {
     fn connect(&mut self) {
         for left in 0..self.syncs.len() - 1 {
             let right = left + 1;
-            let spoken = self.speak[left].common(self.speak[right], FIRST).unwrap();
+            let version = self.supported[left].common(self.supported[right], FIRST).unwrap();
             for (node, other) in [(left, right), (right, left)] {
                 let other = self.hosts[other].id();
-                self.syncs[node].speaks(other, spoken);
+                self.syncs[node].set_peer_version(other, version);
                 self.event(node, Event::PeerUp(other));
             }
         }
         self.settle();
     }
 
-    fn say(&mut self, node: usize, scope: &Scope, writes: Vec<Write>) {
+    fn write_facts(&mut self, node: usize, scope: &Scope, writes: Vec<Write>) {
         let made = writer::facts(self.syncs[node].replica(), &self.hosts[node], scope, writes, stamp(1)).unwrap();
         self.event(node, Event::LocalBatch(made.batch));
     }
 
-    fn want(&mut self, node: usize, scope: &Scope, writes: Vec<Write>) {
+    fn write_objects(&mut self, node: usize, scope: &Scope, writes: Vec<Write>) {
         let (replica, host) = (self.syncs[node].replica(), &self.hosts[node]);
         let made = writer::intents(replica, host, scope, "test", writes, stamp(1)).unwrap();
         self.event(node, Event::LocalBatch(made.batch));
@@ -83,7 +83,7 @@ impl Line {
                     self.labels.insert((node, to, frame[0]));
                     self.queue.push((node, to, frame));
                 }
-                Effect::Alarm(trouble) => self.troubles.push((node, trouble)),
+                Effect::Alarm(alarm) => self.alarms.push((node, alarm)),
                 _ => {}
             }
         }
@@ -113,7 +113,7 @@ impl Line {
     }
 
     /// The raw bytes of all records that a node stores in a scope.
-    fn holds(&self, node: usize, scope: &Scope) -> BTreeSet<Vec<u8>> {
+    fn raw_records(&self, node: usize, scope: &Scope) -> BTreeSet<Vec<u8>> {
         let replica = self.syncs[node].replica();
         let facts = self.hosts.iter().filter_map(|host| replica.origin(scope, host.id()));
         let facts = facts.flat_map(|held| held.current.values().map(|fact| fact.raw().as_bytes().to_vec()));
@@ -124,7 +124,7 @@ impl Line {
 }
 
 /// A record with an arbitrary kind and body that no release understands.
-fn anything() -> impl Strategy<Value = Write> {
+fn arbitrary_record() -> impl Strategy<Value = Write> {
     let body = (any::<u16>(), proptest::collection::vec(any::<u8>(), 0..300));
     let key = ("[A-Z][a-z]{0,9}", "[a-z0-9]{1,9}");
     (key, body).prop_map(|((kind, name), (version, bytes))| Write {
@@ -141,8 +141,8 @@ proptest! {
 
     #[test]
     fn older_node_relays_unknown_records_unchanged(
-        facts in proptest::collection::vec(anything(), 1..8),
-        objects in proptest::collection::vec(anything(), 1..8),
+        facts in proptest::collection::vec(arbitrary_record(), 1..8),
+        objects in proptest::collection::vec(arbitrary_record(), 1..8),
         before in any::<bool>(),
     ) {
         let (mut line, red) = (Line::new(&[2, 1, 2]), domain("red"));
@@ -154,18 +154,18 @@ proptest! {
         if before {
             line.connect();
         }
-        line.say(0, &red, facts.clone());
-        line.want(0, &red, objects.clone());
+        line.write_facts(0, &red, facts.clone());
+        line.write_objects(0, &red, objects.clone());
         line.settle();
         line.connect();
         line.repair();
-        let written = line.holds(0, &red);
+        let written = line.raw_records(0, &red);
         prop_assert_eq!(written.len(), facts.len() + objects.len());
         for node in [1, 2] {
-            prop_assert_eq!(&line.holds(node, &red), &written);
+            prop_assert_eq!(&line.raw_records(node, &red), &written);
             prop_assert_eq!(line.syncs[node].replica().root(&red), line.syncs[0].replica().root(&red));
         }
-        prop_assert!(line.troubles.is_empty(), "{:?}", line.troubles);
+        prop_assert!(line.alarms.is_empty(), "{:?}", line.alarms);
         prop_assert!(line.labels.iter().all(|(_, _, label)| *label == 1), "every link includes the version 1 node");
     }
 }
@@ -175,10 +175,10 @@ fn each_link_uses_newest_common_version() {
     let (mut line, red) = (Line::new(&[2, 2, 1]), domain("red"));
     line.connect();
     line.labels.clear();
-    line.want(0, &red, vec![write("a", Some("1"))]);
+    line.write_objects(0, &red, vec![write("a", Some("1"))]);
     line.settle();
     line.repair();
-    assert_eq!(line.holds(2, &red), line.holds(0, &red));
+    assert_eq!(line.raw_records(2, &red), line.raw_records(0, &red));
     let between = |a, b| -> BTreeSet<u8> {
         let ends = line
             .labels
@@ -191,7 +191,7 @@ fn each_link_uses_newest_common_version() {
 }
 
 /// Pushes more concurrent versions of one object than the sibling limit allows.
-fn crowd(line: &mut Line, node: usize) {
+fn exceed_sibling_limit(line: &mut Line, node: usize) {
     let red = domain("red");
     let host = line.hosts[node].clone();
     for n in 0..=SIBLINGS_MAX {
@@ -211,41 +211,41 @@ fn crowd(line: &mut Line, node: usize) {
 
 #[test]
 fn rejection_notice_requires_cluster_version_2() {
-    for (newest, agreed, told) in [([2, 2], 2, true), ([2, 2], 1, false), ([2, 1], 2, false)] {
+    for (newest, agreed, notified) in [([2, 2], 2, true), ([2, 2], 1, false), ([2, 1], 2, false)] {
         let mut line = Line::new(&newest);
         line.connect();
-        line.syncs.iter_mut().for_each(|sync| sync.agree(agreed));
-        crowd(&mut line, 0);
+        line.syncs.iter_mut().for_each(|sync| sync.set_cluster_version(agreed));
+        exceed_sibling_limit(&mut line, 0);
         let over = line
-            .troubles
+            .alarms
             .iter()
-            .filter(|(node, it)| *node == 1 && matches!(it, Trouble::OverQuota { .. }));
+            .filter(|(node, it)| *node == 1 && matches!(it, ReplicationAlarm::OverQuota { .. }));
         assert_eq!(over.count(), 1);
-        let heard: Vec<String> = line
-            .troubles
+        let alarms: Vec<String> = line
+            .alarms
             .iter()
-            .filter(|(node, it)| *node == 0 && matches!(it, Trouble::NotTaken { .. }))
+            .filter(|(node, it)| *node == 0 && matches!(it, ReplicationAlarm::NotTaken { .. }))
             .map(|(_, it)| it.to_string())
             .collect();
         let why = "it has written too many concurrent versions of one object";
         let by = line.hosts[1].id();
         let wanted = format!("node {by} rejects this node's writes: {why}");
         assert_eq!(
-            heard,
-            told.then_some(wanted).into_iter().collect::<Vec<_>>(),
+            alarms,
+            notified.then_some(wanted).into_iter().collect::<Vec<_>>(),
             "{newest:?} {agreed}"
         );
         assert!(
             !line
-                .troubles
+                .alarms
                 .iter()
-                .any(|(_, it)| matches!(it, Trouble::BadFrame { .. }))
+                .any(|(_, it)| matches!(it, ReplicationAlarm::BadFrame { .. }))
         );
-        crowd(&mut line, 0);
+        exceed_sibling_limit(&mut line, 0);
         let again = line
-            .troubles
+            .alarms
             .iter()
-            .filter(|(_, it)| matches!(it, Trouble::NotTaken { .. }));
-        assert_eq!(again.count(), usize::from(told), "at most one notice per minute");
+            .filter(|(_, it)| matches!(it, ReplicationAlarm::NotTaken { .. }));
+        assert_eq!(again.count(), usize::from(notified), "at most one notice per minute");
     }
 }

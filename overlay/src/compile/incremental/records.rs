@@ -39,6 +39,6 @@ impl Records for (&Replica, &Scope) {
 
     fn said<'a>(&'a self, key: &'a Key) -> Box<dyn Iterator<Item = &'a Fact> + 'a> {
         let (replica, scope) = *self;
-        Box::new(replica.facts_about(scope, key))
+        Box::new(replica.facts_with_key(scope, key))
     }
 }

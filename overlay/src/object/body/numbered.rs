@@ -136,7 +136,7 @@ mod tests {
             assert_eq!(declared, numbered.into_values().collect(), "{kind}");
             let mut versions = fields.iter().map(|field| field.since).chain([kind.info().since]);
             assert!(
-                versions.all(|version| membership::wire::Versions::OWN.speaks(version)),
+                versions.all(|version| membership::wire::Versions::SUPPORTED.supports(version)),
                 "{kind}"
             );
         }

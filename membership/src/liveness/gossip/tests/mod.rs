@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use tokio::time::timeout;
 
-use super::filter::Poison;
+use super::filter::InvalidGossip;
 use super::filter::tests::syn;
 use super::*;
 use crate::mesh::queue::Bounds;
@@ -31,13 +31,13 @@ fn ids(n: u8) -> Vec<NodeId> {
 
 impl Lab {
     fn start(n: u8) -> Self {
-        let mut lab = Self::of(1, &ids(n));
+        let mut lab = Self::new(1, &ids(n));
         ids(n).into_iter().for_each(|id| lab.add(id));
         lab
     }
 
     /// A cluster with these members, none of which is started yet.
-    fn of(cluster: u8, ids: &[NodeId]) -> Self {
+    fn new(cluster: u8, ids: &[NodeId]) -> Self {
         let inboxes: Inboxes = ids.iter().map(|id| (*id, Arc::new(Queue::new(BOUNDS)))).collect();
         Self {
             cluster: ClusterId::from_random([cluster; 16]),
@@ -58,17 +58,17 @@ impl Lab {
         let settings = Settings {
             own,
             cluster: self.cluster,
-            home: Home::at(dir.path()),
+            data_dir: DataDir::at(dir.path()),
             inbox: self.inboxes[&own].clone(),
             send: Arc::new(send),
             counters: Arc::default(),
         };
         let gossip = Gossip::start(settings, stop.clone());
-        gossip.members(self.inboxes.keys().copied().collect());
+        gossip.set_members(self.inboxes.keys().copied().collect());
         self.nodes.insert(own, (gossip, stop, dir));
     }
 
-    async fn sees(&self, who: NodeId, live: &[NodeId]) {
+    async fn wait_for_live(&self, who: NodeId, live: &[NodeId]) {
         let mut receiver = self.nodes[&who].0.live();
         let wanted: BTreeSet<_> = live.iter().copied().collect();
         let seen = timeout(DEADLINE, receiver.wait_for(|live| *live == wanted))
@@ -83,31 +83,31 @@ async fn nodes_detect_peers_joining_leaving_and_returning() {
     let mut lab = Lab::start(3);
     let ids = ids(3);
     for id in &ids {
-        lab.sees(
+        lab.wait_for_live(
             *id,
             &ids.iter().copied().filter(|other| other != id).collect::<Vec<_>>(),
         )
         .await;
     }
-    let of = |id| &lab.nodes[&id].0.wire.counters;
+    let of = |id| &lab.nodes[&id].0.transport.counters;
     let unbelieved = ids
         .iter()
-        .map(|id| of(*id).value(Counter::GossipUnbelieved))
+        .map(|id| of(*id).value(Counter::GossipEntriesDropped))
         .sum::<u64>();
     assert_eq!(unbelieved, 0, "no honest entry is dropped");
     lab.nodes.remove(&ids[2]).unwrap().1.cancel();
-    lab.sees(ids[0], &[ids[1]]).await;
-    lab.sees(ids[1], &[ids[0]]).await;
+    lab.wait_for_live(ids[0], &[ids[1]]).await;
+    lab.wait_for_live(ids[1], &[ids[0]]).await;
     lab.add(ids[2]);
-    lab.sees(ids[0], &[ids[1], ids[2]]).await;
+    lab.wait_for_live(ids[0], &[ids[1], ids[2]]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn garbage_and_non_members_have_no_effect() {
     let lab = Lab::start(2);
     let (ids, stranger) = (ids(2), NodeId::of_key(&[99; 32]));
-    lab.sees(ids[0], &[ids[1]]).await;
-    let wire = &lab.nodes[&ids[0]].0.wire;
+    lab.wait_for_live(ids[0], &[ids[1]]).await;
+    let wire = &lab.nodes[&ids[0]].0.transport;
     for message in [&b"junk"[..], &[0; 60_000]] {
         wire.inbox.push_newest((ids[1], Bytes::copy_from_slice(message)));
         wire.inbox.push_newest((stranger, Bytes::copy_from_slice(message)));
@@ -118,7 +118,7 @@ async fn garbage_and_non_members_have_no_effect() {
         }
     };
     timeout(DEADLINE, counted).await.unwrap();
-    lab.sees(ids[0], &[ids[1]]).await;
+    lab.wait_for_live(ids[0], &[ids[1]]).await;
     assert_eq!(wire.counters.value(Counter::GossipRestarts), 0);
 }
 
@@ -134,13 +134,13 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malicious_gossip_is_rejected_and_reported() {
     let (lab, ids) = (Lab::start(3), ids(3));
-    let (victim, enemy) = (&lab.nodes[&ids[0]].0, ids[2]);
+    let (victim, attacker) = (&lab.nodes[&ids[0]].0, ids[2]);
     ids[1..].iter().for_each(|id| victim.connected(*id));
-    lab.sees(ids[0], &ids[1..]).await;
+    lab.wait_for_live(ids[0], &ids[1..]).await;
     until("each peer has sent its own heartbeat", || {
         ids[1..]
             .iter()
-            .all(|id| victim.wire.hearing().generation(*id).is_some())
+            .all(|id| victim.transport.validator().generation(*id).is_some())
     })
     .await;
 
@@ -155,28 +155,28 @@ async fn malicious_gossip_is_rejected_and_reported() {
         keys.into(),
     ];
     for message in bad {
-        victim.wire.inbox.push_newest((enemy, message));
+        victim.transport.inbox.push_newest((attacker, message));
     }
-    let named = |offence| victim.offences().contains(&(enemy, offence));
+    let named = |offence| victim.offences().contains(&(attacker, offence));
     until("both offences are reported", || {
-        named(Offence::Poison(Poison::Keys)) && named(Offence::Forged(ids[1]))
+        named(Offence::InvalidMessage(InvalidGossip::Keys)) && named(Offence::Forged(ids[1]))
     })
     .await;
-    let unbelieved = victim.wire.counters.value(Counter::GossipUnbelieved);
+    let unbelieved = victim.transport.counters.value(Counter::GossipEntriesDropped);
     assert!(
         unbelieved >= 201,
         "{unbelieved} entries dropped; those about the receiver are not counted"
     );
-    assert_eq!(victim.wire.counters.value(Counter::GossipRestarts), 0);
-    lab.sees(ids[0], &ids[1..]).await;
-    lab.sees(ids[1], &[ids[0], enemy]).await;
+    assert_eq!(victim.transport.counters.value(Counter::GossipRestarts), 0);
+    lab.wait_for_live(ids[0], &ids[1..]).await;
+    lab.wait_for_live(ids[1], &[ids[0], attacker]).await;
 }
 
 /// Each cluster also receives the other's gossip, both from the real sender and as if from one of its own members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gossip_from_another_cluster_is_rejected_and_counted() {
     let members = [ids(3), (50..53).map(|n| NodeId::of_key(&[n; 32])).collect()];
-    let mut labs = [Lab::of(1, &members[0]), Lab::of(2, &members[1])];
+    let mut labs = [Lab::new(1, &members[0]), Lab::new(2, &members[1])];
     let all = [labs[0].inboxes.clone(), labs[1].inboxes.clone()];
     for (at, lab) in labs.iter_mut().enumerate() {
         for (own, carrier) in members[at].iter().copied().zip(members[1 - at].clone()) {
@@ -194,11 +194,11 @@ async fn gossip_from_another_cluster_is_rejected_and_counted() {
     }
     let counted = |lab: &Lab, counter| {
         let mut nodes = lab.nodes.values();
-        nodes.all(|(gossip, ..)| gossip.wire.counters.value(counter) > 20)
+        nodes.all(|(gossip, ..)| gossip.transport.counters.value(counter) > 20)
     };
     until("every node has rejected and reported foreign gossip", || {
         labs.iter().zip(&members).all(|(lab, members)| {
-            let offence = Offence::Poison(Poison::OtherCluster);
+            let offence = Offence::InvalidMessage(InvalidGossip::OtherCluster);
             let named = |gossip: &Gossip| {
                 gossip
                     .offences()
@@ -215,8 +215,8 @@ async fn gossip_from_another_cluster_is_rejected_and_counted() {
     for (lab, members) in labs.iter().zip(&members) {
         for id in members {
             let others: Vec<NodeId> = members.iter().copied().filter(|other| other != id).collect();
-            lab.sees(*id, &others).await;
-            assert_eq!(lab.nodes[id].0.wire.counters.value(Counter::GossipRestarts), 0);
+            lab.wait_for_live(*id, &others).await;
+            assert_eq!(lab.nodes[id].0.transport.counters.value(Counter::GossipRestarts), 0);
         }
     }
 }
@@ -232,7 +232,7 @@ async fn absent_member_is_retried_periodically() {
         assert_eq!(to, absent);
         count.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     });
-    lab.nodes[&own].0.members(BTreeSet::from([absent]));
+    lab.nodes[&own].0.set_members(BTreeSet::from([absent]));
     // chitchat contacts a node that it does not know only when explicitly asked to.
     until("the member was tried three times", || {
         tried.load(std::sync::atomic::Ordering::Relaxed) >= 3
@@ -245,10 +245,10 @@ async fn crashed_task_is_restarted_and_last_sender_muted() {
     let (mut lab, ids) = (Lab::start(3), ids(3));
     lab.nodes.remove(&ids[0]).unwrap().1.cancel();
     // The send callback runs in chitchat's task, so a panic here simulates a crash on a contradictory message.
-    let (inboxes, own, heard) = (lab.inboxes.clone(), ids[0], std::sync::atomic::AtomicUsize::new(0));
+    let (inboxes, own, count) = (lab.inboxes.clone(), ids[0], std::sync::atomic::AtomicUsize::new(0));
     lab.add_sending(own, move |to, bytes| {
         assert_ne!(
-            heard.fetch_add(1, std::sync::atomic::Ordering::Relaxed),
+            count.fetch_add(1, std::sync::atomic::Ordering::Relaxed),
             20,
             "injected crash of the gossip task"
         );
@@ -262,9 +262,9 @@ async fn crashed_task_is_restarted_and_last_sender_muted() {
     };
     timeout(DEADLINE, died).await.unwrap();
     assert_eq!(gossip.muted().len(), 1);
-    assert_eq!(gossip.wire.counters.value(Counter::GossipRestarts), 1);
-    lab.sees(own, &ids[1..]).await;
+    assert_eq!(gossip.transport.counters.value(Counter::GossipRestarts), 1);
+    lab.wait_for_live(own, &ids[1..]).await;
     assert_eq!(gossip.ended(), None);
-    lab.sees(ids[1], &[own, ids[2]]).await;
-    lab.sees(ids[2], &[own, ids[1]]).await;
+    lab.wait_for_live(ids[1], &[own, ids[2]]).await;
+    lab.wait_for_live(ids[2], &[own, ids[1]]).await;
 }

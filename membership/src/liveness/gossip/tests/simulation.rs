@@ -18,9 +18,9 @@ use crate::liveness::gossip::*;
 use crate::liveness::gossip::{address, config, view};
 
 /// Timeout for detecting a dead node, and for discovering all nodes at startup.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The polling interval.
-const STEP: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A lossy transport that paces exchanges for a cluster of `members` nodes.
 struct Paced {
@@ -52,7 +52,7 @@ impl Socket for PacedSocket {
     }
 
     async fn send(&mut self, to: std::net::SocketAddr, envelope: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
-        if matches!(envelope.message, ChitchatMessage::Syn { .. }) && !self.pace.opens(self.members) {
+        if matches!(envelope.message, ChitchatMessage::Syn { .. }) && !self.pace.should_initiate(self.members) {
             return Ok(SendOutcome { num_bytes_sent: 0 });
         }
         self.socket.send(to, envelope).await
@@ -78,7 +78,13 @@ fn id(n: usize) -> NodeId {
     NodeId::of_key(&key)
 }
 
-async fn begin(own: NodeId, generation: u64, wire: &ChannelTransport, loss: f64, members: usize) -> ChitchatHandle {
+async fn spawn_node(
+    own: NodeId,
+    generation: u64,
+    wire: &ChannelTransport,
+    loss: f64,
+    members: usize,
+) -> ChitchatHandle {
     let paced = Paced {
         wire: wire.clone().drop_message(loss),
         members,
@@ -89,11 +95,11 @@ async fn begin(own: NodeId, generation: u64, wire: &ChannelTransport, loss: f64,
         loop {
             match spawn_chitchat(config(), Vec::new(), &paced).await {
                 Ok(handle) => return handle,
-                Err(_) => sleep(STEP).await,
+                Err(_) => sleep(POLL_INTERVAL).await,
             }
         }
     };
-    timeout(PATIENCE, begun).await.expect("the address is free")
+    timeout(TIMEOUT, begun).await.expect("the address is free")
 }
 
 impl Fleet {
@@ -102,7 +108,7 @@ impl Fleet {
         let (wire, ids): (_, Vec<_>) = (ChannelTransport::default(), (0..peers).map(id).collect());
         let mut handles = Vec::new();
         for own in &ids {
-            handles.push(begin(*own, 1, &wire, loss, peers).await);
+            handles.push(spawn_node(*own, 1, &wire, loss, peers).await);
         }
         // Gossip with every peer, as a node does when its connections come up.
         for (own, handle) in ids.iter().zip(&handles) {
@@ -117,29 +123,26 @@ impl Fleet {
             loss,
             generation: 1,
         };
-        fleet.see_all().await;
+        fleet.wait_for_full_view().await;
         fleet
     }
 
-    async fn see_all(&self) {
+    async fn wait_for_full_view(&self) {
         let whole = async {
             for n in 0..self.ids.len() {
-                while self.sees(n).await.len() < self.ids.len() - 1 {
-                    sleep(STEP).await;
+                while self.live_view(n).await.len() < self.ids.len() - 1 {
+                    sleep(POLL_INTERVAL).await;
                 }
             }
         };
-        assert!(
-            timeout(PATIENCE, whole).await.is_ok(),
-            "some nodes do not see all peers"
-        );
+        assert!(timeout(TIMEOUT, whole).await.is_ok(), "some nodes do not see all peers");
     }
 
     /// Restarts a node immediately with a new generation, and connects it to all peers.
     async fn restart(&mut self, n: usize) {
         self.handles[n].abort();
         self.generation += 1;
-        let handle = begin(self.ids[n], self.generation, &self.wire, self.loss, self.ids.len());
+        let handle = spawn_node(self.ids[n], self.generation, &self.wire, self.loss, self.ids.len());
         self.handles[n] = handle.await;
         for other in self.ids.iter().filter(|other| **other != self.ids[n]) {
             self.handles[n].gossip(address::of(*other)).unwrap();
@@ -147,7 +150,7 @@ impl Fleet {
     }
 
     /// The number of generations that a node tracks, including its own and dead ones.
-    async fn remembered(&self, n: usize) -> usize {
+    async fn tracked_generations(&self, n: usize) -> usize {
         self.handles[n]
             .with_chitchat(|chitchat| chitchat.node_states().len())
             .await
@@ -170,7 +173,7 @@ impl Fleet {
         }
     }
 
-    async fn sees(&self, n: usize) -> BTreeSet<NodeId> {
+    async fn live_view(&self, n: usize) -> BTreeSet<NodeId> {
         let chitchat = self.handles[n].chitchat();
         let chitchat = chitchat.lock().await;
         view::live(
@@ -189,14 +192,14 @@ impl Fleet {
         let mut took = Vec::new();
         while !waiting.is_empty() {
             assert!(
-                died.elapsed() < PATIENCE,
+                died.elapsed() < TIMEOUT,
                 "{} nodes still see the dead one",
                 waiting.len()
             );
-            sleep(STEP).await;
+            sleep(POLL_INTERVAL).await;
             let mut still = Vec::new();
             for n in waiting {
-                if self.sees(n).await.contains(&gone) {
+                if self.live_view(n).await.contains(&gone) {
                     still.push(n);
                 } else {
                     took.push(died.elapsed());
@@ -233,7 +236,7 @@ impl Fleet {
 }
 
 /// The results of a run.
-struct Found {
+struct Measurements {
     peers: usize,
     loss: f64,
     death_p50: Duration,
@@ -243,7 +246,7 @@ struct Found {
     bytes_per_second: u64,
 }
 
-impl Found {
+impl Measurements {
     fn to_json(&self) -> serde_json::Value {
         serde_json::json!({
             "peers": self.peers,
@@ -257,7 +260,7 @@ impl Found {
     }
 }
 
-async fn run(peers: usize, loss: f64, quiet: Duration) -> Found {
+async fn run(peers: usize, loss: f64, quiet: Duration) -> Measurements {
     let fleet = Fleet::start(peers, loss).await;
     let before = fleet.wire.statistics().num_bytes_total;
     let false_alarms = fleet.false_alarms(quiet).await;
@@ -265,7 +268,7 @@ async fn run(peers: usize, loss: f64, quiet: Duration) -> Found {
     let mut took = fleet.kill(peers / 2).await;
     took.sort();
     let pairs = (peers * (peers - 1)) as f64;
-    Found {
+    Measurements {
         peers,
         loss,
         death_p50: took[took.len() / 2],
@@ -293,7 +296,7 @@ async fn rolling_restarts_cause_no_false_alarms() {
     let began = Instant::now();
     for n in (0..PEERS).cycle().take(3 * PEERS) {
         fleet.restart(n).await;
-        fleet.see_all().await;
+        fleet.wait_for_full_view().await;
     }
     assert!(began.elapsed() < Duration::from_secs(120), "{:?}", began.elapsed());
     assert_eq!(
@@ -303,9 +306,9 @@ async fn rolling_restarts_cause_no_false_alarms() {
     );
     sleep(Duration::from_secs(180)).await;
     for n in 0..PEERS {
-        assert_eq!(fleet.remembered(n).await, PEERS, "dead generations are purged");
+        assert_eq!(fleet.tracked_generations(n).await, PEERS, "dead generations are purged");
     }
-    fleet.see_all().await;
+    fleet.wait_for_full_view().await;
     let took = fleet.kill(1).await;
     assert!(took.iter().all(|took| *took <= Duration::from_secs(5)), "{took:?}");
 }
@@ -318,14 +321,14 @@ async fn partition_longer_than_grace_period_heals() {
     fleet.split(HALF, true).await;
     sleep(Duration::from_secs(300)).await;
     for n in 0..2 * HALF {
-        assert_eq!(fleet.sees(n).await.len(), HALF - 1);
-        assert_eq!(fleet.remembered(n).await, HALF, "the other half is purged");
+        assert_eq!(fleet.live_view(n).await.len(), HALF - 1);
+        assert_eq!(fleet.tracked_generations(n).await, HALF, "the other half is purged");
     }
     fleet.split(HALF, false).await;
     for (a, b) in (0..HALF).flat_map(|a| (HALF..2 * HALF).map(move |b| (a, b))) {
         fleet.handles[a].gossip(address::of(fleet.ids[b])).unwrap();
     }
-    fleet.see_all().await;
+    fleet.wait_for_full_view().await;
     assert_eq!(fleet.false_alarms(Duration::from_secs(30)).await, 0);
 }
 

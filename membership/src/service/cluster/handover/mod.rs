@@ -13,21 +13,21 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::consensus::decree::{List, Standing};
+use crate::consensus::config_change::{AnchorList, ClusterConfig};
 use crate::id::NodeId;
 use crate::mesh::Mesh;
-use crate::service::rpc::{self, NOT_SEATED, Request};
+use crate::service::rpc::{self, HANDOVER_PENDING, Request};
 use crate::service::shared::disk::{Disk, DiskError};
 use crate::service::shared::state::State;
 use crate::store::{ClaimRow, Store, StoreError};
 
 /// Store table and key for the list version of the last completed handover.
 const TABLE: &str = "seat";
-const SINCE: &[u8] = b"since";
+const VERSION_KEY: &[u8] = b"since";
 /// The cluster's initial configuration version.
-const FOUNDING: u64 = 1;
+const INITIAL_VERSION: u64 = 1;
 /// Rows per response. With the longest keys and scopes, this is less than half the RPC size limit.
-const PAGE: usize = 1_500;
+const PAGE_ROWS: usize = 1_500;
 /// Maximum number of claims copied from one anchor.
 const CLAIMS_MAX: usize = 1_000_000;
 
@@ -41,37 +41,37 @@ pub(crate) struct Page {
 
 /// Reads the anchor list version of the last completed handover from disk.
 pub(crate) async fn load(disk: &Disk) -> Result<Option<u64>, DiskError> {
-    let bytes = disk.run(|store| store.get(TABLE, SINCE)).await?;
+    let bytes = disk.run(|store| store.get(TABLE, VERSION_KEY)).await?;
     Ok(bytes.and_then(|bytes| postcard::from_bytes(&bytes).ok()))
 }
 
 /// The newest anchor list for which this node has completed the handover. The cluster's initial anchors need none.
-fn seated(own: NodeId, standing: &Standing, copied: Option<u64>) -> Option<u64> {
-    let first = standing.lists().first();
-    let founding = first.filter(|list| list.version == FOUNDING && list.nodes.contains(&own));
+fn completed_version(own: NodeId, config: &ClusterConfig, copied: Option<u64>) -> Option<u64> {
+    let first = config.lists().first();
+    let founding = first.filter(|list| list.version == INITIAL_VERSION && list.nodes.contains(&own));
     copied.or(founding.map(|list| list.version))
 }
 
 /// The anchor list under which this node may acknowledge claims; `None` if it is not an anchor or the handover is
 /// pending. Call it on the store thread together with the grant, so that the ledger cannot be copied in between.
-pub(crate) fn witnesses_for(state: &State) -> Option<u64> {
+pub(crate) fn granting_list(state: &State) -> Option<u64> {
     let roster = state.roster();
-    let standing = roster.standing();
-    let current = standing.lists().last()?;
-    let seated = seated(state.own(), standing, state.seated());
-    (standing.seat(state.own()).is_some() && seated == Some(current.version)).then_some(current.version)
+    let config = roster.config();
+    let current = config.lists().last()?;
+    let seated = completed_version(state.id(), config, state.handover_version());
+    (config.anchor(state.id()).is_some() && seated == Some(current.version)).then_some(current.version)
 }
 
 /// Whether this node may serve its ledger for a list: the list was replaced, and its own handover is complete.
-fn gives_for(state: &State, list: u64) -> bool {
+fn may_serve_ledger(state: &State, list: u64) -> bool {
     let roster = state.roster();
-    let standing = roster.standing();
-    let replaced = standing.lists().last().is_some_and(|current| current.version > list);
-    replaced && seated(state.own(), standing, state.seated()) >= Some(list)
+    let config = roster.config();
+    let replaced = config.lists().last().is_some_and(|current| current.version > list);
+    replaced && completed_version(state.id(), config, state.handover_version()) >= Some(list)
 }
 
 /// Serves one page of the ledger to another anchor.
-pub(crate) async fn page(
+pub(crate) async fn serve_page(
     state: &Arc<State>,
     from: NodeId,
     list: u64,
@@ -80,54 +80,57 @@ pub(crate) async fn page(
     rpc::check_anchor(state, from)?;
     let holder = state.clone();
     let read = move |store: &Store| {
-        if !gives_for(&holder, list) {
+        if !may_serve_ledger(&holder, list) {
             return Ok(None);
         }
-        store.claims(after, PAGE).map(Some)
+        store.claims(after, PAGE_ROWS).map(Some)
     };
     let read = state.disk.run(read).await.map_err(|error| error.to_string())?;
-    let (rows, more) = read.ok_or_else(|| NOT_SEATED.to_owned())?;
+    let (rows, more) = read.ok_or_else(|| HANDOVER_PENDING.to_owned())?;
     Ok(Page { rows, more })
 }
 
 /// Performs the pending handovers for all lists that include this node. The oldest comes first, because an anchor can
 /// serve its ledger for a list only after its own handover for that list.
-pub(crate) async fn take(state: &Arc<State>, mesh: &Mesh) -> Result<(), String> {
+pub(crate) async fn run_pending(state: &Arc<State>, mesh: &Mesh) -> Result<(), String> {
     let (lists, seated) = {
         let roster = state.roster();
-        let standing = roster.standing();
-        (standing.lists().to_vec(), seated(state.own(), standing, state.seated()))
+        let config = roster.config();
+        (
+            config.lists().to_vec(),
+            completed_version(state.id(), config, state.handover_version()),
+        )
     };
     let mut outcome = Ok(());
     for pair in lists.windows(2) {
         let [before, list] = pair else { continue };
-        if list.nodes.contains(&state.own()) && seated < Some(list.version) {
-            outcome = take_one(state, mesh, before, list.version).await;
+        if list.nodes.contains(&state.id()) && seated < Some(list.version) {
+            outcome = copy_ledgers(state, mesh, before, list.version).await;
         }
     }
     outcome
 }
 
-async fn take_one(state: &Arc<State>, mesh: &Mesh, before: &List, version: u64) -> Result<(), String> {
+async fn copy_ledgers(state: &Arc<State>, mesh: &Mesh, before: &AnchorList, version: u64) -> Result<(), String> {
     let mut ledgers = Vec::new();
     let mut why = String::new();
     for anchor in &before.nodes {
-        match ledger_of(state, mesh, *anchor, before.version).await {
+        match fetch_ledger(state, mesh, *anchor, before.version).await {
             Ok(ledger) => ledgers.push(ledger),
             Err(error) => why = format!("{anchor}: {error}"),
         }
     }
-    let mut rows = joined(ledgers, before.nodes.len())
+    let mut rows = merge_ledgers(ledgers, before.nodes.len())
         .ok_or_else(|| format!("the claim ledger could not be copied from enough of the previous anchors ({why})"))?;
     // An anchor may have served its ledger before releasing the claims of removed nodes.
-    let out = state.roster().banished();
+    let out = state.roster().removed_nodes();
     rows.retain(|row| !out.contains(&row.holder));
     let mark = postcard::to_stdvec(&version).map_err(|error| error.to_string())?;
     let holder = state.clone();
     // Install the ledger and mark the handover complete in a single job on the store thread.
     let kept = move |store: &Store| -> Result<(), StoreError> {
-        store.take_seat(&rows, TABLE, SINCE, &mark)?;
-        holder.sit(version);
+        store.replace_ledger(&rows, TABLE, VERSION_KEY, &mark)?;
+        holder.set_handover_version(version);
         Ok(())
     };
     state.disk.run(kept).await.map_err(|error| error.to_string())?;
@@ -135,11 +138,11 @@ async fn take_one(state: &Arc<State>, mesh: &Mesh, before: &List, version: u64) 
     Ok(())
 }
 
-async fn ledger_of(state: &Arc<State>, mesh: &Mesh, anchor: NodeId, list: u64) -> Result<Ledger, String> {
+async fn fetch_ledger(state: &Arc<State>, mesh: &Mesh, anchor: NodeId, list: u64) -> Result<Ledger, String> {
     let (mut rows, mut after) = (Ledger::new(), None);
     loop {
-        let page: Page = if anchor == state.own() {
-            page(state, anchor, list, after).await?
+        let page: Page = if anchor == state.id() {
+            serve_page(state, anchor, list, after).await?
         } else {
             rpc::ask(mesh, anchor, &Request::Claims { list, after }).await?
         };
@@ -164,7 +167,7 @@ type Ledger = BTreeSet<ClaimRow>;
 ///
 /// Where ledgers conflict, keeps every claimant that could have a quorum, which is at most one if all anchors
 /// responded. If none could, no claim was completed and the key is free.
-fn joined(ledgers: Vec<Ledger>, anchors: usize) -> Option<Vec<ClaimRow>> {
+fn merge_ledgers(ledgers: Vec<Ledger>, anchors: usize) -> Option<Vec<ClaimRow>> {
     let majority = anchors / 2 + 1;
     if ledgers.is_empty() || ledgers.len() + majority <= anchors {
         return None;
@@ -216,37 +219,37 @@ mod tests {
 
     #[test]
     fn merge_keeps_possible_quorums_and_frees_incomplete_claims() {
-        assert_eq!(joined(vec![], 1), None, "no anchor responded");
+        assert_eq!(merge_ledgers(vec![], 1), None, "no anchor responded");
         let one = ledger(&[("a", 7), ("b", 8)]);
-        assert_eq!(joined(vec![one.clone()], 1), rows(&[("a", 7), ("b", 8)]));
+        assert_eq!(merge_ledgers(vec![one.clone()], 1), rows(&[("a", 7), ("b", 8)]));
         assert_eq!(
-            joined(vec![one.clone()], 2),
+            merge_ledgers(vec![one.clone()], 2),
             rows(&[("a", 7), ("b", 8)]),
             "with two anchors, a claim needs both"
         );
-        assert_eq!(joined(vec![one.clone()], 3), None, "the other two form a quorum");
+        assert_eq!(merge_ledgers(vec![one.clone()], 3), None, "the other two form a quorum");
         let two = ledger(&[("a", 7), ("c", 9)]);
         let all = rows(&[("a", 7), ("b", 8), ("c", 9)]);
         assert_eq!(
-            joined(vec![one.clone(), two], 3),
+            merge_ledgers(vec![one.clone(), two], 3),
             all,
             "any of these claims may have a quorum"
         );
         let other = ledger(&[("a", 9)]);
-        let either = joined(vec![one.clone(), other.clone()], 3);
+        let either = merge_ledgers(vec![one.clone(), other.clone()], 3);
         assert_eq!(
             either,
             rows(&[("a", 7), ("a", 9), ("b", 8)]),
             "the missing ledger could decide for either"
         );
         assert_eq!(
-            joined(vec![ledger(&[("a", 7), ("a", 9)]), ledger(&[("a", 9)])], 2),
+            merge_ledgers(vec![ledger(&[("a", 7), ("a", 9)]), ledger(&[("a", 9)])], 2),
             rows(&[("a", 9)]),
             "the second ledger resolves the conflict"
         );
-        let third = joined(vec![one.clone(), other.clone(), ledger(&[("a", 9)])], 3);
+        let third = merge_ledgers(vec![one.clone(), other.clone(), ledger(&[("a", 9)])], 3);
         assert_eq!(third, rows(&[("a", 9), ("b", 8)]));
-        let split = joined(vec![one, other, ledger(&[("a", 5)])], 3);
+        let split = merge_ledgers(vec![one, other, ledger(&[("a", 5)])], 3);
         assert_eq!(
             split,
             rows(&[("b", 8)]),

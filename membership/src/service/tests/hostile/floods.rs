@@ -4,9 +4,9 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn floods_are_limited_and_reported_without_affecting_others() {
-    let mut stage = Stage::new().await;
-    stage.introduce().await;
-    let (to, cluster) = (stage.a.id(), stage.enemy.manifest.cluster);
+    let mut stage = Harness::new().await;
+    stage.publish_node_record().await;
+    let (to, cluster) = (stage.a.id(), stage.attacker.manifest.cluster);
     let invented: Vec<_> = (0..200).map(|n| NodeId::of_key(&[n; 32])).collect();
     let poison = syn_of(cluster, &invented);
     let (mesh, stop) = (stage.mesh.clone(), tokio_util::sync::CancellationToken::new());
@@ -29,9 +29,9 @@ async fn floods_are_limited_and_reported_without_affecting_others() {
     });
     until("the flood is limited and reported", || {
         counter(&stage.a, "gossip_flood") > 100
-            && shows(&stage.a, "peer-refused", &["gossip_flood", &stage.name()])
-            && shows(&stage.a, "bad-gossip", &[&stage.name()])
-            && shows(&stage.a, "bad-frame", &[&stage.name()])
+            && has_alarm(&stage.a, "peer-refused", &["gossip_flood", &stage.name()])
+            && has_alarm(&stage.a, "bad-gossip", &[&stage.name()])
+            && has_alarm(&stage.a, "bad-frame", &[&stage.name()])
     })
     .await;
     // Honest writes keep replicating during the flood.
@@ -48,7 +48,7 @@ async fn floods_are_limited_and_reported_without_affecting_others() {
     }
     stop.cancel();
     flood.await.unwrap();
-    stage.settled().await;
+    stage.wait_until_converged().await;
     assert_eq!(stage.a.members().len(), 3, "no fake node became a member");
     assert_eq!(
         counter(&stage.a, "gossip_restarts") + counter(&stage.b, "gossip_restarts"),

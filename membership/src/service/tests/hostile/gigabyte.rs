@@ -8,21 +8,21 @@ use crate::replica::{Limits, Usage, VERSION_BYTES_MAX};
 use crate::store::HISTORY_BYTES_MAX;
 use crate::wire;
 
-const BODY: usize = 15_900;
+const BODY_BYTES: usize = 15_900;
 /// Records per frame.
-const FRAME: u64 = 60;
-const LONG: Duration = Duration::from_secs(600);
+const RECORDS_PER_FRAME: u64 = 60;
+const LONG_DEADLINE: Duration = Duration::from_secs(600);
 
 /// One frame of new objects, with counters starting at `first`.
-fn objects(enemy: &NodeFiles, first: u64) -> RawBatch {
-    let text = "x".repeat(BODY);
+fn objects(attacker: &NodeFiles, first: u64) -> RawBatch {
+    let text = "x".repeat(BODY_BYTES);
     let version = |counter: u64| {
         let write = write(&counter.to_string(), Some(&text));
         let intent = Intent {
             scope: red(),
             key: write.key,
             dot: Dot {
-                writer: enemy.key.id(),
+                writer: attacker.key.id(),
                 counter,
             },
             context: VersionVector::default(),
@@ -30,12 +30,12 @@ fn objects(enemy: &NodeFiles, first: u64) -> RawBatch {
             author: "enemy".into(),
             body: write.body,
         };
-        Signed::sign(intent, &enemy.key).unwrap().raw().clone()
+        Signed::sign(intent, &attacker.key).unwrap().raw().clone()
     };
     RawBatch::Intents {
         scope: red(),
         after: VersionVector::default(),
-        versions: (first..first + FRAME).map(version).collect(),
+        versions: (first..first + RECORDS_PER_FRAME).map(version).collect(),
     }
 }
 
@@ -62,7 +62,7 @@ fn on_disk(directory: &Path) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flood_of_valid_records_is_bounded_and_reported() {
-    let mut stage = Stage::new().await;
+    let mut stage = Harness::new().await;
     let long = std::env::var_os("FABRIC_LONG").is_some();
     // The short run stays within the rate limit's burst, so only the storage limit applies.
     let (wanted, most, why) = match long {
@@ -70,24 +70,24 @@ async fn flood_of_valid_records_is_bounded_and_reported() {
         false => (24 << 20, VERSION_BYTES_MAX / 64, "too many objects"),
     };
     for peer in [&stage.a, &stage.b] {
-        peer.0.state.core().allow(Limits {
+        peer.0.state.core().set_limits(Limits {
             version_bytes: most,
             ..Limits::default()
         });
     }
-    stage.introduce().await;
+    stage.publish_node_record().await;
     let before = resident();
     let (mut pushed, mut next, mut others) = (0, 1, 0);
     while pushed < wanted {
-        let frame = wire::encode(&Message::Push(objects(&stage.enemy, next))).unwrap();
+        let frame = wire::encode(&Message::Push(objects(&stage.attacker, next))).unwrap();
         pushed += frame.len();
-        next += FRAME;
+        next += RECORDS_PER_FRAME;
         until("the attacker's send queue has room", || {
             stage.mesh.send(stage.a.id(), frame.clone())
         })
         .await;
         // Periodically check that honest writes in the same scope still replicate.
-        if (next / FRAME).is_multiple_of(8) {
+        if (next / RECORDS_PER_FRAME).is_multiple_of(8) {
             others += 1;
             for (by, at) in [(&stage.a, &stage.b), (&stage.b, &stage.a)] {
                 let name = format!("net-{}-{others}", by.id());
@@ -100,13 +100,13 @@ async fn flood_of_valid_records_is_bounded_and_reported() {
             }
         }
     }
-    let usage = |peer: &Membership| peer.read(|replica| replica.usage(stage.enemy.key.id()));
-    within(LONG, "the exceeded quota is reported", || {
-        counter(&stage.a, "batches_over_quota") > 0 && shows(&stage.a, "origin-over-quota", &[&stage.name(), why])
+    let usage = |peer: &Membership| peer.read(|replica| replica.usage(stage.attacker.key.id()));
+    within(LONG_DEADLINE, "the exceeded quota is reported", || {
+        counter(&stage.a, "batches_over_quota") > 0 && has_alarm(&stage.a, "origin-over-quota", &[&stage.name(), why])
     })
     .await;
     let equal = || stage.a.read(Replica::root_of_roots) == stage.b.read(Replica::root_of_roots);
-    within(LONG, "the honest peers converge", || {
+    within(LONG_DEADLINE, "the honest peers converge", || {
         equal() && usage(&stage.a) == usage(&stage.b)
     })
     .await;
@@ -124,5 +124,5 @@ async fn flood_of_valid_records_is_bounded_and_reported() {
     assert!(!long || grown < 2 * version_bytes + (1 << 30), "memory grew by {grown}");
     assert!(others >= 3 && liveness(&stage.a, stage.b.id()) == Some(Liveness::Live));
     assert!(stage.a.alarms().len() < 64 && stage.b.alarms().len() < 64);
-    stage.settled().await;
+    stage.wait_until_converged().await;
 }

@@ -26,13 +26,13 @@ use crate::replica::writer::{self, Write};
 use crate::service::*;
 use crate::service::{rpc, setup};
 use crate::sim::fixture::{stamp, write};
-use crate::store::data_dir::{Home, NodeFiles};
+use crate::store::data_dir::{DataDir, NodeFiles};
 use crate::wire::versions::Hello;
 use crate::wire::{self, Message, RawBatch};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
-type Answered = BoxFuture<'static, Result<Bytes, String>>;
+type ReplyFuture = BoxFuture<'static, Result<Bytes, String>>;
 
 pub(crate) async fn until(what: &str, holds: impl FnMut() -> bool) {
     within(DEADLINE, what, holds).await;
@@ -68,15 +68,15 @@ impl Host {
             data: dir.path().join("data"),
             listen: "127.0.0.1:0".parse().unwrap(),
             advertise: Vec::new(),
-            certificate_life: pki::LEAF_LIFE,
+            certificate_life: pki::LEAF_LIFETIME,
             intent: true,
-            wire: Versions::OWN,
+            wire: Versions::SUPPORTED,
         };
         Self { config, _dir: dir }
     }
 
     pub(crate) async fn start(&self) -> Membership {
-        let silent = |_: NodeId, _: Bytes| -> Answered { Box::pin(std::future::ready(Ok(Bytes::new()))) };
+        let silent = |_: NodeId, _: Bytes| -> ReplyFuture { Box::pin(std::future::ready(Ok(Bytes::new()))) };
         Membership::start(self.config.clone(), Arc::new(silent)).await.unwrap()
     }
 
@@ -100,7 +100,7 @@ pub(crate) fn counter(peer: &Membership, name: &str) -> u64 {
 }
 
 /// Whether the peer has an alarm with this name whose message contains all these words.
-fn shows(peer: &Membership, name: &str, words: &[&str]) -> bool {
+fn has_alarm(peer: &Membership, name: &str, words: &[&str]) -> bool {
     let fits = |alarm: &Alarm| alarm.name == name && words.iter().all(|word| alarm.message.contains(word));
     peer.alarms().iter().any(fits)
 }
@@ -114,18 +114,18 @@ fn liveness(peer: &Membership, of: NodeId) -> Option<Liveness> {
 }
 
 /// Two honest peers and an attacker, which has a valid certificate but runs only a mesh endpoint.
-struct Stage {
+struct Harness {
     a: Membership,
     b: Membership,
-    enemy: NodeFiles,
+    attacker: NodeFiles,
     /// The attacker's replica of its own facts.
-    book: Replica,
+    replica: Replica,
     mesh: Mesh,
     hosts: [Host; 3],
     _events: mpsc::Receiver<crate::mesh::Event>,
 }
 
-impl Stage {
+impl Harness {
     async fn new() -> Self {
         let one = Host::new();
         setup::init(&one.config, label("one"), label("lab"), None).unwrap();
@@ -133,7 +133,7 @@ impl Stage {
         let two = Host::joined("two", &a).await;
         let b = two.start().await;
         let three = Host::joined("three", &a).await;
-        let enemy = Home::at(&three.config.data).node().unwrap().unwrap();
+        let enemy = DataDir::at(&three.config.data).node().unwrap().unwrap();
         let (events, receiver) = mpsc::channel(1_024);
         let roots = Roots::new(enemy.manifest.cluster, &enemy.bootstrap.cluster.roots).unwrap();
         let settings = Settings {
@@ -142,33 +142,33 @@ impl Stage {
             roots,
             listen: three.config.listen,
             counters: Arc::new(Counters::default()),
-            wire: Versions::OWN,
+            wire: Versions::SUPPORTED,
             agreed: 1,
         };
-        let no = |_: Class, _: NodeId, _: Bytes| -> Answered { Box::pin(std::future::ready(Err("no".to_owned()))) };
-        let nobody = |_: Connection| -> BoxFuture<'static, ()> { Box::pin(std::future::ready(())) };
+        let no = |_: Class, _: NodeId, _: Bytes| -> ReplyFuture { Box::pin(std::future::ready(Err("no".to_owned()))) };
+        let ignore = |_: Connection| -> BoxFuture<'static, ()> { Box::pin(std::future::ready(())) };
         let nothing = Handlers {
             answer: Arc::new(no),
-            join: Arc::new(nobody),
+            join: Arc::new(ignore),
         };
         let mesh = Mesh::start(settings, nothing, events).unwrap();
-        mesh.members(BTreeMap::from([(a.id(), vec![address(&a)])]));
+        mesh.set_members(BTreeMap::from([(a.id(), vec![address(&a)])]));
         let stage = Self {
             a,
             b,
-            enemy,
-            book: Replica::default(),
+            attacker: enemy,
+            replica: Replica::default(),
             mesh,
             hosts: [one, two, three],
             _events: receiver,
         };
-        until("the attacker is connected", || stage.mesh.has(stage.a.id())).await;
-        stage.settled().await;
+        until("the attacker is connected", || stage.mesh.is_connected(stage.a.id())).await;
+        stage.wait_until_converged().await;
         stage
     }
 
     /// Waits until the honest peers see each other as live and have converged.
-    async fn settled(&self) {
+    async fn wait_until_converged(&self) {
         until("the honest peers see each other as live", || {
             liveness(&self.a, self.b.id()) == Some(Liveness::Live)
                 && liveness(&self.b, self.a.id()) == Some(Liveness::Live)
@@ -181,7 +181,7 @@ impl Stage {
     }
 
     fn name(&self) -> String {
-        self.enemy.key.id().to_string()
+        self.attacker.key.id().to_string()
     }
 
     /// Pushes a batch to the first peer.
@@ -194,9 +194,9 @@ impl Stage {
     }
 
     /// Builds a valid batch of the attacker's own facts.
-    fn says(&mut self, scope: &Scope, writes: Vec<Write>) -> RawFacts {
-        let made = writer::facts(&self.book, &self.enemy.key, scope, writes, stamp(1)).unwrap();
-        self.book.merge(&made.batch).unwrap();
+    fn sign_facts(&mut self, scope: &Scope, writes: Vec<Write>) -> RawFacts {
+        let made = writer::facts(&self.replica, &self.attacker.key, scope, writes, stamp(1)).unwrap();
+        self.replica.merge(&made.batch).unwrap();
         let Batch::Facts(batch) = made.batch else {
             unreachable!()
         };
@@ -204,12 +204,12 @@ impl Stage {
     }
 
     /// Publishes the attacker's node record, so that peers accept its records.
-    async fn introduce(&mut self) {
+    async fn publish_node_record(&mut self) {
         let record = NodeRecord {
             name: label("three"),
-            certificate: self.enemy.certificate.clone(),
+            certificate: self.attacker.certificate.clone(),
             addresses: Vec::new(),
-            wire: Versions::OWN.pair(),
+            wire: Versions::SUPPORTED.pair(),
             intent: true,
             software: String::new(),
         };
@@ -220,36 +220,40 @@ impl Stage {
                 bytes: postcard::to_stdvec(&record).unwrap().into(),
             }),
         };
-        let batch = self.says(&Scope::System, vec![write]);
+        let batch = self.sign_facts(&Scope::System, vec![write]);
         self.push(RawBatch::Facts(batch));
-        let id = self.enemy.key.id();
+        let id = self.attacker.key.id();
         until("both peers list the attacker as a member", || {
             [&self.a, &self.b].iter().all(|peer| liveness(peer, id).is_some())
         })
         .await;
     }
 
-    async fn refused(&self, before: u64) {
+    async fn expect_bad_frame(&self, before: u64) {
         until("the frame is rejected and counted", || {
             counter(&self.a, "bad_frames") > before
         })
         .await;
-        assert!(shows(&self.a, "bad-frame", &[&self.name()]), "{:?}", self.a.alarms());
+        assert!(
+            has_alarm(&self.a, "bad-frame", &[&self.name()]),
+            "{:?}",
+            self.a.alarms()
+        );
     }
 
     /// Opens a raw QUIC connection from the attacker to the first peer.
     async fn connect(&self) -> (Endpoint, Connection) {
-        let roots = Roots::new(self.enemy.manifest.cluster, &self.enemy.bootstrap.cluster.roots).unwrap();
-        let client = tls::member(&self.enemy.key, &self.enemy.certificate, &roots).unwrap();
+        let roots = Roots::new(self.attacker.manifest.cluster, &self.attacker.bootstrap.cluster.roots).unwrap();
+        let client = tls::member(&self.attacker.key, &self.attacker.certificate, &roots).unwrap();
         let endpoint = Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
-        let name = pki::dns_name(self.a.id(), self.enemy.manifest.cluster);
+        let name = pki::dns_name(self.a.id(), self.attacker.manifest.cluster);
         let connecting = endpoint.connect_with(client, address(&self.a), &name).unwrap();
         let connection = timeout(DEADLINE, connecting).await.unwrap().unwrap();
         (endpoint, connection)
     }
 
     /// Sends bytes on the first stream of a new connection, and returns the peer's close code.
-    async fn ended(&self, first: &[u8]) -> VarInt {
+    async fn close_code_after(&self, first: &[u8]) -> VarInt {
         let (_endpoint, connection) = self.connect().await;
         let mut stream = connection.open_uni().await.unwrap();
         stream.write_all(first).await.unwrap();
@@ -261,21 +265,21 @@ impl Stage {
 }
 
 /// Encodes the start of a record stream with this first frame.
-fn opening(frame: &[u8]) -> Vec<u8> {
+fn record_stream(frame: &[u8]) -> Vec<u8> {
     let length = u32::try_from(frame.len()).unwrap().to_be_bytes();
     [&[RECORDS][..], &length, frame].concat()
 }
 
 fn hello(wire: (u16, u16)) -> Vec<u8> {
-    opening(&postcard::to_stdvec(&Hello { wire }).unwrap())
+    record_stream(&postcard::to_stdvec(&Hello { wire }).unwrap())
 }
 
 /// A pending request stays in memory, where it is much larger than on the wire.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn empty_and_oversized_confirmation_requests_are_refused() {
-    let stage = Stage::new().await;
+    let stage = Harness::new().await;
     let versions = |names: std::ops::Range<u64>| {
-        let writer = stage.enemy.key.id();
+        let writer = stage.attacker.key.id();
         let version = |counter| (Key::new("K", "absent"), Dot { writer, counter });
         let (scope, versions) = (red(), names.map(version).collect());
         Mark::Intents { scope, versions }
@@ -289,11 +293,11 @@ async fn empty_and_oversized_confirmation_requests_are_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_anchor_with_completed_handover_frees_keys() {
-    let stage = Stage::new().await;
+    let stage = Harness::new().await;
     let freed = |by: &Membership| {
         let state = by.0.state.clone();
-        async move { rpc::release(&state, state.own(), red(), "10.0.0.1".to_owned()).await }
+        async move { rpc::release(&state, state.id(), red(), "10.0.0.1".to_owned()).await }
     };
     assert_eq!(freed(&stage.a).await, Ok(()));
-    assert_eq!(freed(&stage.b).await, Err(rpc::NOT_SEATED.to_owned()));
+    assert_eq!(freed(&stage.b).await, Err(rpc::HANDOVER_PENDING.to_owned()));
 }

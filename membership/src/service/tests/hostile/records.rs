@@ -4,23 +4,26 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_with_forged_origin_are_rejected() {
-    let mut stage = Stage::new().await;
-    stage.introduce().await;
+    let mut stage = Harness::new().await;
+    stage.publish_node_record().await;
     let root = stage.a.read(|replica| replica.root(&red()));
-    let good = stage.says(&red(), vec![write("a", Some("1"))]);
+    let good = stage.sign_facts(&red(), vec![write("a", Some("1"))]);
     // A fact, a head or both name the other peer as their origin.
-    let fact = Signed::<Fact>::trust(good.facts[0].clone()).unwrap().value().clone();
-    let head = Signed::<crate::record::Head>::trust(good.head.clone())
+    let fact = Signed::<Fact>::decode_unverified(good.facts[0].clone())
         .unwrap()
         .value()
         .clone();
-    let (own, other) = (stage.enemy.key.id(), stage.b.id());
+    let head = Signed::<crate::record::Head>::decode_unverified(good.head.clone())
+        .unwrap()
+        .value()
+        .clone();
+    let (own, other) = (stage.attacker.key.id(), stage.b.id());
     let forged = |origin_of_fact, origin_of_head| {
         let fact = Fact {
             origin: origin_of_fact,
             ..fact.clone()
         };
-        let fact = Signed::sign(fact, &stage.enemy.key).unwrap();
+        let fact = Signed::sign(fact, &stage.attacker.key).unwrap();
         let head = crate::record::Head {
             origin: origin_of_head,
             chain: fact.digest(),
@@ -28,35 +31,35 @@ async fn records_with_forged_origin_are_rejected() {
             ..head.clone()
         };
         RawFacts {
-            head: Signed::sign(head, &stage.enemy.key).unwrap().raw().clone(),
+            head: Signed::sign(head, &stage.attacker.key).unwrap().raw().clone(),
             facts: vec![fact.raw().clone()],
         }
     };
     for (fact, head) in [(other, other), (other, own), (own, other)] {
         let before = counter(&stage.a, "bad_frames");
         stage.push(RawBatch::Facts(forged(fact, head)));
-        stage.refused(before).await;
+        stage.expect_bad_frame(before).await;
     }
     for junk in [&b""[..], b"junk", &[1; 100], &[0xff; 1_000]] {
         let before = counter(&stage.a, "bad_frames");
         stage.send(Bytes::copy_from_slice(junk));
-        stage.refused(before).await;
+        stage.expect_bad_frame(before).await;
     }
     assert_eq!(
         stage.a.read(|replica| replica.root(&red())),
         root,
         "the replica is unchanged"
     );
-    stage.settled().await;
+    stage.wait_until_converged().await;
     assert_eq!(counter(&stage.b, "bad_frames"), 0, "no bad frame was relayed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replays_and_future_timestamps_have_no_lasting_effect() {
-    let mut stage = Stage::new().await;
-    stage.introduce().await;
-    let first = stage.says(&red(), vec![write("a", Some("1"))]);
-    let second = stage.says(&red(), vec![write("a", Some("2"))]);
+    let mut stage = Harness::new().await;
+    stage.publish_node_record().await;
+    let first = stage.sign_facts(&red(), vec![write("a", Some("1"))]);
+    let second = stage.sign_facts(&red(), vec![write("a", Some("2"))]);
     for batch in [&first, &second] {
         stage.push(RawBatch::Facts(batch.clone()));
     }
@@ -64,7 +67,7 @@ async fn replays_and_future_timestamps_have_no_lasting_effect() {
         let shown = |replica: &Replica| {
             Some(
                 replica
-                    .fact(&red(), stage.enemy.key.id(), &Key::new("K", "a"))?
+                    .fact(&red(), stage.attacker.key.id(), &Key::new("K", "a"))?
                     .body
                     .clone()?
                     .bytes,
@@ -87,7 +90,7 @@ async fn replays_and_future_timestamps_have_no_lasting_effect() {
         scope: red(),
         key: Key::new("Network", "lan"),
         dot: Dot {
-            writer: stage.enemy.key.id(),
+            writer: stage.attacker.key.id(),
             counter: u64::MAX,
         },
         context: VersionVector::default(),
@@ -95,7 +98,7 @@ async fn replays_and_future_timestamps_have_no_lasting_effect() {
         author: "enemy".into(),
         body: write("lan", Some("enemy")).body,
     };
-    let version = Signed::sign(intent, &stage.enemy.key).unwrap().raw().clone();
+    let version = Signed::sign(intent, &stage.attacker.key).unwrap().raw().clone();
     stage.push(RawBatch::Intents {
         scope: red(),
         after: VersionVector::default(),
@@ -104,14 +107,14 @@ async fn replays_and_future_timestamps_have_no_lasting_effect() {
     let shown = |peer: &Membership| {
         peer.read(|replica| {
             let siblings = replica.intent(&red(), &Key::new("Network", "lan"))?;
-            Some((siblings.all().count(), siblings.shown().body.clone()?.bytes))
+            Some((siblings.all().count(), siblings.visible().body.clone()?.bytes))
         })
     };
     until("the future-dated object replicates", || shown(&stage.b).is_some()).await;
     let name = stage.name();
     for peer in [&stage.a, &stage.b] {
         until("the future timestamp is counted and reported", || {
-            counter(peer, "stamps_ahead") == 1 && shows(peer, "stamps-ahead", &[&name])
+            counter(peer, "stamps_ahead") == 1 && has_alarm(peer, "stamps-ahead", &[&name])
         })
         .await;
     }
@@ -139,5 +142,5 @@ async fn replays_and_future_timestamps_have_no_lasting_effect() {
         shown(&stage.a) == wanted && shown(&stage.b) == wanted
     })
     .await;
-    stage.settled().await;
+    stage.wait_until_converged().await;
 }

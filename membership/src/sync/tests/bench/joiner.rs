@@ -11,7 +11,7 @@ use bytes::Bytes;
 use nix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-use super::world::{World, dice, newcomer};
+use super::world::{World, newcomer, node_rng};
 use crate::id::NodeId;
 use crate::record::Digest;
 use crate::service::shared::disk::Disk;
@@ -19,10 +19,10 @@ use crate::store::Store;
 use crate::sync::{Effect, Event};
 
 const NODES: usize = 3;
-const HEARD: &str = "FABRIC_HEARD";
+const RECORDING_VAR: &str = "FABRIC_HEARD";
 
 #[derive(Serialize, Deserialize)]
-enum Heard {
+enum RecordedEvent {
     Up(NodeId),
     Frame(NodeId, Bytes),
     Tick,
@@ -31,31 +31,31 @@ enum Heard {
 }
 
 /// A recording of one node's events with their times.
-pub(super) struct Diary(BufWriter<File>);
+pub(super) struct Recording(BufWriter<File>);
 
-impl Diary {
-    pub(super) fn note(&mut self, now: Duration, event: &Event) {
-        let heard = match event {
-            Event::PeerUp(peer) => Heard::Up(*peer),
-            Event::Frame(from, frame) => Heard::Frame(*from, frame.clone()),
-            Event::Tick => Heard::Tick,
+impl Recording {
+    pub(super) fn record(&mut self, now: Duration, event: &Event) {
+        let recorded = match event {
+            Event::PeerUp(peer) => RecordedEvent::Up(*peer),
+            Event::Frame(from, frame) => RecordedEvent::Frame(*from, frame.clone()),
+            Event::Tick => RecordedEvent::Tick,
             Event::PeerDown(_) | Event::LocalBatch(_) => unreachable!("the joiner stays connected and writes nothing"),
         };
-        self.add(now, &heard);
+        self.add(now, &recorded);
     }
 
-    fn add(&mut self, now: Duration, heard: &Heard) {
-        let entry = postcard::to_stdvec(&(now, heard)).unwrap();
+    fn add(&mut self, now: Duration, recorded: &RecordedEvent) {
+        let entry = postcard::to_stdvec(&(now, recorded)).unwrap();
         self.0.write_all(&(entry.len() as u64).to_le_bytes()).unwrap();
         self.0.write_all(&entry).unwrap();
     }
 }
 
-fn next(diary: &mut impl Read) -> (Duration, Heard) {
+fn next(recording: &mut impl Read) -> (Duration, RecordedEvent) {
     let mut length = [0; 8];
-    diary.read_exact(&mut length).unwrap();
+    recording.read_exact(&mut length).unwrap();
     let mut entry = vec![0; u64::from_le_bytes(length) as usize];
-    diary.read_exact(&mut entry).unwrap();
+    recording.read_exact(&mut entry).unwrap();
     postcard::from_bytes(&entry).unwrap()
 }
 
@@ -63,12 +63,12 @@ fn next(diary: &mut impl Read) -> (Duration, Heard) {
 #[test]
 #[ignore = "benchmark"]
 fn full() {
-    match std::env::var_os(HEARD) {
-        Some(diary) => hear(Path::new(&diary)),
+    match std::env::var_os(RECORDING_VAR) {
+        Some(path) => replay(Path::new(&path)),
         None => {
             let directory = tempfile::tempdir().unwrap();
-            let diary = directory.path().join("heard");
-            simulate(&diary);
+            let path = directory.path().join("heard");
+            simulate(&path);
             let mut again = Command::new(std::env::current_exe().unwrap());
             again.args([
                 "--ignored",
@@ -76,45 +76,45 @@ fn full() {
                 "--exact",
                 "sync::tests::bench::joiner::full",
             ]);
-            assert!(again.env(HEARD, diary).status().unwrap().success());
+            assert!(again.env(RECORDING_VAR, path).status().unwrap().success());
         }
     }
 }
 
-fn simulate(diary: &Path) {
+fn simulate(recording: &Path) {
     let objects = std::env::var("FABRIC_OBJECTS").map_or(100_000, |count| count.parse().unwrap());
     let mut world = World::new(NODES, objects);
-    world.heard = Some(Diary(BufWriter::new(File::create(diary).unwrap())));
+    world.recording = Some(Recording(BufWriter::new(File::create(recording).unwrap())));
     world.start_ticks();
     for (node, other) in [(0, 1), (0, 2), (1, 2)] {
-        world.introduce(node, other);
+        world.connect_pair(node, other);
     }
-    while !world.agree() {
+    while !world.is_converged() {
         world.run(world.now + Duration::from_millis(50));
         assert!(world.now < Duration::from_secs(600), "the joiner did not converge");
     }
-    let mut diary = world.heard.take().unwrap();
-    diary.add(world.now, &Heard::Whole(world.root()));
+    let mut recording = world.recording.take().unwrap();
+    recording.add(world.now, &RecordedEvent::Whole(world.root()));
 }
 
-fn hear(diary: &Path) {
-    let mut diary = BufReader::new(File::open(diary).unwrap());
+fn replay(recording: &Path) {
+    let mut recording = BufReader::new(File::open(recording).unwrap());
     let directory = tempfile::tempdir().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    let (mut joiner, mut dice) = (newcomer(NODES), dice(NODES - 1));
+    let (mut joiner, mut rng) = (newcomer(NODES), node_rng(NODES - 1));
     let store = Store::open(&directory.path().join("store")).unwrap();
     let disk = Disk::start(store, |error| panic!("{error}")).unwrap();
     let before = resident("VmRSS:");
-    let (began, worked_before) = (clock(), processor());
+    let (began, worked_before) = (clock(), cpu_time());
     let (simulated, root) = loop {
-        let (now, heard) = next(&mut diary);
-        let event = match heard {
-            Heard::Up(peer) => Event::PeerUp(peer),
-            Heard::Frame(from, frame) => Event::Frame(from, frame),
-            Heard::Tick => Event::Tick,
-            Heard::Whole(root) => break (now, root),
+        let (now, recorded) = next(&mut recording);
+        let event = match recorded {
+            RecordedEvent::Up(peer) => Event::PeerUp(peer),
+            RecordedEvent::Frame(from, frame) => Event::Frame(from, frame),
+            RecordedEvent::Tick => Event::Tick,
+            RecordedEvent::Whole(root) => break (now, root),
         };
-        for effect in joiner.handle(event, now, &mut dice) {
+        for effect in joiner.handle(event, now, &mut rng) {
             if let Effect::Persist(change) = effect {
                 runtime.block_on(disk.commit_later(change)).unwrap();
             }
@@ -135,7 +135,7 @@ fn hear(diary: &Path) {
             .sum::<usize>(),
         simulated.as_secs_f64(),
         began.elapsed().as_secs_f64(),
-        (processor() - worked_before).as_secs_f64(),
+        (cpu_time() - worked_before).as_secs_f64(),
         resident("VmRSS:").saturating_sub(before),
         resident("VmHWM:").saturating_sub(before),
     );
@@ -148,7 +148,7 @@ fn clock() -> std::time::Instant {
 }
 
 /// CPU time of all threads of this process.
-fn processor() -> Duration {
+fn cpu_time() -> Duration {
     clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).unwrap().into()
 }
 

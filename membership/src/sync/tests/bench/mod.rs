@@ -22,7 +22,7 @@ fn push_alone_reaches_all_nodes_of_large_cluster() {
     world.connect();
     for number in 0..std::env::var_os("FABRIC_LONG").map_or(25, |_| 100) {
         let node = world.rng.random_range(0..60);
-        let took = world.spread(node, &format!("n{number}"));
+        let took = world.measure_propagation(node, &format!("n{number}"));
         assert!(took < Duration::from_millis(100), "{took:?}");
     }
     let copies = world.copies_per_write_and_peer();
@@ -43,7 +43,7 @@ fn state() {
         let mut took: Vec<Duration> = (0..WRITES)
             .map(|number| {
                 let node = world.rng.random_range(0..nodes);
-                let took = world.spread(node, &format!("n{number}"));
+                let took = world.measure_propagation(node, &format!("n{number}"));
                 world.run(world.now + Duration::from_millis(250));
                 took
             })
@@ -77,7 +77,7 @@ fn heal(world: &mut World) -> Duration {
     }
     world.split = false;
     let healed = world.now;
-    while !world.agree() {
+    while !world.is_converged() {
         world.run(world.now + Duration::from_millis(50));
         assert!(
             world.now < healed + Duration::from_secs(120),

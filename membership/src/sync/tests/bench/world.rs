@@ -8,42 +8,42 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::joiner::Diary;
+use super::joiner::Recording;
 use crate::record::signed::Signer;
 use crate::record::{Digest, Dot, Key};
 use crate::replica::writer;
-use crate::sim::fixture::{Host, Trusting, domain, stamp, write};
+use crate::sim::fixture::{Host, StubCertifier, domain, stamp, write};
 use crate::sync::*;
 use crate::wire::{self, RawBatch};
 
 /// Minimum one-way link delay. The maximum is ten times as long.
 const DELAY: Duration = Duration::from_micros(200);
 /// Timeout for a write to reach all nodes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
-enum Happening {
+enum SimEvent {
     Arrive { from: usize, to: usize, frame: Bytes },
     Tick(usize),
 }
 
 /// A write that is propagating.
-struct Written {
+struct TrackedWrite {
     key: Key,
     dot: Dot,
     /// The nodes that have not received it yet.
-    without: BTreeSet<usize>,
+    pending_nodes: BTreeSet<usize>,
 }
 
 pub(super) struct World {
     hosts: Vec<Host>,
     index: BTreeMap<NodeId, usize>,
-    syncs: Vec<Sync>,
+    syncs: Vec<Replicator>,
     /// One RNG per node, so that replaying a node's events reproduces its behaviour.
-    dice: Vec<StdRng>,
-    written: Option<Written>,
+    rngs: Vec<StdRng>,
+    written: Option<TrackedWrite>,
     writes: u64,
     queue: BinaryHeap<Reverse<(Duration, u64)>>,
-    happenings: BTreeMap<u64, Happening>,
+    events: BTreeMap<u64, SimEvent>,
     order: u64,
     pub(super) now: Duration,
     pub(super) rng: StdRng,
@@ -54,9 +54,9 @@ pub(super) struct World {
     /// Links between odd and even nodes are cut.
     pub(super) split: bool,
     /// Arrival time of each link's last frame, to keep frames in order as a stream does.
-    last: BTreeMap<(usize, usize), Duration>,
+    last_arrival: BTreeMap<(usize, usize), Duration>,
     /// Records the events of the last node.
-    pub(super) heard: Option<Diary>,
+    pub(super) recording: Option<Recording>,
 }
 
 /// The node records of all hosts.
@@ -69,21 +69,21 @@ fn records(hosts: &[Host]) -> Vec<Batch> {
 }
 
 /// Starts a node with these node records and contents.
-fn start(host: &Host, known: &[Batch], contents: &[Batch]) -> Sync {
+fn start(host: &Host, known: &[Batch], contents: &[Batch]) -> Replicator {
     let mut replica = Replica::default();
     for batch in known.iter().chain(contents) {
         replica.merge(batch).unwrap();
     }
-    Sync::new(&host.public(), replica, Box::new(Trusting))
+    Replicator::new(&host.public(), replica, Box::new(StubCertifier))
 }
 
 /// A node's seeded RNG.
-pub(super) fn dice(node: usize) -> StdRng {
+pub(super) fn node_rng(node: usize) -> StdRng {
     StdRng::seed_from_u64(100 + node as u64)
 }
 
 /// The initial state of the last node in a cluster of this size.
-pub(super) fn newcomer(nodes: usize) -> Sync {
+pub(super) fn newcomer(nodes: usize) -> Replicator {
     let hosts: Vec<Host> = (0..nodes).map(Host::numbered).collect();
     start(&hosts[nodes - 1], &records(&hosts), &[])
 }
@@ -101,12 +101,12 @@ impl World {
             syncs: numbered()
                 .map(|(node, host)| start(host, &known, contents_of(node)))
                 .collect(),
-            dice: (0..nodes).map(dice).collect(),
+            rngs: (0..nodes).map(node_rng).collect(),
             hosts,
             written: None,
             writes: 0,
             queue: BinaryHeap::new(),
-            happenings: BTreeMap::new(),
+            events: BTreeMap::new(),
             order: 0,
             now: Duration::ZERO,
             rng: StdRng::seed_from_u64(1),
@@ -114,8 +114,8 @@ impl World {
             bytes: 0,
             copies: 0,
             split: false,
-            last: BTreeMap::new(),
-            heard: None,
+            last_arrival: BTreeMap::new(),
+            recording: None,
         }
     }
 
@@ -124,13 +124,13 @@ impl World {
         for node in 0..self.peers() {
             for other in (0..self.peers()).filter(|other| *other != node) {
                 let peer = self.hosts[other].id();
-                drop(self.syncs[node].handle(Event::PeerUp(peer), Duration::ZERO, &mut self.dice[node]));
+                drop(self.syncs[node].handle(Event::PeerUp(peer), Duration::ZERO, &mut self.rngs[node]));
             }
         }
     }
 
     /// Connects two nodes and delivers their hellos.
-    pub(super) fn introduce(&mut self, node: usize, other: usize) {
+    pub(super) fn connect_pair(&mut self, node: usize, other: usize) {
         let ids = [node, other].map(|node| self.hosts[node].id());
         self.event(node, Event::PeerUp(ids[1]));
         self.event(other, Event::PeerUp(ids[0]));
@@ -139,7 +139,7 @@ impl World {
     pub(super) fn start_ticks(&mut self) {
         for node in 0..self.peers() {
             let first = self.rng.random_range(0..250);
-            self.after(Duration::from_millis(first), Happening::Tick(node));
+            self.schedule(Duration::from_millis(first), SimEvent::Tick(node));
         }
     }
 
@@ -147,17 +147,17 @@ impl World {
         self.hosts.len()
     }
 
-    fn after(&mut self, time: Duration, happening: Happening) {
+    fn schedule(&mut self, time: Duration, happening: SimEvent) {
         self.order += 1;
         self.queue.push(Reverse((self.now + time, self.order)));
-        self.happenings.insert(self.order, happening);
+        self.events.insert(self.order, happening);
     }
 
     fn event(&mut self, node: usize, event: Event) {
-        if let Some(heard) = self.heard.as_mut().filter(|_| node + 1 == self.hosts.len()) {
-            heard.note(self.now, &event);
+        if let Some(recording) = self.recording.as_mut().filter(|_| node + 1 == self.hosts.len()) {
+            recording.record(self.now, &event);
         }
-        let effects = self.syncs[node].handle(event, self.now, &mut self.dice[node]);
+        let effects = self.syncs[node].handle(event, self.now, &mut self.rngs[node]);
         for effect in effects {
             if let Effect::Send { to, frame } = effect {
                 self.send(node, self.index[&to], frame);
@@ -173,10 +173,10 @@ impl World {
         }
         if !self.split || from % 2 == to % 2 {
             let arrives = self.now + DELAY.mul_f64(self.rng.random_range(1.0..10.0));
-            let last = self.last.entry((from, to)).or_default();
+            let last = self.last_arrival.entry((from, to)).or_default();
             *last = (*last).max(arrives);
             let late = *last - self.now;
-            self.after(late, Happening::Arrive { from, to, frame });
+            self.schedule(late, SimEvent::Arrive { from, to, frame });
         }
     }
 
@@ -187,15 +187,15 @@ impl World {
         };
         self.queue.pop();
         self.now = at;
-        match self.happenings.remove(&order).unwrap() {
-            Happening::Arrive { from, to, frame } => {
+        match self.events.remove(&order).unwrap() {
+            SimEvent::Arrive { from, to, frame } => {
                 let from = self.hosts[from].id();
                 self.event(to, Event::Frame(from, frame));
-                self.note(to);
+                self.check_arrival(to);
             }
-            Happening::Tick(node) => {
+            SimEvent::Tick(node) => {
                 self.event(node, Event::Tick);
-                self.after(TICK, Happening::Tick(node));
+                self.schedule(TICK, SimEvent::Tick(node));
             }
         }
         true
@@ -206,8 +206,12 @@ impl World {
         self.now = until;
     }
 
-    fn note(&mut self, node: usize) {
-        if let Some(Written { key, dot, without }) = &mut self.written
+    fn check_arrival(&mut self, node: usize) {
+        if let Some(TrackedWrite {
+            key,
+            dot,
+            pending_nodes: without,
+        }) = &mut self.written
             && without.contains(&node)
             && self.syncs[node].replica().has_version(&domain("red"), key, *dot)
         {
@@ -229,16 +233,29 @@ impl World {
 
     /// Writes an object and returns the time until all nodes have it. Also counts how often the object is sent,
     /// including the redundant forwarding after the last node has received it.
-    pub(super) fn spread(&mut self, node: usize, name: &str) -> Duration {
+    pub(super) fn measure_propagation(&mut self, node: usize, name: &str) -> Duration {
         let (began, made) = (self.now, self.author(node, name));
         let (key, dot) = made.dots[0].clone();
         let without = (0..self.peers()).filter(|other| *other != node).collect();
-        self.written = Some(Written { key, dot, without });
+        self.written = Some(TrackedWrite {
+            key,
+            dot,
+            pending_nodes: without,
+        });
         self.writes += 1;
         self.event(node, Event::LocalBatch(made.batch));
-        while let Some(Written { without, .. }) = self.written.as_ref().filter(|written| !written.without.is_empty()) {
+        while let Some(TrackedWrite {
+            pending_nodes: without, ..
+        }) = self
+            .written
+            .as_ref()
+            .filter(|written| !written.pending_nodes.is_empty())
+        {
             let missing = without.len();
-            assert!(self.step(began + PATIENCE), "{missing} nodes never received {name}");
+            assert!(
+                self.step(began + WRITE_TIMEOUT),
+                "{missing} nodes never received {name}"
+            );
         }
         let took = self.now - began;
         self.run(self.now + DELAY * 20);
@@ -254,7 +271,7 @@ impl World {
         self.syncs[0].replica().root_of_roots()
     }
 
-    pub(super) fn agree(&self) -> bool {
+    pub(super) fn is_converged(&self) -> bool {
         let root = self.root();
         self.syncs.iter().all(|sync| sync.replica().root_of_roots() == root)
     }
@@ -276,11 +293,13 @@ fn copies(frame: &Bytes) -> u64 {
 
 /// Objects the size of endpoints, about 250 bytes each, written by the first host in one domain.
 fn contents(hosts: &[Host], objects: usize) -> Vec<Batch> {
-    let (mut book, text) = (Replica::default(), "x".repeat(250));
+    let (mut replica, text) = (Replica::default(), "x".repeat(250));
     let batches = (0..objects).step_by(250).map(|from| {
         let names = from..objects.min(from + 250);
         let writes = names.map(|n| write(&format!("endpoint-{n}"), Some(&text))).collect();
-        hosts[0].wants(&mut book, &domain("red"), from as u64, writes).batch
+        hosts[0]
+            .write_intents(&mut replica, &domain("red"), from as u64, writes)
+            .batch
     });
     batches.collect()
 }

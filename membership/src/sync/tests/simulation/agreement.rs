@@ -8,20 +8,23 @@ use crate::record::{Digest, Dot, Intent, Key};
 use crate::sync::*;
 
 /// Whether this version is the write `dot`, or has it in its context.
-pub(super) fn knows(version: &Intent, dot: Dot) -> bool {
+pub(super) fn includes(version: &Intent, dot: Dot) -> bool {
     version.dot == dot || version.context.contains(dot)
 }
 
 pub(super) fn holds(replica: &Replica, scope: &Scope, key: &Key, dot: Dot) -> bool {
     let siblings = replica.intent(scope, key);
-    siblings.is_some_and(|siblings| siblings.all().any(|version| knows(version, dot)))
+    siblings.is_some_and(|siblings| siblings.all().any(|version| includes(version, dot)))
 }
 
 impl World {
     /// Whether a deletion superseded this version, so that it may have been collected.
     pub(super) fn is_deleted(&self, scope: &Scope, key: &Key, dot: Dot) -> bool {
-        let made = self.made.get(&(scope.clone(), key.clone()));
-        made.is_some_and(|made| made.iter().any(|version| version.body.is_none() && knows(version, dot)))
+        let made = self.written_versions.get(&(scope.clone(), key.clone()));
+        made.is_some_and(|made| {
+            made.iter()
+                .any(|version| version.body.is_none() && includes(version, dot))
+        })
     }
 
     /// Checks that a node sees each batch of objects entirely or not at all, even with a restored disk.
@@ -31,21 +34,24 @@ impl World {
     /// * until convergence, batches that a node's removal invalidated, or that invalidated versions partly replaced;
     /// * all batches while a relay is malicious, because a batch is not signed as a whole;
     /// * the batches of a cloned or restored writer, which supersedes its own lost writes one object at a time.
-    pub(super) fn check_wholeness(&self, node: usize) {
-        if self.liar.is_some() {
+    pub(super) fn check_atomic_visibility(&self, node: usize) {
+        if self.malicious_relay.is_some() {
             return;
         }
         let replica = self.nodes[node].sync.replica();
         for Ack { mark, .. } in &self.acknowledged {
             let Mark::Intents { scope, dots } = mark else { continue };
-            if self.twice.is_some() && dots.iter().all(|(_, dot)| Some(dot.writer) == self.twice) {
+            if self.cloned.is_some() && dots.iter().all(|(_, dot)| Some(dot.writer) == self.cloned) {
                 continue;
             }
             let forgets = |node: &Node| node.restored && dots.iter().all(|(_, dot)| dot.writer == node.id);
             if self.nodes.iter().any(forgets) {
                 continue;
             }
-            if dots.iter().any(|(key, dot)| self.is_covered(scope, key, *dot)) {
+            if dots
+                .iter()
+                .any(|(key, dot)| self.is_affected_by_removal(scope, key, *dot))
+            {
                 continue;
             }
             let here = |(key, dot): &&(Key, Dot)| holds(replica, scope, key, *dot);
@@ -72,7 +78,7 @@ impl World {
         self.nodes.iter().enumerate().filter(here).map(|(_, node)| node)
     }
 
-    pub(super) fn agree(&self) -> bool {
+    pub(super) fn is_converged(&self) -> bool {
         let roots = self.roots();
         roots.iter().all(|root| *root == roots[0]) && self.members().all(|node| !node.writing)
     }
@@ -82,7 +88,7 @@ impl World {
         self.members().all(|node| {
             let replica = node.sync.replica();
             let done = |scope| {
-                let survey = replica.survey(scope);
+                let survey = replica.tombstone_summary(scope);
                 survey.count == 0 || !survey.open.is_empty()
             };
             replica.scopes().all(done)
@@ -90,7 +96,7 @@ impl World {
     }
 
     /// Dumps the state of all nodes for a failure message.
-    pub(super) fn differences(&self) -> String {
+    pub(super) fn dump_state(&self) -> String {
         let mut words = String::new();
         for node in &self.nodes {
             let replica = node.sync.replica();
@@ -111,7 +117,7 @@ impl World {
     pub(super) fn check_acknowledged(&self) {
         for node in self.members() {
             let replica = node.sync.replica();
-            let mut said: BTreeMap<_, (Stamp, Option<Bytes>)> = BTreeMap::new();
+            let mut latest: BTreeMap<_, (Stamp, Option<Bytes>)> = BTreeMap::new();
             for Ack { mark, .. } in &self.acknowledged {
                 match mark {
                     Mark::Intents { scope, dots } => self.check_objects(replica, scope, dots),
@@ -121,23 +127,23 @@ impl World {
                         epoch,
                         seq,
                         stamp,
-                        said: batch,
+                        published: batch,
                     } => {
                         assert!(replica.has_facts(scope, *origin, *epoch, *seq), "{mark:?} is lost");
                         let of = |(key, body): (&Key, &Option<Bytes>)| {
                             ((scope.clone(), *origin, key.clone()), (*stamp, body.clone()))
                         };
-                        said.extend(batch.iter().map(of));
+                        latest.extend(batch.iter().map(of));
                     }
                 }
             }
-            for (of, (stamp, body)) in said {
+            for (of, (stamp, body)) in latest {
                 let held = replica
                     .fact(&of.0, of.1, &of.2)
                     .and_then(|fact| fact.body.as_ref())
                     .map(|body| body.bytes.clone());
                 // A later fact may have replaced it, even one that was unacknowledged or presumed lost.
-                let later = self.said[&of].iter().filter(|(at, _)| *at > stamp);
+                let later = self.written_facts[&of].iter().filter(|(at, _)| *at > stamp);
                 let fine = held == body || later.into_iter().any(|(_, body)| held == *body);
                 assert!(fine, "{of:?} is {held:?}, not {body:?}");
             }
@@ -152,7 +158,7 @@ impl World {
                 there || self.is_deleted(scope, key, *dot),
                 "{scope} {key} {dot:?} is lost"
             );
-            let made = self.made[&(scope.clone(), key.clone())].iter();
+            let made = self.written_versions[&(scope.clone(), key.clone())].iter();
             let Some(written) = made.clone().find(|version| version.dot == *dot) else {
                 continue;
             };

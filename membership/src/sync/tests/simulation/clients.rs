@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use rand::Rng;
 
-use super::agreement::knows;
-use super::scenarios::quiet;
+use super::agreement::includes;
+use super::scenarios::faultless_world;
 use super::{Ack, HOUR, Mark, World};
 use crate::id::Scope;
 use crate::record::{Dot, Intent, Key};
 use crate::replica::siblings::Siblings;
 use crate::sim::fixture::{domain, write};
 
-const PATIENT: usize = 3;
-const HASTY: usize = 2;
+const PATIENT_CLIENTS: usize = 3;
+const HASTY_CLIENTS: usize = 2;
 
 /// A client's write history.
 #[derive(Debug, Default)]
@@ -27,7 +27,7 @@ pub(super) struct Client {
     /// The versions of all writes.
     all: Vec<Dot>,
     /// Whether it stopped waiting for some earlier writes because a node lost its disk.
-    forgot: bool,
+    lost_writes: bool,
 }
 
 impl Client {
@@ -35,7 +35,7 @@ impl Client {
     pub(super) fn forget(&mut self, node: usize) {
         let before = self.writes.len();
         self.writes.retain(|(through, _)| *through != node);
-        self.forgot |= self.writes.len() != before;
+        self.lost_writes |= self.writes.len() != before;
     }
 }
 
@@ -45,18 +45,18 @@ fn name(client: usize) -> String {
 
 /// Hasty clients use a separate scope, because their unresolved conflicts block tombstone collection.
 fn scope(client: usize) -> Scope {
-    domain(if client < PATIENT { "red" } else { "green" })
+    domain(if client < PATIENT_CLIENTS { "red" } else { "green" })
 }
 
 impl World {
     pub(super) fn open_clients(&mut self) {
-        let hasty = if self.weather.hasty { HASTY } else { 0 };
-        self.clients.resize_with(PATIENT + hasty, Client::default);
+        let hasty = if self.faults.hasty_clients { HASTY_CLIENTS } else { 0 };
+        self.clients.resize_with(PATIENT_CLIENTS + hasty, Client::default);
     }
 
     pub(super) fn write_as_client(&mut self) {
         let client = self.rng.random_range(0..self.clients.len());
-        for _ in 0..if client < PATIENT { 1 } else { 3 } {
+        for _ in 0..if client < PATIENT_CLIENTS { 1 } else { 3 } {
             let node = self.rng.random_range(0..self.nodes.len());
             self.write_through(node, client);
         }
@@ -67,13 +67,13 @@ impl World {
         let key = Key::new("K", &name);
         let last = self.clients[client].writes.last().map(|(_, dot)| *dot);
         let replica = self.nodes[node].sync.replica();
-        if client < PATIENT && last.is_some_and(|last| !replica.has_version(&scope, &key, last)) {
+        if client < PATIENT_CLIENTS && last.is_some_and(|last| !replica.has_version(&scope, &key, last)) {
             return;
         }
         let text = self.order.to_string();
         let kept = self.rng.random_bool(0.6);
         for (_, dot) in self
-            .want(node, scope, vec![write(&name, kept.then_some(&text))])
+            .write_objects(node, scope, vec![write(&name, kept.then_some(&text))])
             .into_iter()
             .flatten()
         {
@@ -86,7 +86,7 @@ impl World {
     /// one. The key may be absent only if such a write deleted it. Hasty clients get only the general check that an
     /// acknowledged write is stored or superseded.
     pub(super) fn check_clients(&self) {
-        for (number, client) in self.clients.iter().enumerate().take(PATIENT) {
+        for (number, client) in self.clients.iter().enumerate().take(PATIENT_CLIENTS) {
             let key = Key::new("K", &name(number));
             let is_acknowledged = |dot: &Dot| {
                 let with =
@@ -99,7 +99,7 @@ impl World {
             for node in self.members() {
                 let held = node.sync.replica().intent(&domain("red"), &key);
                 assert!(
-                    self.is_right(client, &key, last, held),
+                    self.is_valid_final_value(client, &key, last, held),
                     "{key} is {held:?}, the last write was {:?}",
                     client.all[last]
                 );
@@ -107,17 +107,17 @@ impl World {
         }
     }
 
-    fn is_right(&self, client: &Client, key: &Key, last: usize, held: Option<&Siblings>) -> bool {
+    fn is_valid_final_value(&self, client: &Client, key: &Key, last: usize, held: Option<&Siblings>) -> bool {
         let (written, later) = (client.all[last], &client.all[last..]);
-        let made = self.made[&(domain("red"), key.clone())].iter();
+        let made = self.written_versions[&(domain("red"), key.clone())].iter();
         let deletes = |version: &&Intent| version.body.is_none() && later.contains(&version.dot);
         let Some(held) = held else {
-            return made.clone().filter(deletes).any(|version| knows(version, written));
+            return made.clone().filter(deletes).any(|version| includes(version, written));
         };
-        let shown = held.shown();
+        let shown = held.visible();
         // After a disk loss, the client's later writes may be siblings of its earlier ones.
-        let beside = || client.forgot && client.all.contains(&shown.dot);
-        later.contains(&shown.dot) || knows(shown, written) || beside()
+        let beside = || client.lost_writes && client.all.contains(&shown.dot);
+        later.contains(&shown.dot) || includes(shown, written) || beside()
     }
 }
 
@@ -136,23 +136,23 @@ fn texts(world: &World, node: usize) -> Vec<Vec<u8>> {
 
 #[test]
 fn concurrent_write_through_lagging_clock_is_kept_as_sibling() {
-    let mut world = quiet(3);
+    let mut world = faultless_world(3);
     world.quiet = true;
     (world.nodes[0].skew, world.nodes[1].skew) = (HOUR + Duration::from_secs(5), HOUR);
-    world.go_on(Duration::from_secs(5));
+    world.advance(Duration::from_secs(5));
     let writes = |world: &mut World, node, text| {
-        let made = world.want(node, domain("red"), vec![write("own", Some(text))]);
+        let made = world.write_objects(node, domain("red"), vec![write("own", Some(text))]);
         assert!(made.is_some(), "the node must not be busy");
     };
     writes(&mut world, 0, "first");
     writes(&mut world, 1, "last");
-    world.go_on(Duration::from_secs(5));
+    world.advance(Duration::from_secs(5));
     for node in 0..3 {
         assert_eq!(texts(&world, node), [&b"first"[..], b"last"]);
     }
     // The next write resolves the conflict, regardless of clock skew.
     writes(&mut world, 1, "settled");
-    world.go_on(Duration::from_secs(5));
+    world.advance(Duration::from_secs(5));
     for node in 0..3 {
         assert_eq!(texts(&world, node), [b"settled"]);
     }

@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use rand::Rng;
 
-use super::scenarios::calm;
-use super::{Event, Happening, Weather, World};
+use super::scenarios::no_faults;
+use super::{Event, FaultProfile, SimEvent, World};
 use crate::id::NodeId;
 use crate::mesh::dialer::Dialer;
 use crate::replica::gc;
 
 /// The policy's poll interval and the timeout of an unanswered dial, in milliseconds.
-const PACE: u64 = 100;
-const DEADLINE: u64 = 5_000;
+const POLL_INTERVAL_MS: u64 = 100;
+const DIAL_TIMEOUT_MS: u64 = 5_000;
 
 /// The dialling state of all nodes.
 pub(super) struct Dialers {
@@ -53,20 +53,20 @@ impl World {
         }
         mesh.dialers[node] = Dialer::new(id);
         mesh.known[node] = self.nodes.iter().map(|node| node.id).collect();
-        self.meet(node);
-        let life = self.nodes[node].life;
-        self.after(0, Happening::Dial { node, life });
+        self.update_dialer(node);
+        let life = self.nodes[node].incarnation;
+        self.schedule(0, SimEvent::Dial { node, life });
     }
 
     /// Adds the members in a node's replica to its dialer.
-    pub(super) fn meet(&mut self, node: usize) {
+    pub(super) fn update_dialer(&mut self, node: usize) {
         let Some(mesh) = self.dialers.as_mut().filter(|mesh| node < mesh.dialers.len()) else {
             return;
         };
         mesh.known[node].extend(gc::members(self.nodes[node].sync.replica()));
         let anywhere = SocketAddr::from(([192, 0, 2, 1], 7790));
         let members = mesh.known[node].iter().map(|id| (*id, vec![anywhere])).collect();
-        mesh.dialers[node].members(members, mesh.start + self.now);
+        mesh.dialers[node].set_members(members, mesh.start + self.now);
     }
 
     /// Starts the dials that are due on a node.
@@ -74,17 +74,17 @@ impl World {
         let Some(mesh) = &mut self.dialers else { return };
         for (peer, _) in mesh.dialers[node].due(mesh.start + self.now) {
             *self.counts.entry("dials").or_default() += 1;
-            let to = self.heard_as(node, peer);
+            let to = self.resolve(node, peer);
             let answered = self.reaches(node, to);
             let late = if answered {
                 self.rng.random_range(1..200)
             } else {
-                DEADLINE
+                DIAL_TIMEOUT_MS
             };
-            let lives = [node, to].map(|node| self.nodes[node].life);
-            self.after(
+            let lives = [node, to].map(|node| self.nodes[node].incarnation);
+            self.schedule(
                 late,
-                Happening::Dialled {
+                SimEvent::Dialled {
                     from: node,
                     to,
                     lives,
@@ -92,20 +92,20 @@ impl World {
                 },
             );
         }
-        let life = self.nodes[node].life;
-        self.after(PACE * self.haste, Happening::Dial { node, life });
+        let life = self.nodes[node].incarnation;
+        self.schedule(POLL_INTERVAL_MS * self.time_scale, SimEvent::Dial { node, life });
     }
 
     fn reaches(&self, from: usize, to: usize) -> bool {
         let cut = [(from, to), (to, from)].iter().any(|link| self.cut.contains(link));
-        self.nodes[to].up && !cut && !self.stalled.contains_key(&to) && !self.are_parted(from, to)
+        self.nodes[to].up && !cut && !self.stalled.contains_key(&to) && !self.are_separated_by_removal(from, to)
     }
 
     /// Completes a dial. `stands` is whether it succeeded.
-    pub(super) fn dialled(&mut self, from: usize, to: usize, stands: bool) {
+    pub(super) fn dialled(&mut self, from: usize, to: usize, connected: bool) {
         let ids = [from, to].map(|node| self.nodes[node].id);
         let Some(mesh) = &mut self.dialers else { return };
-        if !stands {
+        if !connected {
             return mesh.dialers[from].failed(ids[1], mesh.start + self.now, &mut self.rng);
         }
         mesh.dialers[from].connected(ids[1]);
@@ -117,7 +117,7 @@ impl World {
     }
 
     /// Drops the link from `other` to a crashed node. Returns whether there was one.
-    pub(super) fn hangs_up(&mut self, node: usize, other: usize) -> bool {
+    pub(super) fn drop_link(&mut self, node: usize, other: usize) -> bool {
         let id = self.nodes[node].id;
         let Some(mesh) = &mut self.dialers else { return true };
         let was_linked = mesh.links.remove(&pair(node, other));
@@ -135,9 +135,15 @@ impl World {
 #[test]
 fn mesh_reconnects_after_crash_and_partition() {
     const ALL: usize = 5 * 4 / 2;
-    let mut world = World::new(7, Weather { dials: true, ..calm(5) });
+    let mut world = World::new(
+        7,
+        FaultProfile {
+            dials: true,
+            ..no_faults(5)
+        },
+    );
     world.quiet = true;
-    let wait = |world: &mut World, seconds| world.go_on(Duration::from_secs(seconds));
+    let wait = |world: &mut World, seconds| world.advance(Duration::from_secs(seconds));
     wait(&mut world, 2);
     assert_eq!(world.links(), ALL);
     world.crash(0);
@@ -151,7 +157,7 @@ fn mesh_reconnects_after_crash_and_partition() {
         "a restarted node dials regardless of its peers' backoff"
     );
     // Both sides restart while partitioned, so all dials between them fail and back off to several seconds.
-    world.black_out();
+    world.power_failure();
     world.split_in(2);
     wait(&mut world, 60);
     assert_eq!(world.links(), 1 + 3);

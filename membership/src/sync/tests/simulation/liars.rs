@@ -5,7 +5,7 @@
 use rand::Rng;
 use rand::seq::SliceRandom;
 
-use super::seeds::weather;
+use super::seeds::default_profile;
 use super::*;
 use crate::record::signed::{Raw, Signed};
 use crate::record::{Digest, Fact};
@@ -15,74 +15,74 @@ use crate::sim::seeds;
 use crate::wire::{self, Item, Message, Part, RawBatch};
 
 /// Number of sent frames kept for replay.
-const KEPT: usize = 64;
+const REPLAY_BUFFER: usize = 64;
 
 /// The malicious relay.
 #[derive(Debug)]
-pub(super) struct Liar {
+pub(super) struct MaliciousRelay {
     pub(super) node: usize,
     /// Earlier frames with their destinations.
-    former: Vec<(NodeId, Bytes)>,
+    sent: Vec<(NodeId, Bytes)>,
     /// Number of frames that it dropped, altered or replayed.
-    lies: usize,
+    tampered: usize,
     /// If set, the relay only omits this origin's first fact from each frame.
-    keeps_back: Option<NodeId>,
+    withholds: Option<NodeId>,
 }
 
-impl Liar {
-    fn keeping_back(node: usize, of: NodeId) -> Self {
+impl MaliciousRelay {
+    fn withholding(node: usize, of: NodeId) -> Self {
         Self {
             node,
-            former: Vec::new(),
-            lies: 0,
-            keeps_back: Some(of),
+            sent: Vec::new(),
+            tampered: 0,
+            withholds: Some(of),
         }
     }
 
     /// The frames that the relay sends in place of this one.
-    pub(super) fn twist(&mut self, to: NodeId, frame: &Bytes, rng: &mut StdRng) -> Vec<Bytes> {
-        if let Some(of) = self.keeps_back {
+    pub(super) fn tamper(&mut self, to: NodeId, frame: &Bytes, rng: &mut StdRng) -> Vec<Bytes> {
+        if let Some(of) = self.withholds {
             return vec![without_first_of(frame, of)];
         }
-        let at = self.former.len();
+        let at = self.sent.len();
         let kept = (to, frame.clone());
-        match at < KEPT {
-            true => self.former.push(kept),
-            false => self.former[rng.random_range(0..KEPT)] = kept,
+        match at < REPLAY_BUFFER {
+            true => self.sent.push(kept),
+            false => self.sent[rng.random_range(0..REPLAY_BUFFER)] = kept,
         }
-        let mut again = || self.former[rng.random_range(0..self.former.len())].1.clone();
+        let mut again = || self.sent[rng.random_range(0..self.sent.len())].1.clone();
         let old = again();
-        let said = match rng.random_range(0..10) {
+        let frames = match rng.random_range(0..10) {
             0 => Vec::new(),
             1 => vec![old],
             2 => vec![old, frame.clone()],
-            3..=6 => vec![without_some(frame, rng)],
+            3..=6 => vec![mangle_frame(frame, rng)],
             _ => vec![frame.clone()],
         };
-        self.lies += usize::from(said != [frame.clone()]);
-        said
+        self.tampered += usize::from(frames != [frame.clone()]);
+        frames
     }
 }
 
 /// The same frame, with records left out or out of order.
-fn without_some(frame: &Bytes, rng: &mut StdRng) -> Bytes {
+fn mangle_frame(frame: &Bytes, rng: &mut StdRng) -> Bytes {
     let Ok(mut message) = wire::decode(frame) else {
         return frame.clone();
     };
     match &mut message {
         Message::Hello { root } => *root = Digest::default(),
-        Message::Roots(roots) => some(roots, rng),
+        Message::Roots(roots) => drop_or_shuffle(roots, rng),
         Message::Part(Part { items, .. }) => {
             let facts = |item: &Item| !matches!(item, Item::Intent(_));
             let (mut facts, mut objects): (Vec<Item>, Vec<Item>) = std::mem::take(items).into_iter().partition(facts);
-            some(&mut facts, rng);
-            some(&mut objects, rng);
+            drop_or_shuffle(&mut facts, rng);
+            drop_or_shuffle(&mut objects, rng);
             items.extend(facts.into_iter().chain(objects));
         }
-        Message::Push(RawBatch::Facts(raw)) => some(&mut raw.facts, rng),
-        Message::Push(RawBatch::Intents { versions, .. }) => some(versions, rng),
-        Message::Pull(pull) => some(&mut pull.vector, rng),
-        Message::Detail { buckets, .. } => some(buckets, rng),
+        Message::Push(RawBatch::Facts(raw)) => drop_or_shuffle(&mut raw.facts, rng),
+        Message::Push(RawBatch::Intents { versions, .. }) => drop_or_shuffle(versions, rng),
+        Message::Pull(pull) => drop_or_shuffle(&mut pull.vector, rng),
+        Message::Detail { buckets, .. } => drop_or_shuffle(buckets, rng),
         Message::NotTaken { .. } => {}
     }
     wire::encode(&message).unwrap_or_else(|_| frame.clone())
@@ -93,7 +93,7 @@ fn without_first_of(frame: &Bytes, of: NodeId) -> Bytes {
     let Ok(mut message) = wire::decode(frame) else {
         return frame.clone();
     };
-    let is_of = |raw: &Raw| Signed::<Fact>::trust(raw.clone()).is_ok_and(|fact| fact.value().origin == of);
+    let is_of = |raw: &Raw| Signed::<Fact>::decode_unverified(raw.clone()).is_ok_and(|fact| fact.value().origin == of);
     match &mut message {
         Message::Part(Part { items, .. }) => {
             let first = items
@@ -108,7 +108,7 @@ fn without_first_of(frame: &Bytes, of: NodeId) -> Bytes {
 }
 
 /// Removes one element or shuffles them all.
-fn some<T>(records: &mut Vec<T>, rng: &mut StdRng) {
+fn drop_or_shuffle<T>(records: &mut Vec<T>, rng: &mut StdRng) {
     match records.len() {
         0 => {}
         _ if rng.random_bool(0.3) => records.shuffle(rng),
@@ -118,7 +118,7 @@ fn some<T>(records: &mut Vec<T>, rng: &mut StdRng) {
 
 impl World {
     /// Checks that each node's facts from each origin match one head signed by that origin.
-    fn check_facts_are_whole(&self) {
+    fn check_facts_match_heads(&self) {
         for node in &self.nodes {
             let replica = node.sync.replica();
             for held in replica.scopes().flat_map(|scope| replica.heads(scope)) {
@@ -135,18 +135,18 @@ impl World {
 fn malicious_relay_cannot_alter_facts() {
     let mut lies = 0;
     for seed in seeds(0, 24, 960) {
-        let weather = Weather {
+        let faults = FaultProfile {
             nodes: 4 + u8::try_from(seed % 3).unwrap(),
-            cuts: false,
+            partitions: false,
             crashes: seed % 4 == 3,
-            ..weather(seed)
+            ..default_profile(seed)
         };
-        let mut world = World::new(seed, weather);
-        world.liar = Some(Liar {
+        let mut world = World::new(seed, faults);
+        world.malicious_relay = Some(MaliciousRelay {
             node: 0,
-            former: Vec::new(),
-            lies: 0,
-            keeps_back: None,
+            sent: Vec::new(),
+            tampered: 0,
+            withholds: None,
         });
         let nodes = world.nodes.len();
         if seed % 2 == 0 {
@@ -156,19 +156,19 @@ fn malicious_relay_cannot_alter_facts() {
                 }
             }
         }
-        while world.now < weather.rough {
-            world.go_on(Duration::from_millis(500));
-            world.check_facts_are_whole();
+        while world.now < faults.duration {
+            world.advance(Duration::from_millis(500));
+            world.check_facts_match_heads();
         }
         world.run();
-        world.check_facts_are_whole();
+        world.check_facts_match_heads();
         let from = world.nodes[0].host.id();
-        let is_it = |trouble: &Trouble| match trouble {
-            Trouble::BadFrame { from: by, .. } | Trouble::Withheld { from: by, .. } => *by == from,
+        let is_it = |alarm: &ReplicationAlarm| match alarm {
+            ReplicationAlarm::BadFrame { from: by, .. } | ReplicationAlarm::Withheld { from: by, .. } => *by == from,
             _ => false,
         };
-        assert!(world.troubles.iter().all(is_it), "seed {seed}: {:?}", world.troubles);
-        lies += world.liar.map_or(0, |liar| liar.lies);
+        assert!(world.alarms.iter().all(is_it), "seed {seed}: {:?}", world.alarms);
+        lies += world.malicious_relay.map_or(0, |liar| liar.tampered);
     }
     assert!(lies > 1_000, "only {lies} frames were tampered with");
 }
@@ -177,14 +177,14 @@ fn malicious_relay_cannot_alter_facts() {
 /// complete signed state, report the relay, and catch up as soon as another path exists.
 #[test]
 fn withheld_facts_are_detected_and_arrive_over_another_path() {
-    let weather = Weather {
+    let faults = FaultProfile {
         nodes: 4,
-        cuts: false,
-        rough: Duration::from_secs(3_600),
+        partitions: false,
+        duration: Duration::from_secs(3_600),
         loss: 0.0,
-        ..weather(0)
+        ..default_profile(0)
     };
-    let mut world = World::new(0, weather);
+    let mut world = World::new(0, faults);
     world.quiet = true;
     let (far, relay, near) = (3, 0, 1);
     let ids: Vec<NodeId> = world.nodes.iter().map(|node| node.host.id()).collect();
@@ -193,21 +193,23 @@ fn withheld_facts_are_detected_and_arrive_over_another_path() {
         let replica = world.nodes[near].sync.replica();
         Some(replica.fact(&red, ids[far], &key(name))?.body.clone()?.bytes)
     };
-    world.say_these(far, red.clone(), vec![write("a", Some("1")), write("b", Some("1"))]);
-    world.until("no convergence", |world| world.agree() && shown(world, "b").is_some());
+    world.write_facts(far, red.clone(), vec![write("a", Some("1")), write("b", Some("1"))]);
+    world.until("no convergence", |world| {
+        world.is_converged() && shown(world, "b").is_some()
+    });
 
     for other in [1, 2] {
         world.cut.extend([(far, other), (other, far)]);
     }
-    world.liar = Some(Liar::keeping_back(relay, ids[far]));
+    world.malicious_relay = Some(MaliciousRelay::withholding(relay, ids[far]));
     for text in ["2", "3"] {
-        world.say_these(
+        world.write_facts(
             far,
             red.clone(),
             vec![write("a", Some(text)), write("b", Some(text)), write("c", Some(text))],
         );
-        world.go_on(Duration::from_secs(20));
-        world.check_facts_are_whole();
+        world.advance(Duration::from_secs(20));
+        world.check_facts_match_heads();
     }
     let of = |name| shown(&world, name);
     assert_eq!(
@@ -215,16 +217,16 @@ fn withheld_facts_are_detected_and_arrive_over_another_path() {
         (Some(&b"1"[..]), None),
         "the last complete state stays visible"
     );
-    let withheld = Trouble::Withheld {
+    let withheld = ReplicationAlarm::Withheld {
         from: ids[relay],
         origin: ids[far],
         scope: red.clone(),
     };
-    assert!(world.troubles.contains(&withheld), "{:?}", world.troubles);
+    assert!(world.alarms.contains(&withheld), "{:?}", world.alarms);
     assert!(
-        world.troubles.iter().all(|trouble| *trouble == withheld),
+        world.alarms.iter().all(|alarm| *alarm == withheld),
         "{:?}",
-        world.troubles
+        world.alarms
     );
 
     world.cut.remove(&(far, near));

@@ -18,11 +18,11 @@ impl World {
     /// Stops expecting the acknowledged writes that no disk holds.
     pub(super) fn forget_lost(&mut self) {
         let disks = self.disks(|_| true);
-        self.keep_what(&disks.iter().collect::<Vec<_>>());
+        self.retain_surviving(&disks.iter().collect::<Vec<_>>());
     }
 
     /// Stops expecting a cloned node's facts that the surviving copy lacks, even if other nodes received them.
-    pub(super) fn forget_facts_but_of(&mut self, node: usize) {
+    pub(super) fn forget_facts_missing_on(&mut self, node: usize) {
         self.forget_facts_in(node, |_| true);
     }
 
@@ -35,7 +35,7 @@ impl World {
         self.acknowledged = acknowledged;
     }
 
-    fn keep_what(&mut self, held: &[&Replica]) {
+    fn retain_surviving(&mut self, held: &[&Replica]) {
         let mut acknowledged = std::mem::take(&mut self.acknowledged);
         acknowledged.retain_mut(|ack| self.survives(ack, held));
         self.acknowledged = acknowledged;
@@ -44,8 +44,8 @@ impl World {
     /// Whether this version may have been garbage-collected, according to the members' GC state in `replica`. Having
     /// been deleted is not enough: the deletion may be lost too, and the version may then return.
     fn was_collected(&self, replica: &Replica, scope: &Scope, dot: Dot) -> bool {
-        let mut said = self.nodes.iter().filter_map(|node| gc::seen(replica, scope, node.id));
-        said.any(|seen| seen.floor().contains(dot))
+        let mut reports = self.nodes.iter().filter_map(|node| gc::seen(replica, scope, node.id));
+        reports.any(|seen| seen.floor().contains(dot))
     }
 
     /// Reduces an acknowledged write to the parts that these replicas hold. Returns whether any remain.
@@ -66,9 +66,9 @@ impl World {
                 epoch,
                 seq,
                 stamp,
-                said,
+                published: facts,
             } => {
-                said.retain(|key, body| {
+                facts.retain(|key, body| {
                     let of = |replica: &&Replica| replica.fact(scope, *origin, key).map(|fact| fact.stamp);
                     let is_kept = |replica: &&Replica| match of(replica) {
                         Some(held) => held >= *stamp,
@@ -76,7 +76,7 @@ impl World {
                     };
                     held.iter().any(is_kept)
                 });
-                !said.is_empty()
+                !facts.is_empty()
                     && held
                         .iter()
                         .any(|replica| replica.has_facts(scope, *origin, *epoch, *seq))

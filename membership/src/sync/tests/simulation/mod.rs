@@ -23,48 +23,48 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use self::own::Own;
+use self::own::CoreWrite;
 use crate::record::hlc::{Clock, Stamp};
 use crate::record::signed::Signer;
 use crate::record::{Dot, Intent, Key};
 use crate::replica::writer;
 use crate::sim::crash_disk::CrashDisk;
-use crate::sim::fixture::{Host, Trusting, stamp};
+use crate::sim::fixture::{Host, StubCertifier, stamp};
 use crate::store::{Durable, Store};
 use crate::sync::*;
 
 /// The fault profile of a run.
 #[derive(Debug, Clone, Copy)]
-struct Weather {
+struct FaultProfile {
     nodes: u8,
-    rough: Duration,
+    duration: Duration,
     /// Maximum milliseconds between two random writes or faults.
-    pause: u64,
+    pause_max_ms: u64,
     loss: f64,
-    cuts: bool,
+    partitions: bool,
     crashes: bool,
     /// Back up disks and restore them later.
     restores: bool,
     /// Keep nodes up most of the time, so that tombstones are collected during the fault phase.
-    rarely: bool,
+    mostly_up: bool,
     /// Skew clocks by an hour, and delay one node's frames by seconds.
-    odd: bool,
+    skewed_and_slow: bool,
     /// Pause nodes, cut power to all at once, and withdraw so many facts that old withdrawal markers are dropped.
-    storms: bool,
+    severe_faults: bool,
     /// Remove one node, or wipe it and rejoin it under a new identity.
     removes: bool,
     /// Add clients that write through a peer before it has their previous write.
-    hasty: bool,
+    hasty_clients: bool,
     /// Connect nodes with the mesh's dialling policy instead of directly.
     dials: bool,
 }
 
-const CALM: Duration = Duration::from_secs(180);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(180);
 /// The correct time at the start of a run. Slow clocks start an hour earlier, at zero.
 const HOUR: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug)]
-enum Happening {
+enum SimEvent {
     Arrive {
         from: usize,
         to: usize,
@@ -87,10 +87,10 @@ enum Happening {
         life: u32,
     },
     /// A fact requested by the replication core is written, after any write in progress.
-    Say {
+    WriteOwn {
         node: usize,
         life: u32,
-        what: Own,
+        what: CoreWrite,
     },
     /// A node polls its dialling policy.
     Dial {
@@ -103,19 +103,19 @@ enum Happening {
         lives: [u32; 2],
         answered: bool,
     },
-    Trouble,
-    Storm,
+    RandomAction,
+    SevereFault,
     /// A node restarts after a power failure.
-    Back(usize),
+    PowerOn(usize),
 }
 
 /// One write of a fact: its timestamp and body.
-type Said = (Stamp, Option<Bytes>);
+type FactVersion = (Stamp, Option<Bytes>);
 
 /// The (epoch, seq) of an origin's head.
-type Known = Option<(u64, u64)>;
+type HeadPosition = Option<(u64, u64)>;
 
-fn known(replica: &Replica, scope: &Scope, origin: NodeId) -> Known {
+fn head_position(replica: &Replica, scope: &Scope, origin: NodeId) -> HeadPosition {
     replica.head(scope, origin).map(|head| (head.epoch, head.seq))
 }
 
@@ -134,7 +134,7 @@ enum Mark {
         epoch: u64,
         seq: u64,
         stamp: Stamp,
-        said: BTreeMap<Key, Option<Bytes>>,
+        published: BTreeMap<Key, Option<Bytes>>,
     },
     Intents {
         scope: Scope,
@@ -147,72 +147,72 @@ struct Node {
     id: NodeId,
     disk: CrashDisk,
     store: Store,
-    sync: Sync,
+    sync: Replicator,
     clock: Clock,
     skew: Duration,
-    waiting: Vec<Change>,
+    uncommitted: Vec<Change>,
     up: bool,
     writing: bool,
     /// Whether it runs from a restored disk.
     restored: bool,
     slow: bool,
     /// Incremented at each start, so that events for an earlier incarnation are dropped.
-    life: u32,
+    incarnation: u32,
 }
 
 struct World {
-    weather: Weather,
+    faults: FaultProfile,
     rng: StdRng,
     now: Duration,
     order: u64,
     queue: BinaryHeap<Reverse<(Duration, u64, usize)>>,
-    happenings: Vec<Option<Happening>>,
+    events: Vec<Option<SimEvent>>,
     nodes: Vec<Node>,
     cut: BTreeSet<(usize, usize)>,
     acknowledged: Vec<Ack>,
     /// All versions ever written.
-    made: BTreeMap<(Scope, Key), Vec<Intent>>,
+    written_versions: BTreeMap<(Scope, Key), Vec<Intent>>,
     /// All writes of each fact.
-    said: BTreeMap<(Scope, NodeId, Key), Vec<Said>>,
+    written_facts: BTreeMap<(Scope, NodeId, Key), Vec<FactVersion>>,
     backups: BTreeMap<usize, CrashDisk>,
     /// The paused nodes and when they resume.
     stalled: BTreeMap<usize, Duration>,
     clients: Vec<clients::Client>,
     crashes: usize,
     counts: BTreeMap<&'static str, u64>,
-    troubles: Vec<Trouble>,
+    alarms: Vec<ReplicationAlarm>,
     /// Multiplier for the nodes' timer intervals, to simulate long periods quickly.
-    haste: u64,
+    time_scale: u64,
     dialers: Option<dialling::Dialers>,
-    removed: Option<removal::Out>,
-    liar: Option<liars::Liar>,
+    removed: Option<removal::RemovedNode>,
+    malicious_relay: Option<liars::MaliciousRelay>,
     /// Disables random writes and faults.
     quiet: bool,
     /// The node that runs as two clones. Its counters do not show which of its writes were seen.
-    twice: Option<NodeId>,
+    cloned: Option<NodeId>,
     /// Nodes that are stopped permanently and excluded from the checks.
     dead: BTreeSet<usize>,
 }
 
 impl World {
-    fn new(seed: u64, weather: Weather) -> Self {
+    fn new(seed: u64, weather: FaultProfile) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let nodes = (1..=weather.nodes).map(|number| {
             let skew = match number % 3 {
-                1 if weather.odd => HOUR * 2,
-                2 if weather.odd => Duration::ZERO,
+                1 if weather.skewed_and_slow => HOUR * 2,
+                2 if weather.skewed_and_slow => Duration::ZERO,
                 _ => HOUR + Duration::from_millis(rng.random_range(0..5_000)),
             };
             let mut node = Node::start(Host::new(number), CrashDisk::default(), skew);
-            node.slow = weather.odd && number == 3;
+            node.slow = weather.skewed_and_slow && number == 3;
             node
         });
         let mut world = Self {
-            weather,
+            faults: weather,
             nodes: nodes.collect(),
             rng,
-            made: BTreeMap::new(),
-            said: BTreeMap::new(),
+            written_versions: BTreeMap::new(),
+            written_facts: BTreeMap::new(),
             stalled: BTreeMap::new(),
             backups: BTreeMap::new(),
             clients: Vec::new(),
@@ -220,58 +220,58 @@ impl World {
             now: Duration::ZERO,
             order: 0,
             queue: BinaryHeap::new(),
-            happenings: Vec::new(),
+            events: Vec::new(),
             cut: BTreeSet::new(),
             acknowledged: Vec::new(),
             counts: BTreeMap::new(),
-            troubles: Vec::new(),
-            haste: 1,
+            alarms: Vec::new(),
+            time_scale: 1,
             dialers: weather.dials.then(dialling::Dialers::new),
             removed: None,
-            liar: None,
+            malicious_relay: None,
             quiet: false,
-            twice: None,
+            cloned: None,
             dead: BTreeSet::new(),
         };
         for node in 0..world.nodes.len() {
-            world.introduce(node);
-            world.greet(node);
+            world.publish_node_record(node);
+            world.bring_up(node);
         }
-        world.after(100, Happening::Trouble);
-        if weather.storms {
-            world.after(1_000, Happening::Storm);
+        world.schedule(100, SimEvent::RandomAction);
+        if weather.severe_faults {
+            world.schedule(1_000, SimEvent::SevereFault);
         }
         world.open_clients();
         world
     }
 
     /// Publishes a node's own record, as its first write.
-    fn introduce(&mut self, node: usize) {
+    fn publish_node_record(&mut self, node: usize) {
         let Node { host, sync, store, .. } = &mut self.nodes[node];
         let made = writer::facts(sync.replica(), host, &Scope::System, vec![host.record()], stamp(1)).unwrap();
         store.commit(&[made.change], Durable::Before).unwrap();
         self.event(node, Event::LocalBatch(made.batch));
     }
 
-    fn after(&mut self, millis: u64, happening: Happening) {
+    fn schedule(&mut self, millis: u64, happening: SimEvent) {
         self.order += 1;
         self.queue.push(Reverse((
             self.now + Duration::from_millis(millis),
             self.order,
-            self.happenings.len(),
+            self.events.len(),
         )));
-        self.happenings.push(Some(happening));
+        self.events.push(Some(happening));
     }
 
     /// Schedules a started node's timers and connects it to all running nodes.
-    fn greet(&mut self, node: usize) {
+    fn bring_up(&mut self, node: usize) {
         if self.nodes.len() > 1 {
             self.nodes[node].sync.expect_others();
         }
-        let life = self.nodes[node].life;
-        self.after(0, Happening::Tick { node, life });
-        self.after(50, Happening::Flush { node, life });
-        if self.weather.dials {
+        let life = self.nodes[node].incarnation;
+        self.schedule(0, SimEvent::Tick { node, life });
+        self.schedule(50, SimEvent::Flush { node, life });
+        if self.faults.dials {
             return self.open_dialer(node);
         }
         for other in 0..self.nodes.len() {
@@ -286,43 +286,43 @@ impl World {
     fn event(&mut self, node: usize, event: Event) {
         let effects = self.nodes[node].sync.handle(event, self.now, &mut self.rng);
         for effect in effects {
-            self.obey(node, effect);
+            self.apply(node, effect);
         }
     }
 
-    fn obey(&mut self, node: usize, effect: Effect) {
+    fn apply(&mut self, node: usize, effect: Effect) {
         match effect {
             Effect::Send { to, frame } => {
                 assert!(frame.len() <= FRAME_MAX);
-                match self.liar.as_mut().filter(|liar| liar.node == node) {
+                match self.malicious_relay.as_mut().filter(|liar| liar.node == node) {
                     Some(liar) => {
-                        let said = liar.twist(to, &frame, &mut self.rng);
-                        said.iter().for_each(|frame| self.send(node, to, frame));
+                        let frames = liar.tamper(to, &frame, &mut self.rng);
+                        frames.iter().for_each(|frame| self.send(node, to, frame));
                     }
                     None => self.send(node, to, &frame),
                 }
             }
-            Effect::Persist(change) => self.nodes[node].waiting.push(change),
-            Effect::ScopeChanged(Scope::System) => self.meet(node),
+            Effect::Persist(change) => self.nodes[node].uncommitted.push(change),
+            Effect::ScopeChanged(Scope::System) => self.update_dialer(node),
             Effect::ScopeChanged(_) | Effect::Void(_) => {}
             Effect::Reclaim(theirs) => {
                 *self.counts.entry("reclaims").or_default() += 1;
-                self.say_soon(node, 0, Own::Again(theirs));
+                self.schedule_core_write(node, 0, CoreWrite::Republish(theirs));
             }
-            Effect::Confirm(scope, body) => self.say_soon(node, 0, Own::Seen(scope, body)),
-            Effect::Alarm(trouble) => self.troubles.push(trouble),
+            Effect::Confirm(scope, body) => self.schedule_core_write(node, 0, CoreWrite::Confirm(scope, body)),
+            Effect::Alarm(alarm) => self.alarms.push(alarm),
             Effect::Count(name, count) => *self.counts.entry(name).or_default() += count,
         }
     }
 
     fn send(&mut self, from: usize, to: NodeId, frame: &Bytes) {
-        let to = self.heard_as(from, to);
-        let calm = self.now >= self.weather.rough;
+        let to = self.resolve(from, to);
+        let calm = self.now >= self.faults.duration;
         let copies = match self.rng.random::<f64>() {
             _ if self.cut.contains(&(from, to)) => 0,
             _ if calm => 1,
-            dice if dice < self.weather.loss => 0,
-            dice if dice > 0.95 => 2,
+            roll if roll < self.faults.loss => 0,
+            roll if roll > 0.95 => 2,
             _ => 1,
         };
         for _ in 0..copies {
@@ -332,10 +332,10 @@ impl World {
                 false if slow => self.rng.random_range(1_000..5_000),
                 false => self.rng.random_range(1..200),
             };
-            let life = self.nodes[to].life;
-            self.after(
+            let life = self.nodes[to].incarnation;
+            self.schedule(
                 late,
-                Happening::Arrive {
+                SimEvent::Arrive {
                     from,
                     to,
                     life,
@@ -346,65 +346,69 @@ impl World {
     }
 
     /// The index of the node that `from` reaches under this ID, which clones share.
-    fn heard_as(&self, from: usize, id: NodeId) -> usize {
+    fn resolve(&self, from: usize, id: NodeId) -> usize {
         let mut all = (0..self.nodes.len()).filter(|node| self.nodes[*node].id == id);
-        let is_heard = |node: &usize| !self.dead.contains(node) && !self.cut.contains(&(from, *node));
-        all.clone().find(is_heard).or_else(|| all.next()).unwrap()
+        let is_reachable = |node: &usize| !self.dead.contains(node) && !self.cut.contains(&(from, *node));
+        all.clone().find(is_reachable).or_else(|| all.next()).unwrap()
     }
 
     fn step(&mut self) {
         let Reverse((now, order, index)) = self.queue.pop().unwrap();
         self.now = now;
-        let happening = self.happenings[index].take().unwrap();
-        if let Some(until) = self.waits(&happening) {
-            self.happenings[index] = Some(happening);
+        let happening = self.events[index].take().unwrap();
+        if let Some(until) = self.paused_until(&happening) {
+            self.events[index] = Some(happening);
             return self.queue.push(Reverse((until, order, index)));
         }
         match happening {
-            Happening::Arrive { from, to, life, frame } if self.alive(to, life) => {
+            SimEvent::Arrive { from, to, life, frame } if self.alive(to, life) => {
                 let from = self.nodes[from].id;
                 self.event(to, Event::Frame(from, frame));
-                self.check_wholeness(to);
+                self.check_atomic_visibility(to);
             }
-            Happening::Tick { node, life } if self.alive(node, life) => {
+            SimEvent::Tick { node, life } if self.alive(node, life) => {
                 self.event(node, Event::Tick);
-                self.after(250 * self.haste, Happening::Tick { node, life });
+                self.schedule(250 * self.time_scale, SimEvent::Tick { node, life });
             }
-            Happening::Flush { node, life } if self.alive(node, life) => {
-                let Node { store, waiting, .. } = &mut self.nodes[node];
+            SimEvent::Flush { node, life } if self.alive(node, life) => {
+                let Node {
+                    store,
+                    uncommitted: waiting,
+                    ..
+                } = &mut self.nodes[node];
                 store.commit(waiting, Durable::Later).unwrap();
                 waiting.clear();
                 let pause = self.rng.random_range(100..3_000);
-                self.after(pause * self.haste, Happening::Flush { node, life });
+                self.schedule(pause * self.time_scale, SimEvent::Flush { node, life });
             }
-            Happening::Written { node, life, batches } if self.alive(node, life) => {
+            SimEvent::Written { node, life, batches } if self.alive(node, life) => {
                 for (batch, mark) in batches {
                     self.event(node, Event::LocalBatch(batch));
                     self.acknowledged.push(Ack { mark });
                 }
                 self.nodes[node].writing = false;
             }
-            Happening::Say { node, life, what } if self.alive(node, life) => self.say(node, what),
-            Happening::Dial { node, life } if self.alive(node, life) => self.dial(node),
-            Happening::Dialled {
+            SimEvent::WriteOwn { node, life, what } if self.alive(node, life) => self.core_write(node, what),
+            SimEvent::Dial { node, life } if self.alive(node, life) => self.dial(node),
+            SimEvent::Dialled {
                 from,
                 to,
                 lives,
                 answered,
             } if self.alive(from, lives[0]) => self.dialled(from, to, answered && self.alive(to, lives[1])),
-            Happening::Trouble if self.now < self.weather.rough && !self.quiet => self.trouble(),
-            Happening::Storm if self.now < self.weather.rough => self.storm(),
-            Happening::Back(node) => self.restart(node),
+            SimEvent::RandomAction if self.now < self.faults.duration && !self.quiet => self.random_action(),
+            SimEvent::SevereFault if self.now < self.faults.duration => self.inject_severe_fault(),
+            SimEvent::PowerOn(node) => self.restart(node),
             _ => {}
         }
     }
 
     fn alive(&self, node: usize, life: u32) -> bool {
-        self.nodes[node].up && self.nodes[node].life == life
+        self.nodes[node].up && self.nodes[node].incarnation == life
     }
 
     fn run(&mut self) {
-        while self.now < self.weather.rough {
+        while self.now < self.faults.duration {
             self.step();
         }
         self.cut.clear();
@@ -412,25 +416,25 @@ impl World {
         for node in 0..self.nodes.len() {
             self.restart(node);
         }
-        self.shut_out();
-        self.until("no convergence", Self::agree);
-        self.forget_covered();
+        self.finish_removal();
+        self.until("no convergence", Self::is_converged);
+        self.clear_invalidated();
         self.check_acknowledged();
         self.until("tombstones were not collected", Self::has_collected);
-        self.until("no convergence after collection", Self::agree);
+        self.until("no convergence after collection", Self::is_converged);
         self.check_acknowledged();
     }
 
     /// Runs until the condition holds. Panics with the message `otherwise` on timeout.
     fn until(&mut self, otherwise: &str, is_so: impl Fn(&Self) -> bool) {
-        let limit = self.now + CALM;
+        let limit = self.now + CONVERGENCE_TIMEOUT;
         while !is_so(self) {
-            assert!(self.now < limit, "{otherwise}: {}", self.differences());
-            self.go_on(Duration::from_millis(500));
+            assert!(self.now < limit, "{otherwise}: {}", self.dump_state());
+            self.advance(Duration::from_millis(500));
         }
     }
 
-    fn go_on(&mut self, time: Duration) {
+    fn advance(&mut self, time: Duration) {
         let next = self.now + time;
         while self.now < next {
             self.step();
@@ -443,7 +447,7 @@ impl Node {
         let store = disk.open();
         let loaded = store.load(host.id()).unwrap();
         assert_eq!(loaded.forgotten, 0, "a crash leaves whole transactions only");
-        let sync = Sync::new(&host.public(), loaded.replica, Box::new(Trusting));
+        let sync = Replicator::new(&host.public(), loaded.replica, Box::new(StubCertifier));
         let clock = Clock::default();
         Self {
             id: host.id(),
@@ -453,17 +457,17 @@ impl Node {
             sync,
             clock,
             skew,
-            waiting: Vec::new(),
+            uncommitted: Vec::new(),
             up: true,
             writing: false,
             restored: false,
             slow: false,
-            life: 0,
+            incarnation: 0,
         }
     }
 
     /// Whether the node may write. Like the real service, a restored node first compares state with a peer.
-    fn may_say(&self) -> bool {
-        !self.restored || self.sync.has_met()
+    fn may_write(&self) -> bool {
+        !self.restored || self.sync.is_initial_sync_done()
     }
 }

@@ -5,35 +5,35 @@ use crate::replica::{gc, writer};
 
 /// A write requested by the core: republished facts, or a confirmation.
 #[derive(Debug)]
-pub(super) enum Own {
-    Again(FactBatch),
-    Seen(Scope, Body),
+pub(super) enum CoreWrite {
+    Republish(FactBatch),
+    Confirm(Scope, Body),
 }
 
 impl World {
-    pub(super) fn say_soon(&mut self, node: usize, millis: u64, what: Own) {
-        let life = self.nodes[node].life;
-        self.after(millis, Happening::Say { node, life, what });
+    pub(super) fn schedule_core_write(&mut self, node: usize, millis: u64, what: CoreWrite) {
+        let life = self.nodes[node].incarnation;
+        self.schedule(millis, SimEvent::WriteOwn { node, life, what });
     }
 
-    pub(super) fn say(&mut self, node: usize, what: Own) {
-        let again = matches!(what, Own::Again(_));
-        if self.nodes[node].writing || !(again || self.nodes[node].may_say()) {
-            return self.say_soon(node, 20, what);
+    pub(super) fn core_write(&mut self, node: usize, what: CoreWrite) {
+        let again = matches!(what, CoreWrite::Republish(_));
+        if self.nodes[node].writing || !(again || self.nodes[node].may_write()) {
+            return self.schedule_core_write(node, 20, what);
         }
         let now = self.now;
         let Node {
             host,
             sync,
             store,
-            waiting,
+            uncommitted: waiting,
             clock,
             skew,
             ..
         } = &mut self.nodes[node];
         let made = match what {
-            Own::Again(theirs) => writer::reclaim(sync.replica(), host, &theirs).unwrap(),
-            Own::Seen(scope, body) => {
+            CoreWrite::Republish(theirs) => writer::reclaim(sync.replica(), host, &theirs).unwrap(),
+            CoreWrite::Confirm(scope, body) => {
                 let key = gc::key();
                 let write = writer::Write { key, body: Some(body) };
                 let stamp = clock.tick(now + *skew);

@@ -2,36 +2,38 @@
 
 use std::collections::BTreeSet;
 
-use super::agreement::knows;
-use super::seeds::weather;
+use super::agreement::includes;
+use super::seeds::default_profile;
 use super::*;
-use crate::consensus::decree::Removal;
+use crate::consensus::config_change::Removal;
 use crate::sim::fixture::domain;
 use crate::sim::seeds;
 
 /// A node that was removed.
 #[derive(Debug)]
-pub(super) struct Out {
+pub(super) struct RemovedNode {
     node: usize,
     removal: Removal,
     /// Whether its store was wiped.
     wiped: bool,
     /// The nodes that have applied the removal.
-    told: BTreeSet<usize>,
+    applied_by: BTreeSet<usize>,
     /// The invalidated versions, kept from when all nodes apply the removal until they converge.
-    covered: Vec<Intent>,
+    invalidated: Vec<Intent>,
 }
 
 impl World {
     pub(super) fn is_gone(&self, node: usize) -> bool {
         let others = self.nodes.len() - 1;
         let out = self.removed.as_ref();
-        self.dead.contains(&node) || out.is_some_and(|out| out.node == node && (out.wiped || out.told.len() == others))
+        self.dead.contains(&node)
+            || out.is_some_and(|out| out.node == node && (out.wiped || out.applied_by.len() == others))
     }
 
     /// Whether one of the two nodes was removed and the other has applied the removal.
-    pub(super) fn are_parted(&self, a: usize, b: usize) -> bool {
-        let knows = |gone, other| matches!(&self.removed, Some(out) if out.node == gone && out.told.contains(&other));
+    pub(super) fn are_separated_by_removal(&self, a: usize, b: usize) -> bool {
+        let knows =
+            |gone, other| matches!(&self.removed, Some(out) if out.node == gone && out.applied_by.contains(&other));
         knows(a, b) || knows(b, a)
     }
 
@@ -49,12 +51,12 @@ impl World {
             cut: seen.take(majority).max().unwrap(),
         };
         let (told, covered) = Default::default();
-        self.removed = Some(Out {
+        self.removed = Some(RemovedNode {
             node,
             removal,
             wiped,
-            told,
-            covered,
+            applied_by: told,
+            invalidated: covered,
         });
     }
 
@@ -67,11 +69,11 @@ impl World {
     }
 
     /// Applies the removal on a node and disconnects it from the removed one.
-    pub(super) fn tell(&mut self, node: usize) {
-        let Some(Out {
+    pub(super) fn deliver_removal(&mut self, node: usize) {
+        let Some(RemovedNode {
             node: gone,
             removal,
-            told,
+            applied_by: told,
             ..
         }) = &mut self.removed
         else {
@@ -81,84 +83,95 @@ impl World {
             return;
         }
         let (gone, id) = (*gone, removal.node);
-        let Node { store, waiting, .. } = &mut self.nodes[node];
+        let Node {
+            store,
+            uncommitted: waiting,
+            ..
+        } = &mut self.nodes[node];
         store.commit(&std::mem::take(waiting), Durable::Later).unwrap();
-        self.nodes[node].hear_of(removal, self.now);
+        self.nodes[node].apply_removal(removal, self.now);
         self.cut.extend([(node, gone), (gone, node)]);
         if self.nodes[node].up {
             self.event(node, Event::PeerDown(id));
         }
     }
 
-    fn is_void(&self, version: &Intent) -> bool {
-        let Some(Out { removal, .. }) = &self.removed else {
+    fn is_invalidated(&self, version: &Intent) -> bool {
+        let Some(RemovedNode { removal, .. }) = &self.removed else {
             return false;
         };
         version.dot.writer == removal.node && version.dot.counter > removal.cut
     }
 
     /// Whether a write is invalidated, or was replaced by an invalidated version on some node.
-    pub(super) fn is_covered(&self, scope: &Scope, key: &Key, dot: Dot) -> bool {
-        let Some(Out { covered, .. }) = &self.removed else {
+    pub(super) fn is_affected_by_removal(&self, scope: &Scope, key: &Key, dot: Dot) -> bool {
+        let Some(RemovedNode {
+            invalidated: covered, ..
+        }) = &self.removed
+        else {
             return false;
         };
-        let made = self.made.get(&(scope.clone(), key.clone())).into_iter().flatten();
+        let made = self
+            .written_versions
+            .get(&(scope.clone(), key.clone()))
+            .into_iter()
+            .flatten();
         covered
             .iter()
-            .any(|version| version.scope == *scope && version.key == *key && knows(version, dot))
+            .any(|version| version.scope == *scope && version.key == *key && includes(version, dot))
             || made
-                .filter(|version| self.is_void(version))
-                .any(|version| knows(version, dot))
+                .filter(|version| self.is_invalidated(version))
+                .any(|version| includes(version, dot))
     }
 
     /// Stops exempting invalidated versions from the batch atomicity check. Call it once the nodes have converged.
-    pub(super) fn forget_covered(&mut self) {
+    pub(super) fn clear_invalidated(&mut self) {
         if let Some(out) = &mut self.removed {
-            out.covered.clear();
+            out.invalidated.clear();
         }
     }
 
     /// Reapplies a known removal, as a real node does at startup.
-    pub(super) fn remember_removal(&mut self, node: usize) {
-        if let Some(out) = self.removed.as_ref().filter(|out| out.told.contains(&node)) {
-            self.nodes[node].hear_of(&out.removal, self.now);
+    pub(super) fn reapply_removal(&mut self, node: usize) {
+        if let Some(out) = self.removed.as_ref().filter(|out| out.applied_by.contains(&node)) {
+            self.nodes[node].apply_removal(&out.removal, self.now);
         }
     }
 
     /// Applies the removal on all nodes at the end of a run, and stops expecting the removed node's facts and
     /// invalidated writes.
-    pub(super) fn shut_out(&mut self) {
+    pub(super) fn finish_removal(&mut self) {
         for node in 0..self.nodes.len() {
-            self.tell(node);
+            self.deliver_removal(node);
         }
-        let Some(Out { node, removal, .. }) = &self.removed else {
+        let Some(RemovedNode { node, removal, .. }) = &self.removed else {
             return;
         };
         let (node, id, cut) = (*node, removal.node, removal.cut);
         // One cutoff serves all scopes, so a write below it may still have reached no other node.
-        let heard: BTreeSet<Dot> = self.members().flat_map(|member| member.has_heard_of(id)).collect();
+        let received: BTreeSet<Dot> = self.members().flat_map(|member| member.dots_from(id)).collect();
         self.crash(node);
         self.cut.clear();
         let counts = |ack: &Ack| match &ack.mark {
             Mark::Facts { origin, .. } => *origin != id,
             Mark::Intents { dots, .. } => {
-                let stands = |dot: &Dot| dot.writer != id || dot.counter <= cut && heard.contains(dot);
-                dots.iter().all(|(_, dot)| stands(dot))
+                let survives = |dot: &Dot| dot.writer != id || dot.counter <= cut && received.contains(dot);
+                dots.iter().all(|(_, dot)| survives(dot))
             }
         };
         self.acknowledged.retain(counts);
         self.clients.iter_mut().for_each(|client| client.forget(node));
         let mut covered = Vec::new();
-        for versions in self.made.values_mut() {
+        for versions in self.written_versions.values_mut() {
             covered.extend(versions.extract_if(.., |version| version.dot.writer == id && version.dot.counter > cut));
         }
         if let Some(out) = &mut self.removed {
-            out.covered = covered;
+            out.invalidated = covered;
         }
     }
 
-    fn void(&self) -> usize {
-        let Some(Out { removal, .. }) = &self.removed else {
+    fn count_invalidated(&self) -> usize {
+        let Some(RemovedNode { removal, .. }) = &self.removed else {
             return 0;
         };
         let beyond = |node: &Node| {
@@ -174,7 +187,7 @@ impl World {
 
 impl Node {
     /// The dots of a writer's versions that this node stores, current or in the history.
-    fn has_heard_of(&self, writer: NodeId) -> BTreeSet<Dot> {
+    fn dots_from(&self, writer: NodeId) -> BTreeSet<Dot> {
         let replica = self.sync.replica();
         let replaced = replica.scopes().flat_map(|scope| self.store.history(scope).unwrap());
         let objects = replica.scopes().flat_map(|scope| replica.intents(scope));
@@ -184,8 +197,11 @@ impl Node {
     }
 
     /// Applies a removal like the real service.
-    fn hear_of(&mut self, removal: &Removal, now: Duration) {
-        let past = self.store.replaced(&self.sync.replica().void_after(removal)).unwrap();
+    fn apply_removal(&mut self, removal: &Removal, now: Duration) {
+        let past = self
+            .store
+            .replaced(&self.sync.replica().invalidated_by(removal))
+            .unwrap();
         let removed = self.sync.remove(removal, &past, now);
         let kept = self.store.remove(removal.node, &removed.changes, &removed.void);
         kept.unwrap();
@@ -197,27 +213,27 @@ impl Node {
 fn removed_nodes_late_writes_are_invalidated_everywhere() {
     let mut voided = 0;
     for seed in seeds(0, 8, 320) {
-        let weather = Weather {
+        let faults = FaultProfile {
             nodes: 5,
-            rough: Duration::from_secs(60),
-            cuts: false,
+            duration: Duration::from_secs(60),
+            partitions: false,
             crashes: seed % 2 == 0,
             restores: false,
-            ..weather(seed)
+            ..default_profile(seed)
         };
-        let mut world = World::new(seed, weather);
-        world.go_on(Duration::from_secs(20));
+        let mut world = World::new(seed, faults);
+        world.advance(Duration::from_secs(20));
         world.restart(4);
-        world.go_on(Duration::from_secs(2));
+        world.advance(Duration::from_secs(2));
         world.remove(4, false);
         // From here on only node 3 receives its writes. Node 3 applies the removal at the end of the run.
         for node in 0..3 {
-            world.tell(node);
-            world.go_on(Duration::from_secs(2));
+            world.deliver_removal(node);
+            world.advance(Duration::from_secs(2));
         }
-        voided += world.void();
+        voided += world.count_invalidated();
         world.run();
-        assert_eq!(world.void(), 0, "seed {seed}");
+        assert_eq!(world.count_invalidated(), 0, "seed {seed}");
     }
     assert!(voided > 0, "no write was invalidated");
 }
@@ -226,23 +242,23 @@ fn removed_nodes_late_writes_are_invalidated_everywhere() {
 fn removal_with_zero_cutoff_invalidates_all_writes_of_the_node() {
     let mut voided = 0;
     for seed in seeds(0, 8, 320) {
-        let weather = Weather {
+        let faults = FaultProfile {
             nodes: 5,
-            rough: Duration::from_secs(60),
+            duration: Duration::from_secs(60),
             crashes: seed % 2 == 0,
             restores: false,
-            ..weather(seed)
+            ..default_profile(seed)
         };
-        let mut world = World::new(seed, weather);
-        world.go_on(Duration::from_secs(30));
+        let mut world = World::new(seed, faults);
+        world.advance(Duration::from_secs(30));
         world.disown(4);
         for node in 0..3 {
-            world.tell(node);
-            world.go_on(Duration::from_secs(1));
+            world.deliver_removal(node);
+            world.advance(Duration::from_secs(1));
         }
-        voided += world.void();
+        voided += world.count_invalidated();
         world.run();
-        assert_eq!(world.void(), 0, "seed {seed}");
+        assert_eq!(world.count_invalidated(), 0, "seed {seed}");
     }
     assert!(voided > 0, "no write was invalidated");
 }

@@ -6,52 +6,52 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::sim::seeds;
 
-pub(super) fn weather(seed: u64) -> Weather {
+pub(super) fn default_profile(seed: u64) -> FaultProfile {
     let nodes = 3 + u8::try_from(seed % 5).unwrap();
     let loss = [0.0, 0.1, 0.3][usize::try_from(seed / 5 % 3).unwrap()];
-    Weather {
+    FaultProfile {
         nodes,
-        rough: Duration::from_secs(20),
-        pause: 800,
+        duration: Duration::from_secs(20),
+        pause_max_ms: 800,
         loss,
-        cuts: seed % 2 == 1,
+        partitions: seed % 2 == 1,
         crashes: seed % 4 >= 2,
         restores: false,
-        rarely: false,
-        odd: seed % 7 == 6,
-        storms: false,
+        mostly_up: false,
+        skewed_and_slow: seed % 7 == 6,
+        severe_faults: false,
         removes: false,
-        hasty: false,
+        hasty_clients: false,
         dials: false,
     }
 }
 
 /// A profile long enough for tombstones to be collected during the fault phase.
-fn long_weather(seed: u64) -> Weather {
-    Weather {
-        rough: Duration::from_secs(120),
+fn long_profile(seed: u64) -> FaultProfile {
+    FaultProfile {
+        duration: Duration::from_secs(120),
         restores: !seed.is_multiple_of(3),
         crashes: true,
-        rarely: true,
-        ..weather(seed)
+        mostly_up: true,
+        ..default_profile(seed)
     }
 }
 
 /// Runs `seeds`, and the seeds after them until every enabled fault has occurred.
-fn run(seeds: std::ops::Range<u64>, weather: impl Fn(u64) -> Weather) {
+fn run(seeds: std::ops::Range<u64>, faults: impl Fn(u64) -> FaultProfile) {
     let (mut writes, mut merged) = (0, 0);
     // The kinds of fault that were enabled, and those that occurred.
     let (mut feared, mut happened) = (BTreeSet::new(), BTreeSet::new());
     // Run a single seed for debugging.
     let one = std::env::var("FABRIC_ONE_SEED").ok().and_then(|seed| seed.parse().ok());
     for seed in one.map_or(seeds.start..seeds.end + 100, |seed| seed..seed + 1) {
-        let weather = Weather {
-            hasty: seed % 13 < 3,
+        let faults = FaultProfile {
+            hasty_clients: seed % 13 < 3,
             dials: seed % 7 < 2,
-            ..weather(seed)
+            ..faults(seed)
         };
-        let mut world = World::new(seed, weather);
-        println!("seed {seed}: {weather:?}");
+        let mut world = World::new(seed, faults);
+        println!("seed {seed}: {faults:?}");
         world.run();
         println!(
             "{:?} acks {} counts {:?} {:?}",
@@ -60,21 +60,21 @@ fn run(seeds: std::ops::Range<u64>, weather: impl Fn(u64) -> Weather) {
             world.counts,
             world.now
         );
-        if !weather.restores {
-            assert_eq!(world.troubles, [], "seed {seed}");
+        if !faults.restores {
+            assert_eq!(world.alarms, [], "seed {seed}");
         }
         assert_eq!(world.counts.get("own_batches_out_of_order"), None);
-        for (trouble, is_feared, has_happened) in [
-            ("crash", weather.crashes, world.crashes > 0),
+        for (fault, is_feared, has_happened) in [
+            ("crash", faults.crashes, world.crashes > 0),
             (
                 "old disk",
-                weather.restores,
+                faults.restores,
                 world.nodes.iter().any(|node| node.restored),
             ),
-            ("removal", weather.removes, world.removed.is_some()),
+            ("removal", faults.removes, world.removed.is_some()),
         ] {
-            feared.extend(is_feared.then_some(trouble));
-            happened.extend(has_happened.then_some(trouble));
+            feared.extend(is_feared.then_some(fault));
+            happened.extend(has_happened.then_some(fault));
         }
         writes += world.acknowledged.len();
         merged += world.counts.get("records_merged").copied().unwrap_or_default();
@@ -88,71 +88,71 @@ fn run(seeds: std::ops::Range<u64>, weather: impl Fn(u64) -> Weather) {
 
 #[test]
 fn acknowledged_writes_converge_1() {
-    run(seeds(0, 6, 2_000), weather);
+    run(seeds(0, 6, 2_000), default_profile);
 }
 
 #[test]
 fn acknowledged_writes_converge_2() {
-    run(seeds(10_000, 6, 2_000), weather);
+    run(seeds(10_000, 6, 2_000), default_profile);
 }
 
 #[test]
 fn nothing_deleted_reappears_1() {
-    run(seeds(20_000, 2, 480), long_weather);
+    run(seeds(20_000, 2, 480), long_profile);
 }
 
 #[test]
 fn nothing_deleted_reappears_2() {
-    run(seeds(30_000, 2, 480), long_weather);
+    run(seeds(30_000, 2, 480), long_profile);
 }
 
 /// A short profile with pauses, power failures and mass withdrawals. Every third seed restores disks.
-fn storm(seed: u64) -> Weather {
-    Weather {
-        storms: true,
+fn severe_profile(seed: u64) -> FaultProfile {
+    FaultProfile {
+        severe_faults: true,
         removes: seed.is_multiple_of(2),
         restores: seed.is_multiple_of(3),
         crashes: seed % 4 >= 1,
-        ..weather(seed)
+        ..default_profile(seed)
     }
 }
 
 #[test]
 fn converges_after_pauses_power_failures_and_removals() {
-    run(seeds(40_000, 8, 2_400), storm);
+    run(seeds(40_000, 8, 2_400), severe_profile);
 }
 
 /// A five-second profile with every kind of fault, at about three times the usual event rate.
-fn brief(seed: u64) -> Weather {
-    Weather {
-        rough: Duration::from_secs(5),
-        pause: 250,
-        storms: (seed / 2).is_multiple_of(3),
+fn burst_profile(seed: u64) -> FaultProfile {
+    FaultProfile {
+        duration: Duration::from_secs(5),
+        pause_max_ms: 250,
+        severe_faults: (seed / 2).is_multiple_of(3),
         restores: (seed / 5).is_multiple_of(3),
         removes: (seed / 3).is_multiple_of(2),
         crashes: seed % 4 >= 1,
-        ..weather(seed)
+        ..default_profile(seed)
     }
 }
 
 #[test]
 fn converges_after_short_fault_burst_1() {
-    run(seeds(50_000, 15, 20_000), brief);
+    run(seeds(50_000, 15, 20_000), burst_profile);
 }
 
 #[test]
 fn converges_after_short_fault_burst_2() {
-    run(seeds(100_000, 15, 20_000), brief);
+    run(seeds(100_000, 15, 20_000), burst_profile);
 }
 
 #[test]
 fn converges_after_short_fault_burst_3() {
-    run(seeds(150_000, 15, 20_000), brief);
+    run(seeds(150_000, 15, 20_000), burst_profile);
 }
 
 #[test]
 fn converges_after_short_fault_burst_4() {
-    run(seeds(200_000, 15, 20_000), brief);
+    run(seeds(200_000, 15, 20_000), burst_profile);
 }
 
 /// Regression seeds:
@@ -164,12 +164,12 @@ fn converges_after_short_fault_burst_4() {
 #[test]
 fn regression_seeds_pass() {
     for seed in [20_050, 20_069] {
-        World::new(seed, long_weather(seed)).run();
+        World::new(seed, long_profile(seed)).run();
     }
-    let weather = Weather {
-        storms: true,
-        ..brief(100_155)
+    let faults = FaultProfile {
+        severe_faults: true,
+        ..burst_profile(100_155)
     };
-    World::new(100_155, weather).run();
-    World::new(59_777, brief(59_777)).run();
+    World::new(100_155, faults).run();
+    World::new(59_777, burst_profile(59_777)).run();
 }

@@ -9,20 +9,20 @@ use super::*;
 use crate::sim::fixture::write;
 
 /// More facts than an origin keeps withdrawal markers for.
-const MANY: usize = 80;
+const MASS_WRITE_FACTS: usize = 80;
 
 impl World {
-    pub(super) fn storm(&mut self) {
+    pub(super) fn inject_severe_fault(&mut self) {
         let node = self.rng.random_range(0..self.nodes.len());
         match self.rng.random_range(0..12) {
             0..=2 => self.stall(node),
-            3 => self.black_out(),
-            4..=7 => self.say_or_withdraw_many(node),
-            8 if self.weather.removes && self.removed.is_none() => self.remove_somehow(node),
-            _ => self.tell(node),
+            3 => self.power_failure(),
+            4..=7 => self.mass_write_or_withdraw(node),
+            8 if self.faults.removes && self.removed.is_none() => self.remove_or_wipe(node),
+            _ => self.deliver_removal(node),
         }
         let pause = self.rng.random_range(1_000..4_000);
-        self.after(pause, Happening::Storm);
+        self.schedule(pause, SimEvent::SevereFault);
     }
 
     /// Pauses a node for 5 to 30 s. Its events are delayed until it resumes.
@@ -32,53 +32,53 @@ impl World {
     }
 
     /// If the event's node is paused, the time at which it resumes.
-    pub(super) fn waits(&self, happening: &Happening) -> Option<Duration> {
+    pub(super) fn paused_until(&self, happening: &SimEvent) -> Option<Duration> {
         let node = match happening {
-            Happening::Arrive { to, .. } => to,
-            Happening::Tick { node, .. }
-            | Happening::Written { node, .. }
-            | Happening::Flush { node, .. }
-            | Happening::Dial { node, .. }
-            | Happening::Dialled { from: node, .. }
-            | Happening::Say { node, .. } => node,
-            Happening::Trouble | Happening::Storm | Happening::Back(_) => return None,
+            SimEvent::Arrive { to, .. } => to,
+            SimEvent::Tick { node, .. }
+            | SimEvent::Written { node, .. }
+            | SimEvent::Flush { node, .. }
+            | SimEvent::Dial { node, .. }
+            | SimEvent::Dialled { from: node, .. }
+            | SimEvent::WriteOwn { node, .. } => node,
+            SimEvent::RandomAction | SimEvent::SevereFault | SimEvent::PowerOn(_) => return None,
         };
         self.stalled.get(node).copied().filter(|until| *until > self.now)
     }
 
     /// Cuts power to all nodes. Each restarts within ten seconds.
-    pub(super) fn black_out(&mut self) {
+    pub(super) fn power_failure(&mut self) {
         for node in 0..self.nodes.len() {
             self.crash(node);
             let late = self.rng.random_range(0..10_000);
-            self.after(late, Happening::Back(node));
+            self.schedule(late, SimEvent::PowerOn(node));
         }
     }
 
-    pub(super) fn say_or_withdraw_many(&mut self, node: usize) {
-        if !self.nodes[node].may_say() {
+    pub(super) fn mass_write_or_withdraw(&mut self, node: usize) {
+        if !self.nodes[node].may_write() {
             return;
         }
         let text = self.order.to_string();
         let kept = self.rng.random_bool(0.3);
-        let names = (0..MANY).map(|number| format!("many-{number}"));
+        let names = (0..MASS_WRITE_FACTS).map(|number| format!("many-{number}"));
         let writes = names.map(|name| write(&name, kept.then_some(text.as_str()))).collect();
         let scope = self.some_scope();
-        self.say_these(node, scope, writes);
+        self.write_facts(node, scope, writes);
     }
 
     /// Removes this node if none has been removed yet. Otherwise applies the removal on it.
-    pub(super) fn remove_or_tell(&mut self, node: usize) {
+    pub(super) fn remove_or_deliver_removal(&mut self, node: usize) {
         if self.removed.is_none() {
-            self.remove_somehow(node);
+            self.remove_or_wipe(node);
         } else {
-            self.tell(node);
+            self.deliver_removal(node);
         }
     }
 
     /// Removes a node, which either keeps running or is wiped and rejoins under a new identity. A majority applies the
     /// removal at once.
-    fn remove_somehow(&mut self, node: usize) {
+    fn remove_or_wipe(&mut self, node: usize) {
         if self.nodes.len() < 4 {
             return;
         }
@@ -90,13 +90,13 @@ impl World {
         let majority = self.nodes.len() / 2 + 1;
         let others = (0..self.nodes.len()).filter(|other| *other != node);
         for other in others.take(majority).collect::<Vec<_>>() {
-            self.tell(other);
+            self.deliver_removal(other);
         }
         if wiped {
             self.forget_lost();
             let number = u8::try_from(100 + node).unwrap();
             let joined = self.join(number);
-            self.tell(joined);
+            self.deliver_removal(joined);
         }
     }
 
@@ -105,8 +105,8 @@ impl World {
         let node = self.nodes.len();
         self.nodes
             .push(Node::start(Host::new(number), CrashDisk::default(), HOUR));
-        self.introduce(node);
-        self.greet(node);
+        self.publish_node_record(node);
+        self.bring_up(node);
         node
     }
 }

@@ -5,38 +5,38 @@ use std::collections::BTreeSet;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
-use super::{Happening, Mark, Node, World};
+use super::{Mark, Node, SimEvent, World};
 use crate::record::signed::{Signed, Signer};
 use crate::record::{Dot, Fact, Head, Key};
-use crate::replica::writer::{self, Authored, Turn};
+use crate::replica::writer::{self, Authored, GroupCommit};
 use crate::sim::fixture::{domain, write};
 use crate::store::Durable;
 use crate::sync::*;
 
 impl World {
-    pub(super) fn trouble(&mut self) {
+    pub(super) fn random_action(&mut self) {
         let node = self.rng.random_range(0..self.nodes.len());
         let other = self.rng.random_range(0..self.nodes.len());
-        let spared = self.weather.rarely && self.rng.random_bool(0.8);
-        if self.weather.removes && self.weather.pause < 500 && self.rng.random_bool(0.15) {
-            self.remove_or_tell(node);
+        let spared = self.faults.mostly_up && self.rng.random_bool(0.8);
+        if self.faults.removes && self.faults.pause_max_ms < 500 && self.rng.random_bool(0.15) {
+            self.remove_or_deliver_removal(node);
         }
         match self.rng.random_range(0..100) {
             0..=14 | 25..=33 if spared => self.restart(node),
-            0..=9 if self.weather.cuts => drop(self.cut.insert((node, other))),
-            10..=14 if self.weather.cuts => self.split(),
-            15..=24 if self.weather.cuts => self.cut.clear(),
-            25..=33 if self.weather.crashes => self.crash(node),
-            34..=36 if self.weather.restores => self.keep_copy(node),
-            37..=38 if self.weather.restores => self.put_copy_back(node),
-            39..=44 if self.weather.crashes => self.restart(node),
+            0..=9 if self.faults.partitions => drop(self.cut.insert((node, other))),
+            10..=14 if self.faults.partitions => self.split(),
+            15..=24 if self.faults.partitions => self.cut.clear(),
+            25..=33 if self.faults.crashes => self.crash(node),
+            34..=36 if self.faults.restores => self.back_up(node),
+            37..=38 if self.faults.restores => self.restore_backup(node),
+            39..=44 if self.faults.crashes => self.restart(node),
             45..=59 => self.write_as_client(),
             // Two batches on average.
             60..=79 => self.write_something(node),
             _ => {}
         }
-        let pause = self.rng.random_range(20..self.weather.pause);
-        self.after(pause * self.haste, Happening::Trouble);
+        let pause = self.rng.random_range(20..self.faults.pause_max_ms);
+        self.schedule(pause * self.time_scale, SimEvent::RandomAction);
     }
 
     pub(super) fn split(&mut self) {
@@ -64,7 +64,7 @@ impl World {
             self.crashes += 1;
             let id = self.nodes[node].host.id();
             for other in 0..self.nodes.len() {
-                if self.nodes[other].up && self.hangs_up(node, other) {
+                if self.nodes[other].up && self.drop_link(node, other) {
                     self.event(other, Event::PeerDown(id));
                 }
             }
@@ -76,30 +76,30 @@ impl World {
             let Node {
                 host,
                 disk,
-                life,
+                incarnation: life,
                 skew,
                 restored,
                 slow,
                 ..
             } = &self.nodes[node];
             self.nodes[node] = Node {
-                life: life + 1,
+                incarnation: life + 1,
                 restored: *restored,
                 slow: *slow,
                 ..Node::start(host.clone(), disk.clone(), *skew)
             };
-            self.remember_removal(node);
-            self.greet(node);
+            self.reapply_removal(node);
+            self.bring_up(node);
         }
     }
 
     /// Backs up a node's disk.
-    pub(super) fn keep_copy(&mut self, node: usize) {
+    pub(super) fn back_up(&mut self, node: usize) {
         self.backups.insert(node, self.nodes[node].disk.backup());
     }
 
     /// Restarts a node from its backup. Writes acknowledged since then are lost unless another disk has them.
-    pub(super) fn put_copy_back(&mut self, node: usize) {
+    pub(super) fn restore_backup(&mut self, node: usize) {
         let Some(disk) = self.backups.remove(&node) else {
             return;
         };
@@ -130,40 +130,45 @@ impl World {
 
     /// Writes one to three random batches in one group commit.
     fn write_something(&mut self, node: usize) {
-        if !self.nodes[node].may_say() {
+        if !self.nodes[node].may_write() {
             return;
         }
-        let wishes = (0..self.rng.random_range(1..=3)).map(|_| Wish {
+        let writes = (0..self.rng.random_range(1..=3)).map(|_| PendingWrite {
             what: if self.rng.random_bool(0.4) {
-                What::Objects
+                RecordKind::Objects
             } else {
-                What::Facts
+                RecordKind::Facts
             },
             scope: self.some_scope(),
             writes: self.some_writes(),
         });
-        let wishes = wishes.collect();
-        self.write(node, wishes);
+        let writes = writes.collect();
+        self.write(node, writes);
     }
 
     /// Writes objects, unless the node is down or busy. Returns their dots; the write is acknowledged shortly
     /// afterwards.
-    pub(super) fn want(&mut self, node: usize, scope: Scope, writes: Vec<writer::Write>) -> Option<Vec<(Key, Dot)>> {
-        if !self.nodes[node].may_say() {
+    pub(super) fn write_objects(
+        &mut self,
+        node: usize,
+        scope: Scope,
+        writes: Vec<writer::Write>,
+    ) -> Option<Vec<(Key, Dot)>> {
+        if !self.nodes[node].may_write() {
             return None;
         }
-        let what = What::Objects;
-        self.write(node, vec![Wish { what, scope, writes }])
+        let what = RecordKind::Objects;
+        self.write(node, vec![PendingWrite { what, scope, writes }])
     }
 
     /// Writes facts, unless the node is down or busy.
-    pub(super) fn say_these(&mut self, node: usize, scope: Scope, writes: Vec<writer::Write>) {
-        let what = What::Facts;
-        self.write(node, vec![Wish { what, scope, writes }]);
+    pub(super) fn write_facts(&mut self, node: usize, scope: Scope, writes: Vec<writer::Write>) {
+        let what = RecordKind::Facts;
+        self.write(node, vec![PendingWrite { what, scope, writes }]);
     }
 
     /// Writes the batches in one group commit, unless the node is down or busy. Returns the dots of the objects.
-    fn write(&mut self, node: usize, wishes: Vec<Wish>) -> Option<Vec<(Key, Dot)>> {
+    fn write(&mut self, node: usize, pending: Vec<PendingWrite>) -> Option<Vec<(Key, Dot)>> {
         let now = self.now;
         let Node {
             host,
@@ -173,44 +178,47 @@ impl World {
             skew,
             up: true,
             writing: writing @ false,
-            life,
-            waiting,
+            incarnation: life,
+            uncommitted: waiting,
             ..
         } = &mut self.nodes[node]
         else {
             return None;
         };
-        let (mut turn, mut batches, mut all) = (Turn::default(), Vec::new(), Vec::new());
+        let (mut commit, mut batches, mut all) = (GroupCommit::default(), Vec::new(), Vec::new());
         let life = *life;
-        for Wish {
+        for PendingWrite {
             what,
             scope,
             mut writes,
-        } in wishes
+        } in pending
         {
             let stamp = clock.tick(now + *skew);
             let made = match what {
-                What::Objects => {
+                RecordKind::Objects => {
                     // A group commit writes each object at most once.
-                    writes.retain(|write| !turn.has_written(&scope, &write.key));
+                    writes.retain(|write| !commit.has_written(&scope, &write.key));
                     if writes.is_empty() {
                         continue;
                     }
-                    turn.intents(sync.replica(), host, &scope, "test", writes, stamp)
+                    commit.intents(sync.replica(), host, &scope, "test", writes, stamp)
                 }
-                What::Facts => {
+                RecordKind::Facts => {
                     for write in &writes {
                         let of = (scope.clone(), host.id(), write.key.clone());
                         let body = write.body.clone().map(|body| body.bytes);
-                        self.said.entry(of).or_default().push((stamp, body));
+                        self.written_facts.entry(of).or_default().push((stamp, body));
                     }
-                    turn.facts(sync.replica(), host, &scope, writes, stamp)
+                    commit.facts(sync.replica(), host, &scope, writes, stamp)
                 }
             };
             let made = made.unwrap();
             if let Batch::Intents(batch) = &made.batch {
                 for version in batch.versions().iter().map(Signed::value) {
-                    let made = self.made.entry((scope.clone(), version.key.clone())).or_default();
+                    let made = self
+                        .written_versions
+                        .entry((scope.clone(), version.key.clone()))
+                        .or_default();
                     made.push(version.clone());
                 }
             }
@@ -221,19 +229,19 @@ impl World {
         store.commit(&std::mem::take(waiting), Durable::Before).unwrap();
         *writing = true;
         let late = self.rng.random_range(0..20);
-        self.after(late, Happening::Written { node, life, batches });
+        self.schedule(late, SimEvent::Written { node, life, batches });
         Some(all)
     }
 }
 
 /// The writes of one batch.
-struct Wish {
-    what: What,
+struct PendingWrite {
+    what: RecordKind,
     scope: Scope,
     writes: Vec<writer::Write>,
 }
 
-enum What {
+enum RecordKind {
     Objects,
     Facts,
 }
@@ -260,7 +268,7 @@ fn mark(made: Authored) -> Mark {
                 epoch,
                 seq,
                 stamp: batch.facts()[0].value().stamp,
-                said: facts.map(|fact| (fact.key.clone(), body(fact))).collect(),
+                published: facts.map(|fact| (fact.key.clone(), body(fact))).collect(),
             }
         }
     }

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ANSWER_BYTES_MAX;
+use super::RESPONSE_BYTES_MAX;
 use crate::id::{NodeId, Scope};
 use crate::replica::facts::{self, OriginFacts};
 use crate::replica::{Replica, Siblings};
-use crate::wire::{FRAME_MAX, Have, Item, Listed, Message, Part, Pull, Short, short};
+use crate::wire::{BucketListing, FRAME_MAX, HeadSummary, Item, Message, Part, Pull, ShortDigest, short_digest};
 
 /// Scopes with at most this many objects are listed in the first pull, which saves a round trip.
-const LIST_AT_ONCE: usize = 512;
+const EAGER_LIST_MAX: usize = 512;
 /// Maximum number of objects listed in one pull. At 32 bytes each, they must fit in a frame.
 const LISTED_MAX: usize = 24_000;
 /// Root hashes per frame. A scope and its hash take about 100 bytes.
@@ -30,10 +30,10 @@ pub(super) fn roots(replica: &Replica) -> Vec<Message> {
 }
 
 /// The stored heads of a scope. Omits origins for which `whole` is true, so that their full fact sets are sent.
-pub(super) fn vector(replica: &Replica, scope: &Scope, whole: impl Fn(NodeId) -> bool) -> Vec<Have> {
+pub(super) fn heads(replica: &Replica, scope: &Scope, whole: impl Fn(NodeId) -> bool) -> Vec<HeadSummary> {
     let have = |held: &OriginFacts| {
         let head = held.head.value();
-        Have {
+        HeadSummary {
             origin: head.origin,
             epoch: head.epoch,
             seq: head.seq,
@@ -48,25 +48,25 @@ pub(super) fn vector(replica: &Replica, scope: &Scope, whole: impl Fn(NodeId) ->
 }
 
 /// The non-zero bucket sums of a scope, truncated for the wire.
-pub(super) fn sums(replica: &Replica, scope: &Scope) -> Vec<(u8, Short)> {
+pub(super) fn sums(replica: &Replica, scope: &Scope) -> Vec<(u8, ShortDigest)> {
     let sums = replica
         .sums(scope)
         .into_iter()
-        .flat_map(|sums| sums.buckets().iter().map(short));
+        .flat_map(|sums| sums.buckets().iter().map(short_digest));
     (0..=u8::MAX)
         .zip(sums)
-        .filter(|(_, sum)| *sum != Short::default())
+        .filter(|(_, sum)| *sum != ShortDigest::default())
         .collect()
 }
 
 /// Lists the objects in these buckets, or in all buckets if none are given and the scope is small. Also returns whether
 /// the result was truncated.
-pub(super) fn lists(replica: &Replica, scope: &Scope, buckets: Option<&BTreeSet<u8>>) -> (Vec<Listed>, bool) {
-    let small = replica.intents(scope).take(LIST_AT_ONCE + 1).count() <= LIST_AT_ONCE;
+pub(super) fn lists(replica: &Replica, scope: &Scope, buckets: Option<&BTreeSet<u8>>) -> (Vec<BucketListing>, bool) {
+    let small = replica.intents(scope).take(EAGER_LIST_MAX + 1).count() <= EAGER_LIST_MAX;
     if buckets.is_none() && !small {
         return (Vec::new(), false);
     }
-    let mut lists: BTreeMap<u8, Vec<(Short, Short)>> = BTreeMap::new();
+    let mut lists: BTreeMap<u8, Vec<(ShortDigest, ShortDigest)>> = BTreeMap::new();
     for (_, siblings) in replica.intents(scope) {
         let bucket = siblings.bucket();
         if buckets.is_none_or(|buckets| buckets.contains(&bucket)) {
@@ -77,15 +77,15 @@ pub(super) fn lists(replica: &Replica, scope: &Scope, buckets: Option<&BTreeSet<
     let all = lists.len();
     let fits = |(bucket, objects): (u8, Vec<_>)| {
         room = room.checked_sub(objects.len())?;
-        Some(Listed { bucket, objects })
+        Some(BucketListing { bucket, objects })
     };
     let listed: Vec<_> = lists.into_iter().map_while(fits).collect();
     let partial = listed.len() < all;
     (listed, partial)
 }
 
-fn entry(siblings: &Siblings) -> (Short, Short) {
-    (short(&siblings.key_digest()), short(&siblings.digest()))
+fn entry(siblings: &Siblings) -> (ShortDigest, ShortDigest) {
+    (short_digest(&siblings.key_digest()), short_digest(&siblings.digest()))
 }
 
 /// The differing buckets that are non-empty at the requester but not listed in its pull. If there are none, the
@@ -116,7 +116,7 @@ pub(super) fn lacks_facts(replica: &Replica, pull: &Pull) -> bool {
 /// The records that the requester lacks, including objects only if `objects` is set. Also returns whether the response
 /// was truncated.
 pub(super) fn items(replica: &Replica, pull: &Pull, objects: bool) -> (Vec<Item>, bool) {
-    let mut answer = Answer::default();
+    let mut answer = ResponseBuilder::default();
     facts_for(replica, &pull.scope, &pull.vector, &mut answer);
     if objects && !answer.more {
         objects_for(replica, pull, &mut answer);
@@ -125,17 +125,17 @@ pub(super) fn items(replica: &Replica, pull: &Pull, objects: bool) -> (Vec<Item>
 }
 
 #[derive(Default)]
-struct Answer {
+struct ResponseBuilder {
     items: Vec<Item>,
     bytes: usize,
     more: bool,
 }
 
-impl Answer {
+impl ResponseBuilder {
     /// Adds a group of records atomically, unless the response is full. A group that exceeds the limit is sent alone.
     fn add(&mut self, items: Vec<Item>) {
         let bytes: usize = items.iter().map(Item::len).sum();
-        if self.bytes > 0 && self.bytes + bytes > ANSWER_BYTES_MAX {
+        if self.bytes > 0 && self.bytes + bytes > RESPONSE_BYTES_MAX {
             self.more = true;
         }
         if !self.more {
@@ -145,7 +145,7 @@ impl Answer {
     }
 }
 
-fn facts_for(replica: &Replica, scope: &Scope, vector: &[Have], answer: &mut Answer) {
+fn facts_for(replica: &Replica, scope: &Scope, vector: &[HeadSummary], answer: &mut ResponseBuilder) {
     let known: BTreeMap<_, _> = vector.iter().map(|have| (have.origin, have)).collect();
     // Start with the origins that use the least storage, so that one origin's flood cannot starve the others.
     let mut heads: Vec<_> = replica.heads(scope).collect();
@@ -154,7 +154,7 @@ fn facts_for(replica: &Replica, scope: &Scope, vector: &[Have], answer: &mut Ans
         let head = held.head.value();
         let after = match known.get(&head.origin) {
             Some(have) if (have.epoch, have.seq, have.head) >= facts::rank(&held.head) => continue,
-            Some(have) if follows(have, held) => have.seq,
+            Some(have) if can_continue(have, held) => have.seq,
             _ => 0,
         };
         let facts = held.after(after).into_iter().map(|fact| Item::Fact(fact.raw().clone()));
@@ -168,12 +168,12 @@ fn facts_for(replica: &Replica, scope: &Scope, vector: &[Have], answer: &mut Ans
 
 /// Whether the requester can catch up incrementally: it has the same epoch, and has missed no withdrawal whose marker
 /// was already dropped (those below `floor`).
-fn follows(have: &Have, held: &OriginFacts) -> bool {
+fn can_continue(have: &HeadSummary, held: &OriginFacts) -> bool {
     let head = held.head.value();
     have.epoch == head.epoch && have.seq < head.seq && have.seq.saturating_add(1) >= head.floor
 }
 
-fn objects_for(replica: &Replica, pull: &Pull, answer: &mut Answer) {
+fn objects_for(replica: &Replica, pull: &Pull, answer: &mut ResponseBuilder) {
     let wanted = &differing(replica, pull) - &unlisted(replica, pull);
     if wanted.is_empty() {
         return;
@@ -191,7 +191,7 @@ fn objects_for(replica: &Replica, pull: &Pull, answer: &mut Answer) {
     };
     let all = replica.intents(&pull.scope).map(|(_, siblings)| siblings);
     let mut objects: Vec<_> = all.filter(lacking).collect();
-    objects.sort_by_key(|siblings| replica.usage(siblings.shown().dot.writer).version_bytes);
+    objects.sort_by_key(|siblings| replica.usage(siblings.visible().dot.writer).version_bytes);
     for siblings in objects {
         let versions = siblings.versions().map(|version| Item::Intent(version.raw().clone()));
         answer.add(versions.collect());

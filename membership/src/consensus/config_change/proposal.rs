@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Answer, Ballot, Decree, Request, Seal, Sealed, Standing};
+use super::{Ballot, ClusterConfig, ConfigChange, DecidedChange, Reply, Request, SignedAccept};
 use crate::id::NodeId;
 
 /// The proposer's next action after a reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum ProposerAction {
     /// Wait for more replies.
     Wait,
     /// Send this request to all anchors.
@@ -16,26 +16,26 @@ pub enum Step {
     /// Send this anchor the changes after this version, then repeat the request.
     Teach(NodeId, u64),
     /// The proposer is behind: merge these changes and start again.
-    Learned(Vec<Sealed>),
+    Learned(Vec<DecidedChange>),
     /// Another proposer has a higher ballot: back off for a random time, then retry above it.
     Outbid(Ballot),
     /// A quorum accepted this change.
-    Decided(Sealed),
+    Decided(DecidedChange),
     /// Too many anchors refused for a quorum to be possible. Holds one of their reasons.
     Refused(String),
 }
 
 #[derive(Debug)]
 enum Phase {
-    Preparing(BTreeMap<NodeId, Option<(Ballot, Decree)>>),
-    Accepting(Decree, BTreeMap<NodeId, Seal>),
+    Preparing(BTreeMap<NodeId, Option<(Ballot, ConfigChange)>>),
+    Accepting(ConfigChange, BTreeMap<NodeId, SignedAccept>),
 }
 
 /// One Paxos attempt under one ballot.
 #[derive(Debug)]
 pub struct Proposal {
-    standing: Standing,
-    wanted: Decree,
+    config: ClusterConfig,
+    wanted: ConfigChange,
     ballot: Ballot,
     phase: Phase,
     refused: BTreeSet<NodeId>,
@@ -45,10 +45,10 @@ impl Proposal {
     /// Starts an attempt and returns the request to send to all anchors of `standing`, including the proposer. A
     /// proposer must not reuse a ballot for the same version.
     #[must_use]
-    pub fn new(standing: Standing, wanted: Decree, ballot: Ballot) -> (Self, Request) {
+    pub fn new(standing: ClusterConfig, wanted: ConfigChange, ballot: Ballot) -> (Self, Request) {
         let version = wanted.version;
         let proposal = Self {
-            standing,
+            config: standing,
             wanted,
             ballot,
             phase: Phase::Preparing(BTreeMap::new()),
@@ -62,7 +62,7 @@ impl Proposal {
     pub fn agreed(&self) -> usize {
         match &self.phase {
             Phase::Preparing(promised) => promised.len(),
-            Phase::Accepting(_, seals) => seals.len(),
+            Phase::Accepting(_, accepts) => accepts.len(),
         }
     }
 
@@ -75,108 +75,113 @@ impl Proposal {
                 version: self.wanted.version,
                 ballot,
             },
-            Phase::Accepting(decree, _) => Request::Accept {
+            Phase::Accepting(change, _) => Request::Accept {
                 ballot,
-                decree: decree.clone(),
+                decree: change.clone(),
             },
         }
     }
 
     /// Handles an anchor's reply. Duplicates and replies to other attempts are ignored.
-    pub fn hear(&mut self, from: NodeId, answer: Answer) -> Step {
-        if self.standing.seat(from).is_none() {
-            return Step::Wait;
+    pub fn handle_reply(&mut self, from: NodeId, answer: Reply) -> ProposerAction {
+        if self.config.anchor(from).is_none() {
+            return ProposerAction::Wait;
         }
         match answer {
-            Answer::Promised { ballot, accepted } if ballot == self.ballot => self.promised(from, accepted),
-            Answer::Sealed { ballot, seal } if ballot == self.ballot => self.sealed(from, seal),
-            Answer::Outbid(ballot) if ballot > self.ballot => Step::Outbid(ballot),
-            Answer::Behind(version) if version < self.standing.version() => Step::Teach(from, version),
-            Answer::Further(steps) if !steps.is_empty() => Step::Learned(steps),
-            Answer::Refused(why) => self.refused(from, why),
-            Answer::Promised { .. }
-            | Answer::Sealed { .. }
-            | Answer::Outbid(_)
-            | Answer::Behind(_)
-            | Answer::Further(_)
-            | Answer::Learned => Step::Wait,
+            Reply::Promised { ballot, accepted } if ballot == self.ballot => self.on_promise(from, accepted),
+            Reply::Sealed { ballot, seal: accept } if ballot == self.ballot => self.on_accept(from, accept),
+            Reply::Outbid(ballot) if ballot > self.ballot => ProposerAction::Outbid(ballot),
+            Reply::Behind(version) if version < self.config.version() => ProposerAction::Teach(from, version),
+            Reply::Further(steps) if !steps.is_empty() => ProposerAction::Learned(steps),
+            Reply::Refused(why) => self.on_refusal(from, why),
+            Reply::Promised { .. }
+            | Reply::Sealed { .. }
+            | Reply::Outbid(_)
+            | Reply::Behind(_)
+            | Reply::Further(_)
+            | Reply::Learned => ProposerAction::Wait,
         }
     }
 
-    fn promised(&mut self, from: NodeId, accepted: Option<(Ballot, Decree)>) -> Step {
+    fn on_promise(&mut self, from: NodeId, accepted: Option<(Ballot, ConfigChange)>) -> ProposerAction {
         let Phase::Preparing(promised) = &mut self.phase else {
-            return Step::Wait;
+            return ProposerAction::Wait;
         };
         promised.insert(from, accepted);
-        let has_all = promised.len() == self.standing.seats().len();
-        self.proposed(has_all).map_or(Step::Wait, Step::Ask)
+        let has_all = promised.len() == self.config.anchors().len();
+        self.choose_value(has_all)
+            .map_or(ProposerAction::Wait, ProposerAction::Ask)
     }
 
     /// Stops waiting for promises and returns the accept request, if a quorum has promised. A previously accepted
     /// change is adopted if the unresponsive anchors could have completed a quorum for it.
-    pub fn settle(&mut self) -> Option<Request> {
-        self.proposed(true)
+    pub fn stop_waiting(&mut self) -> Option<Request> {
+        self.choose_value(true)
     }
 
     /// Chooses the change to propose once a quorum has promised. If a different change may have been decided, it adopts
     /// that change if `now` is set, and otherwise waits for more promises.
-    fn proposed(&mut self, now: bool) -> Option<Request> {
+    fn choose_value(&mut self, now: bool) -> Option<Request> {
         let Phase::Preparing(promised) = &self.phase else {
             return None;
         };
-        if promised.len() < self.standing.majority() {
+        if promised.len() < self.config.majority() {
             return None;
         }
         let before = promised.values().flatten().max_by_key(|(ballot, _)| *ballot);
         // Ignore a change that is invalid for this version: no honest anchor could have accepted it.
-        let before = before.filter(|(_, decree)| self.standing.after(decree).is_ok());
-        let decree = match before {
-            Some((_, decree)) if *decree != self.wanted && self.may_be_decided(decree, promised) => {
+        let before = before.filter(|(_, change)| self.config.apply(change).is_ok());
+        let change = match before {
+            Some((_, change)) if *change != self.wanted && self.may_be_decided(change, promised) => {
                 if !now {
                     return None;
                 }
-                decree.clone()
+                change.clone()
             }
             _ => self.wanted.clone(),
         };
-        self.phase = Phase::Accepting(decree, BTreeMap::new());
+        self.phase = Phase::Accepting(change, BTreeMap::new());
         Some(self.request())
     }
 
     /// Whether a quorum may have accepted `decree`. Anchors that promised without reporting it cannot be in that
     /// quorum: they reject earlier ballots, and once a change is decided, all later ballots propose the same one.
-    fn may_be_decided(&self, decree: &Decree, promised: &BTreeMap<NodeId, Option<(Ballot, Decree)>>) -> bool {
+    fn may_be_decided(
+        &self,
+        change: &ConfigChange,
+        promised: &BTreeMap<NodeId, Option<(Ballot, ConfigChange)>>,
+    ) -> bool {
         let others = promised.values().filter(|accepted| {
-            let same = accepted.as_ref().filter(|(_, accepted)| accepted == decree);
+            let same = accepted.as_ref().filter(|(_, accepted)| accepted == change);
             same.is_none()
         });
-        self.standing.seats().len() - others.count() >= self.standing.majority()
+        self.config.anchors().len() - others.count() >= self.config.majority()
     }
 
-    fn sealed(&mut self, from: NodeId, seal: Seal) -> Step {
-        let Phase::Accepting(decree, seals) = &mut self.phase else {
-            return Step::Wait;
+    fn on_accept(&mut self, from: NodeId, accept: SignedAccept) -> ProposerAction {
+        let Phase::Accepting(change, accepts) = &mut self.phase else {
+            return ProposerAction::Wait;
         };
-        if seal.anchor != from || !self.standing.is_sealed(&seal, self.ballot, decree) {
-            return Step::Wait;
+        if accept.anchor != from || !self.config.is_valid_accept(&accept, self.ballot, change) {
+            return ProposerAction::Wait;
         }
-        seals.insert(from, seal);
-        if seals.len() < self.standing.majority() {
-            return Step::Wait;
+        accepts.insert(from, accept);
+        if accepts.len() < self.config.majority() {
+            return ProposerAction::Wait;
         }
-        Step::Decided(Sealed {
-            decree: decree.clone(),
+        ProposerAction::Decided(DecidedChange {
+            decree: change.clone(),
             ballot: self.ballot,
-            seals: seals.values().cloned().collect(),
+            seals: accepts.values().cloned().collect(),
         })
     }
 
-    fn refused(&mut self, from: NodeId, why: String) -> Step {
+    fn on_refusal(&mut self, from: NodeId, why: String) -> ProposerAction {
         self.refused.insert(from);
-        if self.standing.seats().len() - self.refused.len() < self.standing.majority() {
-            Step::Refused(why)
+        if self.config.anchors().len() - self.refused.len() < self.config.majority() {
+            ProposerAction::Refused(why)
         } else {
-            Step::Wait
+            ProposerAction::Wait
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Cluster configuration changes, decided by Paxos among the anchors.
 //!
-//! A change ([`Decree`]) makes one modification, such as adding an anchor or removing a node, and references the
+//! A change ([`ConfigChange`]) makes one modification, such as adding an anchor or removing a node, and references the
 //! previous version by digest. It is decided once a quorum of that version's anchors has signed accepts under one
 //! ballot. The changes thus form a chain, and a node that trusts one version can verify the next, whichever node relays
 //! it. This module uses no I/O, clock or randomness.
@@ -17,13 +17,13 @@
 //! ```
 //!
 //! Concurrent proposers do not block each other: a higher ballot adopts any change that a quorum may have accepted
-//! under a lower one (single-decree Paxos, L. Lamport, "Paxos Made Simple", 2001). Start with [`Standing`], then
-//! [`Chain`]. [`Ledger`] is the acceptor, and [`Proposal`] the proposer.
+//! under a lower one (single-decree Paxos, L. Lamport, "Paxos Made Simple", 2001). Start with [`ClusterConfig`], then
+//! [`Chain`]. [`AcceptorState`] is the acceptor, and [`Proposal`] the proposer.
 
+mod acceptor;
 mod chain;
-mod ledger;
+mod cluster_config;
 mod proposal;
-mod standing;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -32,11 +32,11 @@ use crate::id::{ClusterId, Label, NodeId};
 use crate::record::Digest;
 use crate::record::signed::{self, Signer};
 
-pub use chain::{Chain, Kept, Taken};
-pub use ledger::{Answer, Ledger, Request};
-pub use proposal::{Proposal, Step};
-pub(crate) use standing::DEFAULT_ANCHORS;
-pub use standing::{Illegal, List, Seat, Standing, root_digest};
+pub use acceptor::{AcceptorState, Reply, Request};
+pub use chain::{Chain, MergeOutcome, StoredChain};
+pub(crate) use cluster_config::DEFAULT_ANCHORS;
+pub use cluster_config::{AnchorEntry, AnchorList, ClusterConfig, InvalidChange, root_digest};
+pub use proposal::{Proposal, ProposerAction};
 
 /// Maximum anchors in a cluster.
 pub const ANCHORS_MAX: usize = 7;
@@ -50,7 +50,7 @@ const CONTEXT: &str = "fabric decree";
 
 /// The modification that a configuration change makes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Act {
+pub enum ConfigAction {
     /// Makes the node with this public key an anchor.
     AddAnchor([u8; 32]),
     /// Removes this node from the anchor list.
@@ -65,10 +65,10 @@ pub enum Act {
     RaiseWire(u16),
 }
 
-impl Act {
+impl ConfigAction {
     /// Whether both have the same effect. A removal's cutoff is recomputed for each attempt, so it only matters whether
     /// the cutoff is zero, which invalidates all writes.
-    pub(crate) fn is_same(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_effect(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Remove(one), Self::Remove(two)) => one.node == two.node && (one.cut == 0) == (two.cut == 0),
             _ => self == other,
@@ -91,7 +91,7 @@ pub struct Removal {
 
 /// One change to the cluster configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Decree {
+pub struct ConfigChange {
     /// The cluster that it applies to.
     pub cluster: ClusterId,
     /// The previous version plus one.
@@ -99,10 +99,10 @@ pub struct Decree {
     /// The digest of the previous version.
     pub previous: Digest,
     /// The modification.
-    pub act: Act,
+    pub act: ConfigAction,
 }
 
-impl Decree {
+impl ConfigChange {
     /// The digest that identifies the resulting version.
     #[must_use]
     pub fn digest(&self) -> Digest {
@@ -122,45 +122,45 @@ pub struct Ballot {
 impl Ballot {
     /// The ballot for proposer `by` in the round after `heard`, the highest ballot that it has seen.
     #[must_use]
-    pub fn above(heard: Option<Self>, by: NodeId) -> Self {
-        let round = heard.map_or(1, |heard| heard.round.saturating_add(1));
+    pub fn above(highest: Option<Self>, by: NodeId) -> Self {
+        let round = highest.map_or(1, |highest| highest.round.saturating_add(1));
         Self { round, by }
     }
 }
 
 /// A signed Paxos accept: an anchor's statement that it accepted a change under a ballot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seal {
+pub struct SignedAccept {
     /// The signing anchor.
     pub anchor: NodeId,
     /// Ed25519 signature over the ballot and the change, 64 bytes.
     pub signature: Vec<u8>,
 }
 
-impl Seal {
+impl SignedAccept {
     /// Signs an accept. The ledger must be on disk before this is sent.
     #[must_use]
-    pub fn sign(signer: &dyn Signer, ballot: Ballot, decree: &Decree) -> Self {
+    pub fn sign(signer: &dyn Signer, ballot: Ballot, change: &ConfigChange) -> Self {
         Self {
             anchor: signer.id(),
-            signature: signed::sign_bytes(signer, CONTEXT, &payload(ballot, decree)).to_vec(),
+            signature: signed::sign_bytes(signer, CONTEXT, &payload(ballot, change)).to_vec(),
         }
     }
 }
 
 /// A configuration change with the signed accepts that prove it was decided.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sealed {
+pub struct DecidedChange {
     /// The decided change.
-    pub decree: Decree,
+    pub decree: ConfigChange,
     /// The ballot under which it was accepted.
     pub ballot: Ballot,
     /// The anchors' signed accepts.
-    pub seals: Vec<Seal>,
+    pub seals: Vec<SignedAccept>,
 }
 
-fn payload(ballot: Ballot, decree: &Decree) -> Vec<u8> {
-    encoded(&(ballot, decree))
+fn payload(ballot: Ballot, change: &ConfigChange) -> Vec<u8> {
+    encoded(&(ballot, change))
 }
 
 /// Encoding cannot fail for this module's types: they have no unusual map keys or sequences of unknown length.

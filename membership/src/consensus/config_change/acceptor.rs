@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Ballot, Chain, Decree, Seal, Sealed};
+use super::{Ballot, Chain, ConfigChange, DecidedChange, SignedAccept};
 use crate::id::NodeId;
 use crate::record::signed::Signer;
 
@@ -22,10 +22,10 @@ pub enum Request {
         /// The proposer's ballot.
         ballot: Ballot,
         /// The proposed change.
-        decree: Decree,
+        decree: ConfigChange,
     },
     /// Informs the anchor of decided changes.
-    Learn(Vec<Sealed>),
+    Learn(Vec<DecidedChange>),
 }
 
 impl Request {
@@ -34,7 +34,7 @@ impl Request {
     pub fn version(&self) -> Option<u64> {
         match self {
             Self::Prepare { version, .. } => Some(*version),
-            Self::Accept { decree, .. } => Some(decree.version),
+            Self::Accept { decree: change, .. } => Some(change.version),
             Self::Learn(_) => None,
         }
     }
@@ -42,27 +42,27 @@ impl Request {
 
 /// An anchor's reply to a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum Reply {
     /// The anchor promises to accept no lower ballot.
     Promised {
         /// The promised ballot.
         ballot: Ballot,
         /// The change that it accepted for this version under the highest ballot, if any.
-        accepted: Option<(Ballot, Decree)>,
+        accepted: Option<(Ballot, ConfigChange)>,
     },
     /// The anchor accepted the change.
     Sealed {
         /// The ballot of the accepted proposal.
         ballot: Ballot,
         /// The anchor's signed accept.
-        seal: Seal,
+        seal: SignedAccept,
     },
     /// The anchor has promised this higher ballot.
     Outbid(Ballot),
     /// The anchor is only at this version. Send it the missing changes, then retry.
     Behind(u64),
     /// The proposer is behind, and lacks these changes.
-    Further(Vec<Sealed>),
+    Further(Vec<DecidedChange>),
     /// Acknowledges `Learn`.
     Learned,
     /// The request is invalid, for this reason.
@@ -71,31 +71,31 @@ pub enum Answer {
 
 /// An anchor's state for one version.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Ledger {
+pub struct AcceptorState {
     version: u64,
     promised: Option<Ballot>,
-    accepted: Option<(Ballot, Decree)>,
+    accepted: Option<(Ballot, ConfigChange)>,
 }
 
-impl Ledger {
+impl AcceptorState {
     /// Handles a request from `asker`. If the ledger changes, the caller must persist it before sending the reply. The
     /// caller also applies `Learn` requests to the chain.
-    pub fn answer(&mut self, chain: &Chain, signer: &dyn Signer, asker: NodeId, request: &Request) -> Answer {
-        let now = chain.now();
+    pub fn handle(&mut self, chain: &Chain, signer: &dyn Signer, proposer: NodeId, request: &Request) -> Reply {
+        let now = chain.current();
         let Some(version) = request.version() else {
-            return Answer::Learned;
+            return Reply::Learned;
         };
         if version <= now.version() {
-            return Answer::Further(chain.since(version.saturating_sub(1)));
+            return Reply::Further(chain.since(version.saturating_sub(1)));
         }
         // The ledger can be ahead of the chain if it reached the disk and the chain did not.
         let next = now.version().saturating_add(1);
         if version > next || self.version > next {
-            return Answer::Behind(now.version());
+            return Reply::Behind(now.version());
         }
-        for (node, whose) in [(signer.id(), "this node"), (asker, "the proposer")] {
-            if now.seat(node).is_none() {
-                return Answer::Refused(format!("{whose} is not an anchor in version {}", now.version()));
+        for (node, whose) in [(signer.id(), "this node"), (proposer, "the proposer")] {
+            if now.anchor(node).is_none() {
+                return Reply::Refused(format!("{whose} is not an anchor in version {}", now.version()));
             }
         }
         if self.version < version {
@@ -105,21 +105,21 @@ impl Ledger {
             };
         }
         match request {
-            Request::Prepare { ballot, .. } => self.promise(*ballot, asker),
-            Request::Accept { ballot, decree } => self.accept(chain, signer, *ballot, asker, decree),
-            Request::Learn(_) => Answer::Learned,
+            Request::Prepare { ballot, .. } => self.promise(*ballot, proposer),
+            Request::Accept { ballot, decree: change } => self.accept(chain, signer, *ballot, proposer, change),
+            Request::Learn(_) => Reply::Learned,
         }
     }
 
-    fn promise(&mut self, ballot: Ballot, asker: NodeId) -> Answer {
-        if ballot.by != asker {
-            return Answer::Refused("the ballot is another node's".to_owned());
+    fn promise(&mut self, ballot: Ballot, proposer: NodeId) -> Reply {
+        if ballot.by != proposer {
+            return Reply::Refused("the ballot is another node's".to_owned());
         }
         match self.promised {
-            Some(promised) if promised > ballot => Answer::Outbid(promised),
+            Some(promised) if promised > ballot => Reply::Outbid(promised),
             _ => {
                 self.promised = Some(ballot);
-                Answer::Promised {
+                Reply::Promised {
                     ballot,
                     accepted: self.accepted.clone(),
                 }
@@ -127,23 +127,30 @@ impl Ledger {
         }
     }
 
-    fn accept(&mut self, chain: &Chain, signer: &dyn Signer, ballot: Ballot, asker: NodeId, decree: &Decree) -> Answer {
-        if ballot.by != asker {
-            return Answer::Refused("the ballot is another node's".to_owned());
+    fn accept(
+        &mut self,
+        chain: &Chain,
+        signer: &dyn Signer,
+        ballot: Ballot,
+        proposer: NodeId,
+        change: &ConfigChange,
+    ) -> Reply {
+        if ballot.by != proposer {
+            return Reply::Refused("the ballot is another node's".to_owned());
         }
-        if let Err(illegal) = chain.now().after(decree) {
-            return Answer::Refused(illegal.to_string());
+        if let Err(illegal) = chain.current().apply(change) {
+            return Reply::Refused(illegal.to_string());
         }
         match (self.promised, &self.accepted) {
-            (Some(promised), _) if promised > ballot => Answer::Outbid(promised),
+            (Some(promised), _) if promised > ballot => Reply::Outbid(promised),
             // Allow only one change per ballot, even if the proposer equivocates.
-            (_, Some((same, other))) if *same == ballot && other != decree => Answer::Outbid(ballot),
+            (_, Some((same, other))) if *same == ballot && other != change => Reply::Outbid(ballot),
             _ => {
                 self.promised = Some(ballot);
-                self.accepted = Some((ballot, decree.clone()));
-                Answer::Sealed {
+                self.accepted = Some((ballot, change.clone()));
+                Reply::Sealed {
                     ballot,
-                    seal: Seal::sign(signer, ballot, decree),
+                    seal: SignedAccept::sign(signer, ballot, change),
                 }
             }
         }

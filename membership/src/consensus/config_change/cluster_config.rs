@@ -6,9 +6,12 @@ use bytes::Bytes;
 use ed25519_dalek::VerifyingKey;
 use serde::{Deserialize, Serialize};
 
-use super::{ANCHORS_MAX, Act, CONTEXT, Decree, ROOT_BYTES_MAX, ROOTS_MAX, Removal, Seal, Sealed, encoded, payload};
+use super::{
+    ANCHORS_MAX, CONTEXT, ConfigAction, ConfigChange, DecidedChange, ROOT_BYTES_MAX, ROOTS_MAX, Removal, SignedAccept,
+    encoded, payload,
+};
 use crate::id::{ClusterId, Label, NodeId};
-use crate::record::node::{Anchors, Cluster, Earlier};
+use crate::record::node::{Anchors, Cluster, PreviousAnchors};
 use crate::record::{Digest, signed};
 use crate::wire::versions::FIRST;
 
@@ -19,7 +22,7 @@ pub(crate) const DEFAULT_ANCHORS: usize = 3;
 
 /// An anchor's entry in the configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seat {
+pub struct AnchorEntry {
     /// The anchor's node ID.
     pub node: NodeId,
     /// Its public key.
@@ -30,7 +33,7 @@ pub struct Seat {
 
 /// The anchor list as of one version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct List {
+pub struct AnchorList {
     /// The version that introduced the list.
     pub version: u64,
     /// The anchors, in ascending order.
@@ -39,16 +42,16 @@ pub struct List {
 
 /// The cluster configuration at one version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
+pub struct ClusterConfig {
     version: u64,
     digest: Digest,
     id: ClusterId,
     name: Label,
     roots: Vec<Bytes>,
     /// The 1 to 7 anchors, sorted by node ID.
-    seats: Vec<Seat>,
+    anchors: Vec<AnchorEntry>,
     /// The retained anchor lists, the current one last.
-    lists: Vec<List>,
+    lists: Vec<AnchorList>,
     removed: BTreeMap<NodeId, Removal>,
     /// Disables automatic growth. Set once the anchor list reaches its default size or an anchor is dropped.
     grown: bool,
@@ -63,7 +66,7 @@ fn first_wire() -> u16 {
 
 /// Why a change cannot be applied to a configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Illegal {
+pub enum InvalidChange {
     /// The change belongs to another cluster, has the wrong version, or references a different predecessor.
     #[error("the cluster record changed meanwhile, or the change belongs to another cluster")]
     NotNext,
@@ -96,32 +99,32 @@ pub enum Illegal {
     Wire(u16, u16),
 }
 
-impl Standing {
+impl ClusterConfig {
     /// The initial configuration, as created by `init`. It needs no signatures, because each node gets it at setup.
     /// Returns `None` if `keys` lacks the public key of an anchor.
     #[must_use]
-    pub fn founding(cluster: &Cluster, keys: &BTreeMap<NodeId, [u8; 32]>) -> Option<Self> {
+    pub fn initial(cluster: &Cluster, keys: &BTreeMap<NodeId, [u8; 32]>) -> Option<Self> {
         let since = cluster.anchors.version;
-        let seat = |node: &NodeId| {
-            keys.get(node).map(|key| Seat {
+        let to_entry = |node: &NodeId| {
+            keys.get(node).map(|key| AnchorEntry {
                 node: *node,
                 key: *key,
                 since,
             })
         };
-        let seats: Vec<Seat> = cluster.anchors.nodes.iter().map(seat).collect::<Option<_>>()?;
-        let said = (cluster.id, &cluster.name, &cluster.roots, since, &seats);
+        let seats: Vec<AnchorEntry> = cluster.anchors.nodes.iter().map(to_entry).collect::<Option<_>>()?;
+        let fields = (cluster.id, &cluster.name, &cluster.roots, since, &seats);
         Some(Self {
             version: since,
-            digest: Digest::of(&[b"fabric founding\0", &encoded(&said)]),
+            digest: Digest::of(&[b"fabric founding\0", &encoded(&fields)]),
             id: cluster.id,
             name: cluster.name.clone(),
             roots: cluster.roots.clone(),
-            lists: vec![List {
+            lists: vec![AnchorList {
                 version: since,
                 nodes: cluster.anchors.nodes.clone(),
             }],
-            seats,
+            anchors: seats,
             removed: BTreeMap::new(),
             grown: false,
             wire: FIRST,
@@ -142,20 +145,20 @@ impl Standing {
 
     /// The anchors, ascending.
     #[must_use]
-    pub fn seats(&self) -> &[Seat] {
-        &self.seats
+    pub fn anchors(&self) -> &[AnchorEntry] {
+        &self.anchors
     }
 
     /// The entry of `node`, if it is an anchor.
     #[must_use]
-    pub fn seat(&self, node: NodeId) -> Option<&Seat> {
-        self.seats.iter().find(|seat| seat.node == node)
+    pub fn anchor(&self, node: NodeId) -> Option<&AnchorEntry> {
+        self.anchors.iter().find(|anchor| anchor.node == node)
     }
 
     /// The quorum size: the number of signed accepts that a change needs.
     #[must_use]
     pub fn majority(&self) -> usize {
-        self.seats.len() / 2 + 1
+        self.anchors.len() / 2 + 1
     }
 
     /// The removed nodes.
@@ -183,13 +186,13 @@ impl Standing {
 
     /// Whether another node should automatically become an anchor.
     #[must_use]
-    pub fn grows(&self) -> bool {
-        !self.grown && self.seats.len() < DEFAULT_ANCHORS
+    pub fn wants_more_anchors(&self) -> bool {
+        !self.grown && self.anchors.len() < DEFAULT_ANCHORS
     }
 
     /// The retained anchor lists, the current one last.
     #[must_use]
-    pub fn lists(&self) -> &[List] {
+    pub fn lists(&self) -> &[AnchorList] {
         &self.lists
     }
 
@@ -205,7 +208,7 @@ impl Standing {
                 .filter(|id| !self.removed.contains_key(id))
                 .collect()
         };
-        let earlier = lists.map(|list| Earlier {
+        let earlier = lists.map(|list| PreviousAnchors {
             version: list.version,
             majority: list.nodes.len() / 2 + 1,
             nodes: trusted(&list.nodes),
@@ -216,7 +219,7 @@ impl Standing {
             roots: self.roots.clone(),
             anchors: Anchors {
                 version: current.map_or(self.version, |list| list.version),
-                nodes: self.seats.iter().map(|seat| seat.node).collect(),
+                nodes: self.anchors.iter().map(|anchor| anchor.node).collect(),
                 earlier: earlier.collect(),
             },
         }
@@ -224,8 +227,8 @@ impl Standing {
 
     /// Builds the change that applies `act` to this version.
     #[must_use]
-    pub fn next(&self, act: Act) -> Decree {
-        Decree {
+    pub fn next_change(&self, act: ConfigAction) -> ConfigChange {
+        ConfigChange {
             cluster: self.id,
             version: self.version.saturating_add(1),
             previous: self.digest,
@@ -234,131 +237,131 @@ impl Standing {
     }
 
     /// Returns the configuration after `decree`, without checking signatures.
-    pub fn after(&self, decree: &Decree) -> Result<Self, Illegal> {
-        let next = self.version.checked_add(1) == Some(decree.version);
-        if decree.cluster != self.id || !next || decree.previous != self.digest {
-            return Err(Illegal::NotNext);
+    pub fn apply(&self, change: &ConfigChange) -> Result<Self, InvalidChange> {
+        let next = self.version.checked_add(1) == Some(change.version);
+        if change.cluster != self.id || !next || change.previous != self.digest {
+            return Err(InvalidChange::NotNext);
         }
         let mut after = self.clone();
-        (after.version, after.digest) = (decree.version, decree.digest());
-        match &decree.act {
-            Act::AddAnchor(key) => after.add_anchor(*key)?,
-            Act::DropAnchor(node) => {
+        (after.version, after.digest) = (change.version, change.digest());
+        match &change.act {
+            ConfigAction::AddAnchor(key) => after.add_anchor(*key)?,
+            ConfigAction::DropAnchor(node) => {
                 after.drop_anchor(*node)?;
                 after.grown = true;
             }
-            Act::Remove(removal) => after.remove(removal)?,
-            Act::AddRoot(root) => after.roots.push(root.clone()),
-            Act::DropRoot(digest) => after.roots.retain(|root| root_digest(root) != *digest),
-            Act::RaiseWire(version) => after.raise_wire(*version)?,
+            ConfigAction::Remove(removal) => after.remove(removal)?,
+            ConfigAction::AddRoot(root) => after.roots.push(root.clone()),
+            ConfigAction::DropRoot(digest) => after.roots.retain(|root| root_digest(root) != *digest),
+            ConfigAction::RaiseWire(version) => after.raise_wire(*version)?,
         }
-        after.check_roots(self, &decree.act)?;
+        after.check_roots(self, &change.act)?;
         Ok(after)
     }
 
     /// Returns the configuration after a change, verifying that a quorum of this version's anchors signed it.
-    pub fn accept(&self, sealed: &Sealed) -> Result<Self, Illegal> {
-        let after = self.after(&sealed.decree)?;
-        let message = payload(sealed.ballot, &sealed.decree);
+    pub fn verify_and_apply(&self, decided: &DecidedChange) -> Result<Self, InvalidChange> {
+        let after = self.apply(&decided.decree)?;
+        let message = payload(decided.ballot, &decided.decree);
         // Each anchor signs once, so any further signatures can be ignored.
-        let seals = sealed.seals.iter().take(ANCHORS_MAX);
-        let valid: BTreeSet<_> = seals
-            .filter(|seal| self.signed(seal, &message))
-            .map(|seal| seal.anchor)
+        let accepts = decided.seals.iter().take(ANCHORS_MAX);
+        let valid: BTreeSet<_> = accepts
+            .filter(|accept| self.verify_signature(accept, &message))
+            .map(|accept| accept.anchor)
             .collect();
         if valid.len() < self.majority() {
-            return Err(Illegal::Seals(valid.len(), self.majority()));
+            return Err(InvalidChange::Seals(valid.len(), self.majority()));
         }
         Ok(after)
     }
 
     /// Whether `seal` is a current anchor's valid signature over this ballot and change.
     #[must_use]
-    pub fn is_sealed(&self, seal: &Seal, ballot: super::Ballot, decree: &Decree) -> bool {
-        self.signed(seal, &payload(ballot, decree))
+    pub fn is_valid_accept(&self, accept: &SignedAccept, ballot: super::Ballot, change: &ConfigChange) -> bool {
+        self.verify_signature(accept, &payload(ballot, change))
     }
 
-    fn signed(&self, seal: &Seal, message: &[u8]) -> bool {
-        let signature = seal.signature.as_slice().try_into();
+    fn verify_signature(&self, accept: &SignedAccept, message: &[u8]) -> bool {
+        let signature = accept.signature.as_slice().try_into();
         let key = self
-            .seat(seal.anchor)
-            .and_then(|seat| VerifyingKey::from_bytes(&seat.key).ok());
+            .anchor(accept.anchor)
+            .and_then(|anchor| VerifyingKey::from_bytes(&anchor.key).ok());
         match (key, signature) {
             (Some(key), Ok(signature)) => signed::check(&key, CONTEXT, message, signature),
             _ => false,
         }
     }
 
-    fn add_anchor(&mut self, key: [u8; 32]) -> Result<(), Illegal> {
+    fn add_anchor(&mut self, key: [u8; 32]) -> Result<(), InvalidChange> {
         let node = NodeId::of_key(&key);
-        VerifyingKey::from_bytes(&key).map_err(|_| Illegal::Key)?;
+        VerifyingKey::from_bytes(&key).map_err(|_| InvalidChange::Key)?;
         if self.removed.contains_key(&node) {
-            return Err(Illegal::Removed(node));
+            return Err(InvalidChange::Removed(node));
         }
-        let Err(place) = self.seats.binary_search_by_key(&node, |seat| seat.node) else {
-            return Err(Illegal::AnchorAlready(node));
+        let Err(place) = self.anchors.binary_search_by_key(&node, |anchor| anchor.node) else {
+            return Err(InvalidChange::AnchorAlready(node));
         };
-        if self.seats.len() >= ANCHORS_MAX {
-            return Err(Illegal::TooManyAnchors);
+        if self.anchors.len() >= ANCHORS_MAX {
+            return Err(InvalidChange::TooManyAnchors);
         }
         let since = self.version;
-        self.seats.insert(place, Seat { node, key, since });
-        self.grown |= self.seats.len() >= DEFAULT_ANCHORS;
-        self.relist();
+        self.anchors.insert(place, AnchorEntry { node, key, since });
+        self.grown |= self.anchors.len() >= DEFAULT_ANCHORS;
+        self.record_anchor_list();
         Ok(())
     }
 
-    fn drop_anchor(&mut self, node: NodeId) -> Result<(), Illegal> {
-        if self.seat(node).is_none() {
-            return Err(Illegal::NoAnchor(node));
+    fn drop_anchor(&mut self, node: NodeId) -> Result<(), InvalidChange> {
+        if self.anchor(node).is_none() {
+            return Err(InvalidChange::NoAnchor(node));
         }
-        if self.seats.len() == 1 {
-            return Err(Illegal::LastAnchor(node));
+        if self.anchors.len() == 1 {
+            return Err(InvalidChange::LastAnchor(node));
         }
-        self.seats.retain(|seat| seat.node != node);
-        self.relist();
+        self.anchors.retain(|anchor| anchor.node != node);
+        self.record_anchor_list();
         Ok(())
     }
 
-    fn remove(&mut self, removal: &Removal) -> Result<(), Illegal> {
+    fn remove(&mut self, removal: &Removal) -> Result<(), InvalidChange> {
         if self.removed.contains_key(&removal.node) {
-            return Err(Illegal::Removed(removal.node));
+            return Err(InvalidChange::Removed(removal.node));
         }
         if NodeId::of_key(&removal.key) != removal.node || VerifyingKey::from_bytes(&removal.key).is_err() {
-            return Err(Illegal::Key);
+            return Err(InvalidChange::Key);
         }
-        if self.seat(removal.node).is_some() {
+        if self.anchor(removal.node).is_some() {
             self.drop_anchor(removal.node)?;
         }
         self.removed.insert(removal.node, removal.clone());
         Ok(())
     }
 
-    fn raise_wire(&mut self, version: u16) -> Result<(), Illegal> {
+    fn raise_wire(&mut self, version: u16) -> Result<(), InvalidChange> {
         if self.wire.checked_add(1) != Some(version) {
-            return Err(Illegal::Wire(self.wire, version));
+            return Err(InvalidChange::Wire(self.wire, version));
         }
         self.wire = version;
         Ok(())
     }
 
-    fn relist(&mut self) {
-        self.lists.push(List {
+    fn record_anchor_list(&mut self) {
+        self.lists.push(AnchorList {
             version: self.version,
-            nodes: self.seats.iter().map(|seat| seat.node).collect(),
+            nodes: self.anchors.iter().map(|anchor| anchor.node).collect(),
         });
         if self.lists.len() > LISTS_MAX {
             self.lists.remove(0);
         }
     }
 
-    fn check_roots(&self, before: &Self, act: &Act) -> Result<(), Illegal> {
-        let about_roots = matches!(act, Act::AddRoot(_) | Act::DropRoot(_));
+    fn check_roots(&self, before: &Self, act: &ConfigAction) -> Result<(), InvalidChange> {
+        let about_roots = matches!(act, ConfigAction::AddRoot(_) | ConfigAction::DropRoot(_));
         let distinct: BTreeSet<_> = self.roots.iter().collect();
         let sizes = self.roots.iter().all(|root| (1..=ROOT_BYTES_MAX).contains(&root.len()));
         let good = (1..=ROOTS_MAX).contains(&self.roots.len()) && distinct.len() == self.roots.len() && sizes;
         if about_roots && (!good || self.roots == before.roots) {
-            return Err(Illegal::Roots);
+            return Err(InvalidChange::Roots);
         }
         Ok(())
     }
