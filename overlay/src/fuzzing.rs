@@ -70,8 +70,8 @@ pub fn package(bytes: &[u8]) {
 /// Fuzzes the fact decoders.
 pub fn fact(bytes: &[u8]) {
     fn same<T: Content + PartialEq + std::fmt::Debug>(body: &Body) {
-        if let Ok(said) = T::decode(body) {
-            assert_eq!(said.encode().and_then(|body| T::decode(&body)), Ok(said));
+        if let Ok(decoded) = T::decode(body) {
+            assert_eq!(decoded.encode().and_then(|body| T::decode(&body)), Ok(decoded));
         }
     }
     let Some(body) = body(bytes) else { return };

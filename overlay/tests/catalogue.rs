@@ -80,10 +80,10 @@ fn write(replica: &mut Replica, key: &NodeKey, step: &Step, millis: u64) {
         (scope(domain), Write { key, body })
     };
     let made = match step {
-        Step::Object(domain, kind, number, says) => {
+        Step::Object(domain, kind, number, content) => {
             let name = name(*domain, *kind, *number);
-            let says = says.map(|says| body(*domain, *kind, &name, says));
-            let (scope, write) = object(*domain, *kind, &name, says);
+            let content = content.map(|content| body(*domain, *kind, &name, content));
+            let (scope, write) = object(*domain, *kind, &name, content);
             author::intents(replica, key, &scope, "test", vec![write], stamp)
         }
         Step::Unreadable(domain, kind) => {
@@ -125,7 +125,7 @@ proptest! {
                 }
                 let since = moments.insert(domain, replica.changelog_position(&scope)).unwrap_or_default();
                 let touched = replica.changed_since(&scope, since).unwrap();
-                if catalogue.follow(&replica, &name, &touched) {
+                if catalogue.update(&replica, &name, &touched) {
                     followed += 1;
                 } else {
                     catalogue.read(&replica, &name, &|_| None);

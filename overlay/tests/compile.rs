@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use membership::id::NodeId;
 use overlay::cluster::Cluster;
 use overlay::fact::Binding;
-use overlay::forwarding::{Direction, Forwarding, Peer, Place, Route, Router, Rule, Segment};
+use overlay::forwarding::{Direction, Forwarding, Location, Peer, Route, Router, Rule, Segment};
 use overlay::object::domain::Encapsulation;
 use overlay::view::View;
 use serde_norway::{Mapping, Value};
@@ -63,12 +63,12 @@ fn output(input: &lab::Input) -> String {
     let hosts = input.hosts.keys().map(|host| {
         let forwarding = overlay::compile(&view, lab::node(host));
         for (name, segment) in &forwarding.networks {
-            let told = overlay::compile::networks(&view);
+            let segments = overlay::compile::networks(&view);
             let empty = Segment {
                 members: BTreeSet::new(),
                 ..segment.clone()
             };
-            assert_eq!(told.get(name), Some(&empty), "the host-independent segment differs");
+            assert_eq!(segments.get(name), Some(&empty), "the host-independent segment differs");
         }
         (Value::from(host.as_str()), Value::from(show(&forwarding)))
     });
@@ -115,7 +115,7 @@ fn show(forwarding: &Forwarding) -> Mapping {
         let segment = format!("vni {}, mtu {}{}{flood}", s.vni, s.mtu, router.unwrap_or_default());
         let members = list(s.members.iter().map(|host| host_name(*host)));
         let parts = [("segment", text(segment)), ("members", members)];
-        (name.to_string(), full(parts))
+        (name.to_string(), map_without_empty(parts))
     });
     let ports = ports.iter().map(|(name, port)| {
         let binding = match &port.binding {
@@ -136,7 +136,7 @@ fn show(forwarding: &Forwarding) -> Mapping {
             ("at", text(binding)),
             ("chains", services::show_port_chains(&port_chains)),
         ];
-        (name.to_string(), full(parts))
+        (name.to_string(), map_without_empty(parts))
     });
     let stations = stations.iter().map(|((vni, mac), station)| {
         let of = format!("{}, {}", station.endpoint, show_place(station.place));
@@ -146,7 +146,7 @@ fn show(forwarding: &Forwarding) -> Mapping {
             ("prefixes", list(&station.prefixes)),
             ("groups", list(&station.groups)),
         ];
-        (format!("vni {vni}, {mac}"), full(parts))
+        (format!("vni {vni}, {mac}"), map_without_empty(parts))
     });
     let hosts = hosts
         .iter()
@@ -181,29 +181,29 @@ fn show(forwarding: &Forwarding) -> Mapping {
         ("conditions", map(conditions)),
     ];
     let optional = |key: &str| matches!(key, "routers" | "rules" | "names" | "edge" | "chains");
-    let said = parts
+    let present = parts
         .into_iter()
         .filter(|(key, value)| !optional(key) || !is_empty(value));
-    said.map(|(key, value)| (Value::from(key), value)).collect()
+    present.map(|(key, value)| (Value::from(key), value)).collect()
 }
 
 /// Builds a mapping that omits the optional keys whose values are empty.
-fn full<const N: usize>(parts: [(&str, Value); N]) -> Value {
+fn map_without_empty<const N: usize>(parts: [(&str, Value); N]) -> Value {
     let optional = |key: &str| !matches!(key, "addresses");
-    let said = parts
+    let present = parts
         .into_iter()
         .filter(|(key, value)| !optional(key) || !is_empty(value));
-    map(said.map(|(key, value)| (key.to_owned(), value)))
+    map(present.map(|(key, value)| (key.to_owned(), value)))
 }
 
 fn is_empty(value: &Value) -> bool {
     value.as_sequence().is_some_and(Vec::is_empty) || value.as_mapping().is_some_and(Mapping::is_empty)
 }
 
-fn show_place(place: Place) -> String {
+fn show_place(place: Location) -> String {
     match place {
-        Place::Here => "here".to_owned(),
-        Place::Host(node) => host_name(node),
+        Location::Here => "here".to_owned(),
+        Location::Host(node) => host_name(node),
     }
 }
 

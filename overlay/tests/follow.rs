@@ -12,7 +12,7 @@ use membership::id::{Label, NodeId, Scope};
 use membership::record::{Fact, Intent, Key};
 use overlay::cluster::Cluster;
 use overlay::fact::{AddressClaim, Binding, Content};
-use overlay::follow::{Followed, Holdings, Records};
+use overlay::follow::{Holdings, IncrementalState, Records};
 use overlay::forwarding::{Change, Forwarding};
 use overlay::view::View;
 use overlay::view::workload::{Announcement, Learned, Standby};
@@ -21,7 +21,7 @@ use proptest::prelude::*;
 const HOSTS: [&str; 3] = ["alpha", "beta", "gamma"];
 
 /// The fixed part of the domain: networks, a router with next hops, edge objects and a policy.
-const GROUND: &str = "
+const BASE_DOMAIN: &str = "
 domain: red
 hosts:
   alpha: {ipv4: 192.0.2.1}
@@ -96,7 +96,7 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let input = lab::Input::read(GROUND);
+        let input = lab::Input::read(BASE_DOMAIN);
         Self {
             intents: input.intents(),
             facts: input.facts(),
@@ -252,9 +252,9 @@ impl Records for World {
 }
 
 /// Applies an incremental change to the installed state, as a datapath would.
-fn obey(installed: &mut Forwarding, change: Change) {
+fn apply(installed: &mut Forwarding, change: Change) {
     let mut conditions = std::mem::take(&mut installed.conditions);
-    change.tell(&mut conditions);
+    change.update_conditions(&mut conditions);
     let mut stations = std::mem::take(&mut installed.stations);
     for (at, station) in change.stations {
         match station {
@@ -279,21 +279,21 @@ fn obey(installed: &mut Forwarding, change: Change) {
 }
 
 /// Compares both compilers after each step. Returns the numbers of incremental and of full compilations.
-fn follow(host: NodeId, steps: &[Step]) -> Result<(usize, usize), TestCaseError> {
+fn compare_compilers(host: NodeId, steps: &[Step]) -> Result<(usize, usize), TestCaseError> {
     let mut world = World::new();
-    let (mut followed, mut installed) = Followed::start(&world.view(), host, Holdings::of(&world));
+    let (mut followed, mut installed) = IncrementalState::start(&world.view(), host, Holdings::of(&world));
     let (mut done, mut anew) = (0, 0);
     for step in steps {
         let touched = world.step(step);
-        let part = followed.gather(&touched, &world, &world.cluster(), &verify);
+        let part = followed.affected_part(&touched, &world, &world.cluster(), &verify);
         prop_assert!(part.is_some(), "only endpoints change");
-        match part.and_then(|part| followed.advance(part)) {
+        match part.and_then(|part| followed.recompile(part)) {
             Some(change) => {
-                obey(&mut installed, change);
+                apply(&mut installed, change);
                 done += 1;
             }
             None => {
-                (followed, installed) = Followed::start(&world.view(), host, Holdings::of(&world));
+                (followed, installed) = IncrementalState::start(&world.view(), host, Holdings::of(&world));
                 anew += 1;
             }
         }
@@ -312,7 +312,7 @@ proptest! {
     #[test]
     fn incremental_compile_equals_full_compile(steps in steps()) {
         for host in HOSTS {
-            follow(lab::node(host), &steps)?;
+            compare_compilers(lab::node(host), &steps)?;
         }
     }
 }
@@ -326,7 +326,7 @@ fn most_changes_compile_incrementally() {
     let (mut done, mut anew) = (0, 0);
     for _ in 0..64 {
         let steps = steps().new_tree(&mut runner).unwrap().current();
-        let (d, a) = follow(lab::node("alpha"), &steps).unwrap();
+        let (d, a) = compare_compilers(lab::node("alpha"), &steps).unwrap();
         (done, anew) = (done + d, anew + a);
     }
     assert!(done > 2 * anew && done > 200, "{done} incremental, {anew} full");
@@ -343,15 +343,15 @@ fn rule_edits_are_incremental_unless_selectors_or_endpoints_change_too() {
     ];
     for (old, new, also, incremental) in table {
         let mut world = World::new();
-        let (mut followed, mut installed) = Followed::start(&world.view(), host, Holdings::of(&world));
-        world.intents = lab::Input::read(&GROUND.replace(old, new)).intents();
+        let (mut followed, mut installed) = IncrementalState::start(&world.view(), host, Holdings::of(&world));
+        world.intents = lab::Input::read(&BASE_DOMAIN.replace(old, new)).intents();
         let touched = also.into_iter().chain([policy.clone()]).collect();
-        let part = followed.gather(&touched, &world, &world.cluster(), &verify);
+        let part = followed.affected_part(&touched, &world, &world.cluster(), &verify);
         assert_eq!(part.is_some(), incremental, "{new}");
         if let Some(part) = part {
-            let change = followed.advance(part).unwrap();
+            let change = followed.recompile(part).unwrap();
             assert_eq!(change.previous_rules.as_ref(), Some(&installed.rules));
-            obey(&mut installed, change);
+            apply(&mut installed, change);
             assert_eq!(installed, overlay::compile(&world.view(), host));
         }
     }
@@ -360,14 +360,16 @@ fn rule_edits_are_incremental_unless_selectors_or_endpoints_change_too() {
 #[test]
 fn domain_network_and_router_changes_need_a_full_compile() {
     let world = World::new();
-    let (followed, _) = Followed::start(&world.view(), lab::node("alpha"), Holdings::of(&world));
+    let (followed, _) = IncrementalState::start(&world.view(), lab::node("alpha"), Holdings::of(&world));
     for kind in ["Domain", "Network", "Router"] {
         let touched = [Key::new(kind, "red")].into();
         assert!(
-            followed.gather(&touched, &world, &world.cluster(), &verify).is_none(),
+            followed
+                .affected_part(&touched, &world, &world.cluster(), &verify)
+                .is_none(),
             "{kind}"
         );
     }
-    let nothing = followed.gather(&[Key::new("Later", "x")].into(), &world, &world.cluster(), &verify);
+    let nothing = followed.affected_part(&[Key::new("Later", "x")].into(), &world, &world.cluster(), &verify);
     assert_eq!(nothing.unwrap().names().len(), 0, "an unknown kind affects no endpoint");
 }

@@ -8,7 +8,7 @@ mod lab;
 use std::net::IpAddr;
 
 use overlay::cluster::Cluster;
-use overlay::forwarding::{Direction, Forwarding, Peer, Protocol, Rule, Station};
+use overlay::forwarding::{Direction, FdbEntry, Forwarding, Peer, Protocol, Rule};
 use overlay::object::SecurityPolicySpec;
 use overlay::object::domain::DefaultPolicy;
 use overlay::object::endpoint::Labels;
@@ -20,13 +20,13 @@ use proptest::prelude::*;
 #[derive(Debug, Clone, Copy)]
 struct Connection {
     direction: Direction,
-    far: IpAddr,
+    peer: IpAddr,
     protocol: u8,
     port: u16,
 }
 
 /// Whether the compiled rules allow a connection of a local endpoint.
-fn decide(forwarding: &Forwarding, local: &Station, connection: Connection) -> bool {
+fn compiled_allows(forwarding: &Forwarding, local: &FdbEntry, connection: Connection) -> bool {
     let rules: Vec<&Rule> = forwarding
         .rules
         .iter()
@@ -42,28 +42,28 @@ fn decide(forwarding: &Forwarding, local: &Station, connection: Connection) -> b
                 .map(|rule| (rule, rule.action))
                 .find(|(rule, _)| matches(forwarding, rule, local, connection))
         };
-        let said: Vec<Option<Action>> = (0..versions)
+        let actions: Vec<Option<Action>> = (0..versions)
             .map(|version| first(version).map(|(_, action)| action))
             .collect();
-        if said.contains(&Some(Action::Deny)) {
+        if actions.contains(&Some(Action::Deny)) {
             return false;
         }
-        if said.iter().all(|action| *action == Some(Action::Allow)) {
+        if actions.iter().all(|action| *action == Some(Action::Allow)) {
             return true;
         }
     }
     forwarding.default_policy == DefaultPolicy::Allow
 }
 
-fn matches(forwarding: &Forwarding, rule: &Rule, local: &Station, connection: Connection) -> bool {
+fn matches(forwarding: &Forwarding, rule: &Rule, local: &FdbEntry, connection: Connection) -> bool {
     let far = forwarding
         .stations
         .values()
-        .find(|station| station.addresses.contains(&connection.far));
+        .find(|station| station.addresses.contains(&connection.peer));
     let peer = match &rule.peer {
         Peer::Any => true,
         Peer::Group(group) => far.is_some_and(|station| station.groups.contains(group)),
-        Peer::Prefix(prefix) => prefix.contains(&connection.far),
+        Peer::Prefix(prefix) => prefix.contains(&connection.peer),
     };
     let protocol = match &rule.protocol {
         Protocol::Any => true,
@@ -78,11 +78,11 @@ fn matches(forwarding: &Forwarding, rule: &Rule, local: &Station, connection: Co
 }
 
 /// The reference evaluation: whether the policies, with one version each, allow a connection.
-fn naive(view: &View, policies: &[&SecurityPolicySpec], local: &Labels, connection: Connection) -> bool {
+fn naive_allows(view: &View, policies: &[&SecurityPolicySpec], local: &Labels, connection: Connection) -> bool {
     let endpoints = view.endpoints.values();
     let far = endpoints
         .clone()
-        .find(|seen| seen.addresses().any(|address| address == connection.far));
+        .find(|seen| seen.addresses().any(|address| address == connection.peer));
     for spec in policies.iter().filter(|spec| spec.applies_to.selects(local)) {
         let rules = match connection.direction {
             Direction::Ingress => spec.rules.ingress(),
@@ -91,12 +91,12 @@ fn naive(view: &View, policies: &[&SecurityPolicySpec], local: &Labels, connecti
         for rule in rules.iter().filter(|rule| rule.action != Action::Audit) {
             let peer = match &rule.peer {
                 None => true,
-                Some(policy::Peer::Cidrs(cidrs)) => cidrs.iter().any(|prefix| prefix.contains(connection.far)),
+                Some(policy::Peer::Cidrs(cidrs)) => cidrs.iter().any(|prefix| prefix.contains(connection.peer)),
                 Some(policy::Peer::Selector(selector)) => far.is_some_and(|far| selector.selects(&far.spec.labels)),
             };
             let (protocol, port) = (connection.protocol, connection.port);
             let among = |ports: &policy::Ports| ports.ranges().iter().any(|range| range.contains(&port));
-            let spoken = match &rule.traffic {
+            let traffic_matches = match &rule.traffic {
                 Traffic::Any => true,
                 Traffic::Tcp(ports) => protocol == 6 && among(ports),
                 Traffic::Udp(ports) => protocol == 17 && among(ports),
@@ -104,7 +104,7 @@ fn naive(view: &View, policies: &[&SecurityPolicySpec], local: &Labels, connecti
                 Traffic::Icmp(icmp) => protocol == 1 && icmp.is_none(),
                 Traffic::Number(number) => protocol == *number,
             };
-            if peer && spoken {
+            if peer && traffic_matches {
                 return rule.action == Action::Allow;
             }
         }
@@ -186,18 +186,18 @@ fn connections() -> impl Iterator<Item = (usize, Connection)> {
         "192.0.2.9",
         "198.51.100.1",
     ];
-    let spoken = [(1, 0), (6, 80), (6, 95), (6, 443), (17, 80), (47, 0), (132, 0)];
+    let traffic = [(1, 0), (6, 80), (6, 95), (6, 443), (17, 80), (47, 0), (132, 0)];
     let ends = (0..ENDPOINTS.len()).flat_map(move |n| fars.into_iter().map(move |far| (n, far)));
     ends.flat_map(move |(n, far)| {
         let directed = [Direction::Ingress, Direction::Egress].into_iter();
         directed.flat_map(move |direction| {
-            spoken.into_iter().map(move |(protocol, port)| {
+            traffic.into_iter().map(move |(protocol, port)| {
                 let far = far.parse().unwrap();
                 (
                     n,
                     Connection {
                         direction,
-                        far,
+                        peer: far,
                         protocol,
                         port,
                     },
@@ -225,10 +225,10 @@ fn view(allow: bool, policies: &[Vec<String>]) -> View {
             text += &format!("- {{stamp: {stamp}, kind: SecurityPolicy, domain: red, name: p{n}, spec: {spec}}}\n");
         }
     }
-    seen(&lab::Input::read(&(text + &attached)))
+    view_of(&lab::Input::read(&(text + &attached)))
 }
 
-fn seen(input: &lab::Input) -> View {
+fn view_of(input: &lab::Input) -> View {
     let (intents, facts) = (input.intents(), input.facts());
     let cluster = Cluster::of(input.names(), &facts, &intents, &|_| Some(1));
     View::of(&input.domain, &intents, &facts, &cluster, &|_| Some(1)).unwrap()
@@ -251,7 +251,7 @@ fn chosen(view: &View, choice: usize) -> Vec<&SecurityPolicySpec> {
 }
 
 /// An endpoint's FDB entry and labels.
-fn local<'a>(view: &'a View, forwarding: &'a Forwarding, n: usize) -> (&'a Station, &'a Labels) {
+fn local<'a>(view: &'a View, forwarding: &'a Forwarding, n: usize) -> (&'a FdbEntry, &'a Labels) {
     let name = format!("e{n}").parse().unwrap();
     let station = forwarding
         .stations
@@ -269,8 +269,8 @@ proptest! {
         let chosen = chosen(&view, 0);
         for (n, connection) in connections() {
             let (station, labels) = local(&view, &forwarding, n);
-            let expected = naive(&view, &chosen, labels, connection);
-            prop_assert_eq!(decide(&forwarding, station, connection), expected, "{:?}", connection);
+            let expected = naive_allows(&view, &chosen, labels, connection);
+            prop_assert_eq!(compiled_allows(&forwarding, station, connection), expected, "{:?}", connection);
         }
     }
 
@@ -282,8 +282,8 @@ proptest! {
         let choices: Vec<_> = (0..6).map(|choice| chosen(&view, choice)).collect();
         for (n, connection) in connections() {
             let (station, labels) = local(&view, &forwarding, n);
-            if decide(&forwarding, station, connection) {
-                let all = choices.iter().all(|chosen| naive(&view, chosen, labels, connection));
+            if compiled_allows(&forwarding, station, connection) {
+                let all = choices.iter().all(|chosen| naive_allows(&view, chosen, labels, connection));
                 prop_assert!(all, "{:?}", connection);
             }
         }
@@ -296,7 +296,7 @@ proptest! {
         let [one, two] = views.each_ref().map(|view| overlay::compile(view, lab::node("alpha")));
         for (n, connection) in connections() {
             let [one, two] = [(&views[0], &one), (&views[1], &two)]
-                .map(|(view, forwarding)| decide(forwarding, local(view, forwarding, n).0, connection));
+                .map(|(view, forwarding)| compiled_allows(forwarding, local(view, forwarding, n).0, connection));
             prop_assert_eq!(one, two, "{:?}", connection);
         }
     }
@@ -315,7 +315,11 @@ fn empty_cidr_list_matches_no_peer() {
         let forwarding = overlay::compile(&view, lab::node("alpha"));
         for (n, connection) in connections() {
             let station = local(&view, &forwarding, n).0;
-            assert_eq!(decide(&forwarding, station, connection), default, "{connection:?}");
+            assert_eq!(
+                compiled_allows(&forwarding, station, connection),
+                default,
+                "{connection:?}"
+            );
         }
     }
 }
@@ -333,12 +337,12 @@ fn each_version_denies_at_its_own_priority() {
     let station = local(&view, &forwarding, 0).0;
     let decided = |protocol, port| {
         let (direction, far) = (Direction::Ingress, "192.0.2.9".parse().unwrap());
-        decide(
+        compiled_allows(
             &forwarding,
             station,
             Connection {
                 direction,
-                far,
+                peer: far,
                 protocol,
                 port,
             },
@@ -381,11 +385,11 @@ fn unreadable_policy_from_a_later_release_denies_all_traffic() {
     for direction in [Direction::Ingress, Direction::Egress] {
         let connection = Connection {
             direction,
-            far: "10.0.0.9".parse().unwrap(),
+            peer: "10.0.0.9".parse().unwrap(),
             protocol: 6,
             port: 80,
         };
-        assert!(!decide(&forwarding, station, connection));
+        assert!(!compiled_allows(&forwarding, station, connection));
     }
     let conditions = &forwarding.conditions[&(overlay::object::Kind::SecurityPolicy, "p".to_owned())];
     let reasons: Vec<&str> = conditions.iter().map(|condition| condition.reason).collect();
@@ -418,7 +422,7 @@ fn example() -> View {
         let indented = serde_norway::to_string(&manifest).unwrap().replace('\n', "\n  ");
         text += &format!("- stamp: 1\n  {}\n", indented.trim_end());
     }
-    seen(&lab::Input::read(&text))
+    view_of(&lab::Input::read(&text))
 }
 
 #[test]
@@ -447,15 +451,15 @@ fn routed_example_allows_only_the_intended_traffic() {
     for (from, to, protocol, port, expected) in table {
         let (from, to) = (station(from), station(to));
         for v4 in [true, false] {
-            let far = |station: &Station| *station.addresses.iter().find(|a| a.is_ipv4() == v4).unwrap();
+            let far = |station: &FdbEntry| *station.addresses.iter().find(|a| a.is_ipv4() == v4).unwrap();
             let connection = |direction, far| Connection {
                 direction,
-                far,
+                peer: far,
                 protocol,
                 port,
             };
-            let egress = decide(&forwarding, from, connection(Direction::Egress, far(to)));
-            let ingress = decide(&forwarding, to, connection(Direction::Ingress, far(from)));
+            let egress = compiled_allows(&forwarding, from, connection(Direction::Egress, far(to)));
+            let ingress = compiled_allows(&forwarding, to, connection(Direction::Ingress, far(from)));
             assert_eq!(
                 egress && ingress,
                 expected,

@@ -12,7 +12,7 @@ use std::time::Duration;
 use membership::id::{Label, NodeId};
 use membership::record::{Fact, Intent};
 use overlay::cluster::Cluster;
-use overlay::forwarding::{Forwarding, Place};
+use overlay::forwarding::{Forwarding, Location};
 use overlay::model::{Host, Ingress, Model, Verdict};
 use overlay::name::{Mac, Vni};
 use overlay::view::View;
@@ -186,20 +186,20 @@ proptest! {
                     prop_assert_eq!(&*owner, &(domain.clone(), name.clone()));
                 }
                 for (key, station) in &forwarding.stations {
-                    let at = match station.place { Place::Here => host, Place::Host(other) => other };
+                    let at = match station.place { Location::Here => host, Location::Host(other) => other };
                     let place = places.entry(*key).or_insert((station.endpoint.clone(), at));
                     prop_assert_eq!(&*place, &(station.endpoint.clone(), at), "hosts must agree on an endpoint's location");
                     for address in &station.addresses {
                         let mac = addresses.entry((key.0, *address)).or_insert(key.1);
                         prop_assert_eq!(*mac, key.1);
                     }
-                    if let Place::Host(other) = station.place {
+                    if let Location::Host(other) = station.place {
                         prop_assert!(other != host && forwarding.hosts.contains_key(&other));
                     }
                 }
                 for (name, port) in &forwarding.ports {
                     let station = &forwarding.stations[&(port.vni, port.mac)];
-                    prop_assert_eq!((&station.endpoint, station.place), (name, Place::Here));
+                    prop_assert_eq!((&station.endpoint, station.place), (name, Location::Here));
                     prop_assert_eq!(forwarding.networks[&port.network].vni, port.vni);
                 }
                 if forwarding.ports.is_empty() {
@@ -238,7 +238,7 @@ proptest! {
                     let ingress = Ingress { host: *host, domain: domain.clone(), endpoint: endpoint.clone(), host_mac: None };
                     for (&source, &destination) in port.addresses.keys().flat_map(|a| macs.iter().map(move |m| (a, m))) {
                         let Some(frame) = frame(destination, port.mac, source, "10.0.0.9".parse().unwrap()) else { continue };
-                        let (at, verdict) = model.journey(&ingress, &frame, Duration::ZERO);
+                        let (at, verdict) = model.forward_end_to_end(&ingress, &frame, Duration::ZERO);
                         match verdict {
                             Verdict::Deliver { domain: to, endpoint: reached, .. } => {
                                 prop_assert_eq!(&to, domain);

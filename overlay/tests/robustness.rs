@@ -8,7 +8,7 @@ use std::time::Duration;
 use membership::id::NodeId;
 use membership::record::Body;
 use overlay::fact::{AddressClaim, Attachment, Binding, Content, Vtep};
-use overlay::forwarding::{Forwarding, Place, Port, Segment, Station};
+use overlay::forwarding::{FdbEntry, Forwarding, Location, Port, Segment};
 use overlay::manifest;
 use overlay::model::{Host, Ingress, Model, Verdict};
 use overlay::name::{Mac, Vni};
@@ -58,7 +58,7 @@ fn model() -> (Model, Ingress, NodeId) {
         let addresses = BTreeSet::from([[10, 0, 0, last].into(), mac.link_local().into()]);
         (
             (vni, mac),
-            Station {
+            FdbEntry {
                 endpoint: name.parse().unwrap(),
                 place,
                 addresses,
@@ -98,8 +98,8 @@ fn model() -> (Model, Ingress, NodeId) {
         rules: Vec::new(),
         ports: BTreeMap::from([("web".parse().unwrap(), port)]),
         stations: BTreeMap::from([
-            station("web", web, 5, Place::Here),
-            station("db", db, 6, Place::Host(there)),
+            station("web", web, 5, Location::Here),
+            station("db", db, 6, Location::Host(there)),
         ]),
         hosts: BTreeMap::from([(there, vtep(2))]),
         conditions: BTreeMap::new(),

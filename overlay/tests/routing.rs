@@ -13,7 +13,7 @@ use membership::id::{Label, NodeId};
 use membership::record::{Fact, Intent};
 use overlay::address::router_mac;
 use overlay::cluster::Cluster;
-use overlay::forwarding::{Forwarding, Place, Route};
+use overlay::forwarding::{Forwarding, Location, Route};
 use overlay::view::View;
 use proptest::prelude::*;
 
@@ -146,7 +146,7 @@ proptest! {
             // The host that has the port is the reference for the endpoint's location.
             for (other, theirs) in &hosts {
                 for (endpoint, port) in &theirs.ports {
-                    let place = if host == other { Place::Here } else { Place::Host(*other) };
+                    let place = if host == other { Location::Here } else { Location::Host(*other) };
                     let local = forwarding.ports.values().any(|mine| mine.network == port.network);
                     let router = theirs.networks[&port.network].router.as_ref();
                     let routed = router.is_some_and(|router| {
@@ -206,7 +206,7 @@ proptest! {
                     prop_assert!(router.routes.contains_key(&prefix.net()), "{prefix}");
                 }
                 for subnet in spec.networks.iter().filter_map(|network| view.networks.get(network)).flat_map(|it| it.spec.subnets.iter()) {
-                    let longest = router.routes.iter().filter(|(net, _)| net.contains(&subnet.gateway())).max_by_key(|(net, _)| net.prefix_len());
+                    let longest = router.routes.iter().filter(|(net, _)| net.contains(&subnet.router_address())).max_by_key(|(net, _)| net.prefix_len());
                     let (net, route) = longest.unwrap();
                     prop_assert!(net.prefix_len() >= subnet.net().prefix_len(), "{subnet} by {net}");
                     prop_assert!(matches!(route, Route::Connected(_)) || *route == Route::Via(BTreeSet::new()), "{:?}", route);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use datapath_common::StationKey;
-use overlay::forwarding::{Change, Forwarding, Place, Station};
+use overlay::forwarding::{Change, FdbEntry, Forwarding, Location};
 use overlay::name::{EndpointName, Mac, Vni};
 use tracing::debug;
 
@@ -19,7 +19,7 @@ use crate::table::registry::{Operation, Tables};
 use crate::table::tables::{address, first_prefix, members};
 
 /// One domain's FDB entries that are local to this host.
-pub(crate) type Here = BTreeMap<(Vni, Mac), Station>;
+pub(crate) type Here = BTreeMap<(Vni, Mac), FdbEntry>;
 
 impl Datapath {
     /// Like [`Datapath::apply`], but incremental: updates only the FDB entries, ports and rules that `change` covers.
@@ -115,7 +115,7 @@ impl Datapath {
     /// Saves a domain's local FDB entries after a successful update, for the next incremental one.
     pub(crate) fn remember(&mut self, wanted: &Forwarding) {
         let stations = wanted.stations.iter();
-        let here = stations.filter(|(_, station)| station.place == Place::Here);
+        let here = stations.filter(|(_, station)| station.place == Location::Here);
         let here: Here = here.map(|(key, station)| (*key, station.clone())).collect();
         if wanted.networks.is_empty() {
             self.here.remove(&wanted.domain);

@@ -8,8 +8,8 @@ use datapath_common::nat::{BlockKey, NatKey, PortBlock, Service, backend_id};
 use datapath_common::{Address, HERE, StationKey};
 use ipnet::IpNet;
 use membership::id::NodeId;
-use overlay::forwarding::edge::{Edge, Gateway, Member};
-use overlay::forwarding::{Forwarding, Place, Route, Router};
+use overlay::forwarding::edge::{Edge, EdgeEndpoint, Gateway};
+use overlay::forwarding::{Forwarding, Location, Route, Router};
 use overlay::name::NetworkName;
 use overlay::object::gateway::GatewayMode;
 use overlay::object::load_balancer::Affinity;
@@ -126,15 +126,15 @@ impl LocalEdge {
             uplink: if host {
                 spec.interface.as_ref().map_or(0, |name| fnv1a(name.as_bytes()))
             } else {
-                gateway.uplink()
+                gateway.failover_group()
             },
             domain: self.numbers.domain,
             flags: flag(host, map::GATEWAY_HOST)
                 | flag(spec.snat_addresses.iter().any(IpAddr::is_ipv4), map::GATEWAY_SNAT4)
                 | flag(spec.snat_addresses.iter().any(IpAddr::is_ipv6), map::GATEWAY_SNAT6),
             nodes: std::array::from_fn(|position| match gateway.nodes.get(position) {
-                Some(Some(Place::Here)) => HERE,
-                Some(Some(Place::Host(host))) => self.peers.get(host).copied().unwrap_or(NOWHERE),
+                Some(Some(Location::Here)) => HERE,
+                Some(Some(Location::Host(host))) => self.peers.get(host).copied().unwrap_or(NOWHERE),
                 _ => NOWHERE,
             }),
         };
@@ -165,11 +165,11 @@ impl LocalEdge {
             .for_each(|it| add((*it).into(), map::EXTERNAL_SNAT));
         self.edge
             .frontends()
-            .filter(|it| spec.pools(it.address))
+            .filter(|it| spec.pool_contains(it.address))
             .for_each(|it| add(it.address.into(), map::EXTERNAL_SERVICE));
     }
 
-    fn member(&self, member: &Member, gateway: &Gateway, tables: &mut Tables) {
+    fn member(&self, member: &EdgeEndpoint, gateway: &Gateway, tables: &mut Tables) {
         let station = station_key(member);
         for (inner, floating) in &member.floating {
             let external = External {
@@ -188,7 +188,7 @@ impl LocalEdge {
         }
     }
 
-    fn local_member(&self, endpoint: u32, member: &Member, gateway: &Gateway, tables: &mut Tables) {
+    fn local_member(&self, endpoint: u32, member: &EdgeEndpoint, gateway: &Gateway, tables: &mut Tables) {
         tables.floating.extend(
             member
                 .floating
@@ -284,7 +284,7 @@ impl LocalEdge {
     }
 }
 
-pub(crate) fn station_key(member: &Member) -> StationKey {
+pub(crate) fn station_key(member: &EdgeEndpoint) -> StationKey {
     StationKey {
         vni: member.station.0.get(),
         mac: member.station.1.octets(),

@@ -162,7 +162,7 @@ fn lower_ports(wanted: &Forwarding, ground: &Ground<'_>, tables: &mut Tables) {
                     | flag(port.options.chains.appliance, map::PORT_APPLIANCE)
                     | flag(port.options.chains.mirror, map::PORT_MIRROR)
                     | flag(port.options.moved, map::PORT_MOVED)
-                    | flag(port.options.has_more_macs(), map::PORT_MORE_MACS),
+                    | flag(port.options.has_extra_macs(), map::PORT_MORE_MACS),
                 slot: map::slot::station(vni, mac),
                 mac,
                 host_mac: interface.mac,

@@ -78,7 +78,7 @@ pub(super) fn list(rules: &[Rule], direction: Direction, bits: &Bits) -> Option<
     let mut before: Option<&Rule> = None;
     let mut lowered = Vec::new();
     for rule in rules.iter().filter(|rule| rule.direction == direction) {
-        if before.is_some_and(|before| !before.is_decided_with(rule)) {
+        if before.is_some_and(|before| !before.is_in_same_run(rule)) {
             policy += 1;
         }
         before = Some(rule);

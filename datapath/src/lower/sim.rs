@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use membership::id::NodeId;
 use overlay::fact::{Binding, Vtep};
 use overlay::forwarding::{
-    Action, Direction, Group, Peer, Place, Port, Protocol, Route, Router, Rule, Segment, Station,
+    Action, Direction, FdbEntry, Group, Location, Peer, Port, Protocol, Route, Router, Rule, Segment,
 };
 use overlay::name::{Mac, Vni};
 use overlay::object::domain::DefaultPolicy;
@@ -65,7 +65,7 @@ pub(crate) fn forwarding(domain: &str) -> Forwarding {
         },
         options: Default::default(),
     };
-    let station = |endpoint, place, addresses| Station {
+    let station = |endpoint, place, addresses| FdbEntry {
         endpoint: label(endpoint),
         place,
         addresses,
@@ -73,8 +73,8 @@ pub(crate) fn forwarding(domain: &str) -> Forwarding {
         groups: BTreeSet::new(),
         sharing: None,
     };
-    let web = station("web", Place::Here, [ip("10.0.0.1")].into());
-    let db = station("db", Place::Host(there()), [ip("10.0.0.2"), ip("fe80::2")].into());
+    let web = station("web", Location::Here, [ip("10.0.0.1")].into());
+    let db = station("db", Location::Host(there()), [ip("10.0.0.2"), ip("fe80::2")].into());
     Forwarding {
         domain: label(domain),
         default_policy: DefaultPolicy::Allow,

@@ -3,7 +3,7 @@
 
 use datapath_common as map;
 use ipnet::IpNet;
-use overlay::forwarding::{Forwarding, Place, Sharing, Station, host_bits};
+use overlay::forwarding::{FdbEntry, Forwarding, Location, Sharing, host_bits};
 
 use super::groups::Bits;
 use super::{Ground, NOWHERE, flag, port_flags};
@@ -114,9 +114,9 @@ fn routers(wanted: &Forwarding, tables: &mut Tables) {
 }
 
 /// Builds an FDB entry with an empty group bitmap. Returns `None` for a local endpoint without an interface.
-fn place(station: &Station, slot: u32, ground: &Ground<'_>) -> Option<map::Station> {
+fn place(station: &FdbEntry, slot: u32, ground: &Ground<'_>) -> Option<map::Station> {
     match station.place {
-        Place::Here => ground.interfaces.get(&station.endpoint).map(|interface| map::Station {
+        Location::Here => ground.interfaces.get(&station.endpoint).map(|interface| map::Station {
             peer: map::HERE,
             ifindex: interface.ifindex,
             endpoint: ground
@@ -130,7 +130,7 @@ fn place(station: &Station, slot: u32, ground: &Ground<'_>) -> Option<map::Stati
             zero: 0,
             groups: [0; 4],
         }),
-        Place::Host(host) => Some(map::Station {
+        Location::Host(host) => Some(map::Station {
             peer: ground.tunnels.hosts.get(&host).copied().unwrap_or(NOWHERE),
             ifindex: 0,
             endpoint: 0,

@@ -184,7 +184,7 @@ impl Workbench<'_> {
             (_, Bound::Interface(link)) => {
                 let ready = self.existing(&link, mtu).await?;
                 // A NIC filters on its own MAC address, which is not the endpoint's.
-                if port.options.has_more_macs() || !matches!(link.kind, Kind::Veth | Kind::Tun) {
+                if port.options.has_extra_macs() || !matches!(link.kind, Kind::Veth | Kind::Tun) {
                     self.netlink.set_promiscuous(&link).await?;
                 }
                 (ready, None)

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use overlay::fact::Vtep;
-use overlay::forwarding::{Action, Direction, Forwarding, Peer, Place, Protocol, Rule, Station};
+use overlay::forwarding::{Action, Direction, FdbEntry, Forwarding, Location, Peer, Protocol, Rule};
 use overlay::name::Mac;
 
 use crate::lab::two_hosts;
@@ -14,12 +14,12 @@ use crate::wanted::{Workload, domain, label, vni};
 const STATIONS: u32 = 10_000;
 const HOSTS: u8 = 100;
 
-fn station(number: u32, hosts: &[membership::id::NodeId]) -> (Mac, Station) {
+fn station(number: u32, hosts: &[membership::id::NodeId]) -> (Mac, FdbEntry) {
     let [_, a, b, c] = number.to_be_bytes();
     let host = hosts[number as usize % hosts.len()];
-    let station = Station {
+    let station = FdbEntry {
         endpoint: label(&format!("vm-{number}")),
-        place: Place::Host(host),
+        place: Location::Host(host),
         addresses: [[10, 1 + a, b, c].into()].into(),
         prefixes: BTreeSet::new(),
         groups: [u16::try_from(number % 8).expect("small")].into(),

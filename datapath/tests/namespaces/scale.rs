@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use membership::id::NodeId;
 use nix::libc;
 use overlay::fact::{Binding, Vtep};
-use overlay::forwarding::{Change, Forwarding, Place, Port, Station};
+use overlay::forwarding::{Change, FdbEntry, Forwarding, Location, Port};
 use overlay::name::Mac;
 
 use crate::calls::{Counter, tracepoint};
@@ -26,11 +26,11 @@ fn host(number: u32) -> NodeId {
     NodeId::of_key(&[u8::try_from(number % u32::from(HOSTS)).expect("below HOSTS"); 32])
 }
 
-fn station(number: u32) -> (Mac, Station) {
+fn station(number: u32) -> (Mac, FdbEntry) {
     let [_, a, b, c] = number.to_be_bytes();
-    let station = Station {
+    let station = FdbEntry {
         endpoint: label(&format!("vm-{number}")),
-        place: Place::Host(host(number)),
+        place: Location::Host(host(number)),
         addresses: [[10, 1 + a, b, c].into()].into(),
         prefixes: [].into(),
         groups: [].into(),
@@ -79,9 +79,9 @@ fn crowded(a: &Host, b: &Host, namespaces: &[Namespace]) -> Forwarding {
         let mac = Mac::try_from([2, 2, 0, 0, high, low]).expect("a unicast address");
         let endpoint = label(&format!("box-{number}"));
         let ip = [10, 0, high, low].into();
-        let station = Station {
+        let station = FdbEntry {
             endpoint: endpoint.clone(),
-            place: Place::Here,
+            place: Location::Here,
             addresses: [ip].into(),
             prefixes: [].into(),
             groups: [].into(),

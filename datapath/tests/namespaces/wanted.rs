@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use membership::id::NodeId;
 use overlay::fact::Binding;
-use overlay::forwarding::{Action, Direction, Forwarding, Peer, Place, Port, Protocol, Rule, Segment, Station};
+use overlay::forwarding::{Action, Direction, FdbEntry, Forwarding, Location, Peer, Port, Protocol, Rule, Segment};
 use overlay::name::{DomainName, Mac, Vni};
 use overlay::object::domain::{DefaultPolicy, Encapsulation};
 
@@ -94,12 +94,16 @@ pub(crate) fn domain(name: &str, number: u32, workloads: &[&Workload], host: &Ho
     for workload in workloads {
         let mac = Mac::try_from(workload.mac(number)).expect("a unicast address");
         let here = workload.host == host.node;
-        let place = if here { Place::Here } else { Place::Host(workload.host) };
+        let place = if here {
+            Location::Here
+        } else {
+            Location::Host(workload.host)
+        };
         let mut addresses: std::collections::BTreeSet<IpAddr> = workload.addresses().map(|(ip, _)| ip).into();
         addresses.insert(link_local(mac.octets()));
         wanted.stations.insert(
             (vni(number), mac),
-            Station {
+            FdbEntry {
                 endpoint: label(workload.endpoint),
                 place,
                 addresses,

@@ -33,7 +33,7 @@ pub(super) async fn witnesses(local: &LocalEndpoints, view: &View, name: &Label)
             .iter()
             .any(|address| IpNet::V4(*subnet).contains(address))
     };
-    while !local.membership.is_quorum_reachable() && view.unaddressed(name).iter().any(needs_anchors) {
+    while !local.membership.is_quorum_reachable() && view.subnets_without_address(name).iter().any(needs_anchors) {
         if Instant::now() >= given_up {
             let message = format!(
                 "{}/{name} needs an address allocated by a majority of the anchors, but too few can be reached \
@@ -95,7 +95,7 @@ pub(super) async fn claims(
     let Some(network) = view.endpoints.get(name).map(|seen| seen.spec.network.clone()) else {
         return Ok(writes);
     };
-    for subnet in view.unaddressed(name) {
+    for subnet in view.subnets_without_address(name) {
         let preferred = [before.had, &reusable(local, view, name)].concat();
         let candidates = view.candidates(name, subnet, &preferred);
         let said = claim_in(local, (&view.domain, name), &network, subnet, (candidates, before)).await?;

@@ -116,7 +116,7 @@ impl Ground {
             return false;
         };
         let lacks = || {
-            let subnets = view.unaddressed(&endpoint);
+            let subnets = view.subnets_without_address(&endpoint);
             subnets
                 .into_iter()
                 .any(|subnet| IpNet::V4(subnet).contains(&said.address))

@@ -9,7 +9,7 @@ use membership::service::{FactWrite, Mark, WriteError};
 use overlay::fact::{Attachment, Binding, Content as _, FactError};
 use overlay::object::Kind;
 use overlay::view::workload::{Learned, Standby};
-use overlay::view::{SeenEndpoint, View};
+use overlay::view::{EndpointView, View};
 use tokio::time::Instant;
 
 use super::address_claim::{Before, claims, witnesses};
@@ -365,7 +365,7 @@ async fn confirmed(local: &LocalEndpoints, domain: &Label, marks: &[Mark], deadl
 }
 
 /// An endpoint's addresses, with the prefix lengths of their subnets.
-fn addresses(view: &View, seen: &SeenEndpoint) -> Vec<String> {
+fn addresses(view: &View, seen: &EndpointView) -> Vec<String> {
     let network = view.networks.get(&seen.spec.network);
     let shown = |address: IpAddr| match network.and_then(|network| network.spec.subnet_of(address)) {
         Some(subnet) => format!("{address}/{}", subnet.net().prefix_len()),

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use membership::id::{Label, NodeId, Scope};
 use overlay::fact::Attachment;
 use overlay::forwarding::TrackedConnection;
-use overlay::view::{SeenEndpoint, View};
+use overlay::view::{EndpointView, View};
 
 use super::attach::Cause;
 use super::local::LocalEndpoints;
@@ -106,7 +106,7 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
 }
 
 /// The prefixes that select the endpoint's connections: all source addresses that it may use.
-fn prefixes(seen: &SeenEndpoint) -> Vec<IpNet> {
+fn prefixes(seen: &EndpointView) -> Vec<IpNet> {
     if !seen.spec.port_security {
         return vec![IpNet::V4(Default::default()), IpNet::V6(Default::default())];
     }
@@ -141,7 +141,7 @@ async fn fetch(
 }
 
 /// Imports the endpoint's NAT entries, which only its previous host has.
-async fn translations(local: &LocalEndpoints, host: NodeId, domain: &Label, seen: &SeenEndpoint) -> Result<(), String> {
+async fn translations(local: &LocalEndpoints, host: NodeId, domain: &Label, seen: &EndpointView) -> Result<(), String> {
     let (client, mut after) = (Client::new(&local.context, host, ANSWERED_CALL_MAX), None);
     for _ in 0..PAGES_MAX {
         let domain = domain.clone();
@@ -161,7 +161,7 @@ async fn translations(local: &LocalEndpoints, host: NodeId, domain: &Label, seen
 }
 
 /// Imports, from the endpoint's previous host, the per-connection state of the Chains that its traffic passes through.
-async fn step_flows(local: &LocalEndpoints, host: NodeId, domain: &Label, seen: &SeenEndpoint) -> Result<(), String> {
+async fn step_flows(local: &LocalEndpoints, host: NodeId, domain: &Label, seen: &EndpointView) -> Result<(), String> {
     let (client, mut after) = (Client::new(&local.context, host, ANSWERED_CALL_MAX), None);
     loop {
         let domain = domain.clone();

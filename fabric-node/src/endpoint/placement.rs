@@ -4,7 +4,7 @@ use membership::id::{Label, Scope};
 use membership::record::Fact;
 use overlay::fact::{Attachment, Binding, Content as _, FactKind};
 use overlay::object::Kind;
-use overlay::view::{SeenEndpoint, View};
+use overlay::view::{EndpointView, View};
 
 use super::binding;
 use super::local::LocalEndpoints;
@@ -18,7 +18,7 @@ pub(super) fn check<'a>(
     view: &'a View,
     name: &Label,
     binding: &Binding,
-) -> Result<&'a SeenEndpoint, ApiError> {
+) -> Result<&'a EndpointView, ApiError> {
     let domain = &view.domain;
     let seen = view
         .endpoints
@@ -34,7 +34,7 @@ pub(super) fn check<'a>(
     }
 }
 
-fn allowed(local: &LocalEndpoints, domain: &Label, name: &Label, seen: &SeenEndpoint) -> Result<(), ApiError> {
+fn allowed(local: &LocalEndpoints, domain: &Label, name: &Label, seen: &EndpointView) -> Result<(), ApiError> {
     let names = local.sight.names();
     if seen.spec.allowed_hosts.allow(names.get(&local.membership.id())) {
         return Ok(());
@@ -52,7 +52,7 @@ fn allowed(local: &LocalEndpoints, domain: &Label, name: &Label, seen: &SeenEndp
 /// free.
 fn other_user(local: &LocalEndpoints, view: &View, name: &Label, binding: &Binding) -> Option<String> {
     let here = local.membership.id();
-    let uses = |seen: &SeenEndpoint| {
+    let uses = |seen: &EndpointView| {
         seen.standby.get(&here) == Some(binding)
             || seen
                 .attachment

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use membership::claim::ClaimError;
 use membership::id::Scope;
 use membership::service::{FactWrite, Membership, WriteError};
-use overlay::address::tunnel_key;
+use overlay::address::tunnel_claim_key;
 use overlay::fact::{Content as _, FactKind, TunnelClaim, Vtep};
 
 use super::address_release::is_obeyed;
@@ -49,7 +49,7 @@ impl Own {
             let claims = claims.filter_map(|fact| TunnelClaim::decode(fact.body.as_ref()?).ok());
             Some(Self {
                 has: vtep.addresses().collect(),
-                said: claims.map(|said| (tunnel_key(said.address), said)).collect(),
+                said: claims.map(|said| (tunnel_claim_key(said.address), said)).collect(),
             })
         })
     }
@@ -57,7 +57,7 @@ impl Own {
     /// Withdraws this host's claims on tunnel addresses that it no longer has, including claims that were never
     /// granted.
     async fn give_up(&self, membership: &Membership) -> Result<(), WriteError> {
-        let has: BTreeSet<String> = self.has.iter().copied().map(tunnel_key).collect();
+        let has: BTreeSet<String> = self.has.iter().copied().map(tunnel_claim_key).collect();
         let held = membership.keys_held().await?.into_iter();
         let held = held.filter_map(tunnel);
         let known: BTreeSet<String> = held.chain(self.said.keys().cloned()).collect();
@@ -84,7 +84,7 @@ impl Own {
             return Ok(());
         }
         for &address in &self.has {
-            let key = tunnel_key(address);
+            let key = tunnel_claim_key(address);
             let claim = match membership.claim(Scope::System, &key).await {
                 Ok(claim) => claim,
                 Err(error @ (ClaimError::Held { .. } | ClaimError::Key(_) | ClaimError::NoMajority { .. })) => {
@@ -115,7 +115,7 @@ impl Own {
 /// Returns `key` if it names a claim on a tunnel address, and `None` for any other kind of claim.
 fn tunnel((scope, key): (Scope, String)) -> Option<String> {
     let address = key.rsplit('/').next()?.parse::<IpAddr>().ok()?;
-    (scope == Scope::System && key == tunnel_key(address)).then_some(key)
+    (scope == Scope::System && key == tunnel_claim_key(address)).then_some(key)
 }
 
 /// Asks the anchors to free the tunnel addresses whose claims this host withdrew, once every member has received the

@@ -6,7 +6,7 @@ use std::time::Duration;
 use datapath::{GATEWAY_INTERVAL, GatewayMonitor, WantedUplink};
 use membership::id::NodeId;
 use membership::service::Liveness;
-use overlay::forwarding::Place;
+use overlay::forwarding::Location;
 use overlay::forwarding::edge::NodeState;
 use overlay::view::edge::SINCE;
 use tokio::time::sleep;
@@ -85,14 +85,14 @@ fn uplinks(local: &LocalEndpoints, is_stopped: impl Fn(&NodeId) -> bool) -> BTre
     let mut uplinks = BTreeMap::new();
     for edge in edges {
         for gateway in edge.gateways.values().filter(|it| !it.nodes.is_empty()) {
-            let vtep = |node: &Option<Place>| match node {
-                Some(Place::Host(host)) => local.sight.cluster().hosts.get(host).cloned(),
+            let vtep = |node: &Option<Location>| match node {
+                Some(Location::Host(host)) => local.sight.cluster().hosts.get(host).cloned(),
                 _ => None,
             };
-            let uplink = uplinks.entry(gateway.uplink()).or_insert_with(|| WantedUplink {
+            let uplink = uplinks.entry(gateway.failover_group()).or_insert_with(|| WantedUplink {
                 nodes: gateway.nodes.iter().map(vtep).collect(),
                 stopped: (0..gateway.nodes.len())
-                    .filter(|it| matches!(&gateway.nodes[*it], Some(Place::Host(host)) if is_stopped(host)))
+                    .filter(|it| matches!(&gateway.nodes[*it], Some(Location::Host(host)) if is_stopped(host)))
                     .collect(),
                 own: gateway.position(),
                 interface: gateway.spec.interface.clone().unwrap_or_default(),

@@ -9,10 +9,10 @@ use membership::id::{NodeId, Scope};
 use membership::record::{BATCH_RECORDS_MAX, Key};
 use membership::service::{FactWrite, Mark};
 use overlay::fact::{Content as _, FactKind};
-use overlay::forwarding::Place;
+use overlay::forwarding::Location;
 use overlay::name::{DomainName, EndpointName};
 use overlay::object::Kind;
-use overlay::view::edge::{PortBlock, PortBlocks, SeenEdge};
+use overlay::view::edge::{EdgeView, PortBlock, PortBlocks};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -179,7 +179,7 @@ impl<'a> Allocator<'a> {
     /// Adjusts and publishes the blocks of a domain's local endpoints. With `reclaim`, first claims their current
     /// blocks again, because removing a node releases the claims that it made.
     async fn pass(&mut self, domain: &DomainName, reclaim: bool) -> Result<(), ApiError> {
-        let (local, scope, mut seen) = (self.local, Scope::Domain(domain.clone()), SeenEdge::default());
+        let (local, scope, mut seen) = (self.local, Scope::Domain(domain.clone()), EdgeView::default());
         if self.users.values().any(|it| it.workload.domain == *domain) {
             local
                 .membership
@@ -277,9 +277,12 @@ impl<'a> Allocator<'a> {
             .into_iter()
             .flat_map(|it| it.edge.gateways.values());
         let active = gateways.filter_map(|gateway| {
-            let position = content.uplinks.get(&gateway.uplink()).map_or(0, |it| it.uplink.active);
+            let position = content
+                .uplinks
+                .get(&gateway.failover_group())
+                .map_or(0, |it| it.uplink.active);
             match gateway.nodes.get(position as usize)? {
-                Some(Place::Host(host)) => Some(*host),
+                Some(Location::Host(host)) => Some(*host),
                 _ => None,
             }
         });

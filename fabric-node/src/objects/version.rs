@@ -150,7 +150,7 @@ pub(crate) fn follow(store: &ObjectStore, scope: &Scope, key: &Key, body: Body) 
     };
     store.membership.read(|replica| {
         let replaced = replica.intent(scope, key).into_iter().flat_map(Siblings::all);
-        age::follow(replaced, kind, body)
+        age::carry_age_forward(replaced, kind, body)
     })
 }
 

@@ -9,7 +9,7 @@ use datapath::PortId;
 use datapath::UplinkStatus;
 use overlay::fact::Binding;
 use overlay::forwarding::edge::Edge;
-use overlay::forwarding::{Forwarding, Place, Port, Segment, Services, Station};
+use overlay::forwarding::{FdbEntry, Forwarding, Location, Port, Segment, Services};
 use overlay::name::{DomainName, EndpointName, NetworkName};
 use overlay::object::services::Record;
 
@@ -183,7 +183,7 @@ impl Domain {
         domain
     }
 
-    fn add<'a>(&mut self, forwarding: &Forwarding, stations: impl Iterator<Item = ([u8; 6], &'a Station)>) {
+    fn add<'a>(&mut self, forwarding: &Forwarding, stations: impl Iterator<Item = ([u8; 6], &'a FdbEntry)>) {
         for (name, addresses) in &forwarding.names {
             self.names
                 .extend(addresses.iter().map(|address| (*address, name.clone())));
@@ -199,7 +199,7 @@ impl Domain {
             }
             self.aliases.insert(endpoint.clone(), aliases);
         }
-        for (mac, station) in stations.filter(|(_, station)| station.place == Place::Here) {
+        for (mac, station) in stations.filter(|(_, station)| station.place == Location::Here) {
             if let Some(sharing) = &station.sharing {
                 let learned = sharing.learned.keys().map(|address| (mac, Some(*address)));
                 self.held
@@ -288,7 +288,7 @@ impl Network {
             .subnets
             .iter()
             .find(|subnet| subnet.contains(address))
-            .map(|subnet| subnet.gateway())
+            .map(|subnet| subnet.router_address())
     }
 
     /// The search domain to offer.

@@ -22,7 +22,7 @@ pub(crate) fn reports(directory: &Directory) -> Vec<Report> {
         .iter()
         .flat_map(|(domain, it)| it.edge.gateways.iter().map(move |it| (domain, it)));
     let reports = gateways.map(|(domain, (name, gateway))| {
-        let status = content.uplinks.get(&gateway.uplink());
+        let status = content.uplinks.get(&gateway.failover_group());
         let nodes = gateway.spec.nodes.iter().zip(status.iter().flat_map(|it| &it.nodes));
         let nodes: Vec<_> = nodes
             .map(|(name, state)| GatewayNode {

@@ -11,7 +11,7 @@ use membership::record::Digest;
 use membership::replica::Replica;
 use overlay::cluster::Cluster;
 use overlay::fact::FactKind;
-use overlay::follow::{Followed, Holdings, Part};
+use overlay::follow::{Holdings, IncrementalState, Part};
 use overlay::forwarding::{Change, Forwarding};
 use overlay::name::DomainName;
 use overlay::view::View;
@@ -31,7 +31,7 @@ pub(crate) struct Entry {
     pub(crate) ground: Ground,
     /// The replica's change counter for the domain at the last compilation.
     pub(crate) moment: u64,
-    pub(crate) followed: Followed,
+    pub(crate) followed: IncrementalState,
     /// Something other than the domain's records has changed, so the next pass must not be skipped.
     stale: bool,
 }
@@ -100,7 +100,7 @@ impl Following {
             let advanced = self.0.get_mut(domain).and_then(|entry| {
                 entry.moment = look.moment;
                 entry.stale = false;
-                work.compiled(|| entry.followed.advance(*part))
+                work.compiled(|| entry.followed.recompile(*part))
             });
             if let Some(change) = advanced {
                 return Wanted {
@@ -127,7 +127,7 @@ impl Following {
             What::Whole(whole) => {
                 let (view, holdings) = *whole;
                 let holdings = holdings.or(previous).unwrap_or_default();
-                let (followed, forwarding) = work.compiled(|| Followed::start(&view, here, holdings));
+                let (followed, forwarding) = work.compiled(|| IncrementalState::start(&view, here, holdings));
                 let entry = Entry {
                     ground,
                     moment,

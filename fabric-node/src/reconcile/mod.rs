@@ -331,7 +331,7 @@ impl Reconciler {
             match wanted.order {
                 Order::Remove => in_force.conditions.clear(),
                 Order::Whole(wanted) => in_force.conditions = wanted.conditions,
-                Order::Change(change) => change.tell(&mut in_force.conditions),
+                Order::Change(change) => change.update_conditions(&mut in_force.conditions),
             }
         });
         if gone {

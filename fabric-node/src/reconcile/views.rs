@@ -89,7 +89,7 @@ impl Book {
                 continue;
             }
             let touched = known.and_then(|known| replica.changed_since(&Scope::Domain(domain.clone()), *known));
-            if !touched.is_some_and(|touched| self.catalogue.follow(replica, domain, &touched)) {
+            if !touched.is_some_and(|touched| self.catalogue.update(replica, domain, &touched)) {
                 self.catalogue.read(replica, domain, verify);
             }
         }
@@ -195,9 +195,11 @@ impl Sight {
             let records = (replica, &scope);
             let followed = followed.filter(|entry| entry.ground == ground);
             let touched = followed.and_then(|entry| replica.changed_since(&scope, entry.moment));
-            let part = followed
-                .zip(touched.as_ref())
-                .and_then(|(entry, touched)| entry.followed.gather(touched, &records, &ground.cluster, &verify));
+            let part = followed.zip(touched.as_ref()).and_then(|(entry, touched)| {
+                entry
+                    .followed
+                    .affected_part(touched, &records, &ground.cluster, &verify)
+            });
             let only_policies =
                 touched.is_some_and(|keys| keys.iter().all(|it| &*it.kind == Kind::SecurityPolicy.as_str()));
             let whole = || {

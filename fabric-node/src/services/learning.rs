@@ -86,7 +86,7 @@ impl Learners {
         let bridges = directory.workloads.values().filter(|it| {
             it.port.vni == workload.port.vni
                 && it.domain == workload.domain
-                && it.port.options.has_more_macs()
+                && it.port.options.has_extra_macs()
                 && it.id != workload.id
         });
         for port in bridges.map(|bridge| bridge.id).chain([workload.id]) {

@@ -12,7 +12,7 @@ use membership::replica::Replica;
 
 pub use crate::admission::contents::Contents;
 use crate::object::GatewaySpec;
-use crate::object::age::since;
+use crate::object::age::acquired_at;
 use crate::object::{Kind, Object, Spec};
 use crate::types::name::{DomainName, EndpointName, NetworkName};
 use crate::view::claims;
@@ -31,7 +31,7 @@ pub struct Catalogue {
 
 impl Catalogue {
     /// Adds an object from its shown version.
-    pub fn see(&mut self, intent: &Intent) {
+    pub fn add_version(&mut self, intent: &Intent) {
         let Scope::Domain(domain) = &intent.scope else { return };
         let (Some((kind, name)), Some(body)) = (Kind::of_key(&intent.key), &intent.body) else {
             return;
@@ -43,7 +43,7 @@ impl Catalogue {
                     name,
                     spec,
                 },
-                since(intent),
+                acquired_at(intent),
             );
         }
     }
@@ -62,14 +62,14 @@ impl Catalogue {
     }
 
     /// Adds the addresses that hosts claimed in a domain. `verify` checks a claim's signatures.
-    pub fn claim(&mut self, domain: &DomainName, facts: &[&Fact], verify: &dyn Fn(&Claim) -> Option<u64>) {
+    pub fn add_claims(&mut self, domain: &DomainName, facts: &[&Fact], verify: &dyn Fn(&Claim) -> Option<u64>) {
         // Accept claims for any endpoint, because claims are not read again when endpoints are added or deleted.
-        let held = claims::held(domain, facts, &|_, _| true, verify);
-        self.hold(domain, held.into_iter().map(|(place, held)| (place, held.endpoint)));
+        let held = claims::winning_claims(domain, facts, &|_, _| true, verify);
+        self.add_claimed_addresses(domain, held.into_iter().map(|(place, held)| (place, held.endpoint)));
     }
 
     /// Adds claimed addresses without verifying them.
-    pub fn hold(
+    pub fn add_claimed_addresses(
         &mut self,
         domain: &DomainName,
         claimed: impl IntoIterator<Item = ((NetworkName, IpAddr), EndpointName)>,
@@ -97,14 +97,14 @@ impl Catalogue {
         self.domains.remove(domain);
         replica
             .intents(&scope)
-            .for_each(|(_, siblings)| self.see(siblings.visible()));
-        self.claim(domain, &replica.facts(&scope).collect::<Vec<_>>(), verify);
+            .for_each(|(_, siblings)| self.add_version(siblings.visible()));
+        self.add_claims(domain, &replica.facts(&scope).collect::<Vec<_>>(), verify);
     }
 
     /// Updates a domain incrementally, given all keys that changed. If an address claim changed, does nothing and
     /// returns false: the caller must reload the whole domain.
     #[must_use]
-    pub fn follow(&mut self, replica: &Replica, domain: &DomainName, touched: &BTreeSet<Key>) -> bool {
+    pub fn update(&mut self, replica: &Replica, domain: &DomainName, touched: &BTreeSet<Key>) -> bool {
         if touched.iter().any(|key| FactKind::AddressClaim.matches(key)) {
             return false;
         }
@@ -114,7 +114,7 @@ impl Catalogue {
             contents.forget(kind, &name);
         }
         for siblings in touched.iter().filter_map(|key| replica.intent(&scope, key)) {
-            self.see(siblings.visible());
+            self.add_version(siblings.visible());
         }
         true
     }

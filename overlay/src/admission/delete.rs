@@ -89,7 +89,7 @@ fn pools<'a>(contents: &'a Contents, spec: &'a Spec) -> impl Iterator<Item = (Ki
     let used = contents
         .gateways
         .iter()
-        .filter(|(_, gateway)| addresses.iter().any(|it| gateway.pools(*it)));
+        .filter(|(_, gateway)| addresses.iter().any(|it| gateway.pool_contains(*it)));
     used.map(|(name, _)| (Kind::Gateway, name))
 }
 

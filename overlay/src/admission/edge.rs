@@ -117,7 +117,7 @@ impl<'a> Rules<'a> {
                 .addresses
                 .iter()
                 .copied()
-                .chain(spec.allowed_addresses.iter().filter_map(|it| it.single()));
+                .chain(spec.allowed_addresses.iter().filter_map(|it| it.host_address()));
             self.owners
                 .extend(addresses.map(|address| (address, (Kind::Endpoint, name))));
         }
@@ -164,7 +164,7 @@ impl<'a> Rules<'a> {
         {
             return Err(("spec.routedPrefixes", Fault::NotInner(prefix.net())));
         }
-        for (path, prefix) in spec.externals() {
+        for (path, prefix) in spec.external_prefixes() {
             self.external(name, spec, prefix, path == "spec.routedPrefixes")
                 .map_err(|fault| (path, fault))?;
         }
@@ -184,7 +184,7 @@ impl<'a> Rules<'a> {
         if let Some(why) = unusable_address(prefix.network()).or_else(|| unusable_address(prefix.broadcast())) {
             return Err(Fault::Unusable(prefix, why));
         }
-        if !spec.carries(prefix.addr()) {
+        if !spec.supports_family(prefix.addr()) {
             return Err(Fault::NoNextHop(prefix));
         }
         let refuse = |other: Option<String>| other.map_or(Ok(()), |other| Err(Fault::Overlap(prefix, other)));
@@ -220,7 +220,7 @@ impl<'a> Rules<'a> {
                     .map(|it| format!("the next hop {it} of Gateway {domain}/{other}")),
             )?;
             let clash = theirs
-                .externals()
+                .external_prefixes()
                 .find(|(_, it)| (domain, other) != (self.domain, name) && overlap(*it, prefix));
             refuse(clash.map(|(_, it)| format!("{it} of Gateway {domain}/{other}")))?;
         }
@@ -234,7 +234,7 @@ impl<'a> Rules<'a> {
             .get(&spec.gateway)
             .ok_or(("spec.gateway", Fault::Missing(Kind::Gateway, spec.gateway.clone())))?;
         require(
-            gateway.pools(spec.address),
+            gateway.pool_contains(spec.address),
             "spec.address",
             Fault::NotInPool(spec.address, spec.gateway.clone()),
         )?;
@@ -270,7 +270,7 @@ impl<'a> Rules<'a> {
     fn balancer(&mut self, name: &'a Label, spec: &LoadBalancerSpec) -> Checked {
         balancer_fields(spec)?;
         for &address in spec.addresses.iter() {
-            self.service_address(address)
+            self.frontend_address(address)
                 .map_err(|fault| ("spec.addresses", fault))?;
             for port in spec.ports.iter() {
                 if let Some(other) = self.ports.insert((address, port.protocol, port.port), name) {
@@ -293,11 +293,13 @@ impl<'a> Rules<'a> {
             .map_or(Ok(()), |it| Err(("spec.backends.addresses", Fault::Backend(*it))))
     }
 
-    fn service_address(&self, address: IpAddr) -> Result<(), Fault> {
+    fn frontend_address(&self, address: IpAddr) -> Result<(), Fault> {
         self.free(address)?;
         match self.subnets().find(|(_, it)| it.contains(address)) {
-            Some((_, subnet)) => subnet.admits(address).map_err(|why| Fault::Reserved(address, why)),
-            None if self.contents.gateways.values().any(|it| it.pools(address)) => Ok(()),
+            Some((_, subnet)) => subnet
+                .check_assignable(address)
+                .map_err(|why| Fault::Reserved(address, why)),
+            None if self.contents.gateways.values().any(|it| it.pool_contains(address)) => Ok(()),
             None => Err(Fault::NoSubnetOrPool(address)),
         }
     }

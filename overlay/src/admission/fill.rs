@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use membership::hlc::Stamp;
 
 use super::catalogue::Contents;
-use super::holders::{Held, Holders};
-use super::use_vni;
+use super::holders::{AssignedAddress, Holders};
+use super::reserve_vni;
 use crate::object::kinds::endpoint::Addresses;
 use crate::object::{EndpointSpec, NetworkSpec, Object, Spec};
 use crate::types::address;
@@ -56,7 +56,7 @@ pub(super) fn fill(
 /// Allocates the omitted VNIs, after reserving all explicit ones.
 fn fill_vnis(domain: &DomainName, before: &Contents, part: &[(usize, &Object)], vnis: &Owners, after: &mut Contents) {
     let mut used = vnis.clone();
-    part.iter().for_each(|(_, object)| use_vni(&mut used, object));
+    part.iter().for_each(|(_, object)| reserve_vni(&mut used, object));
     for (_, object) in part {
         let Spec::Network(NetworkSpec { vni: None, .. }) = &object.spec else {
             continue;
@@ -65,9 +65,9 @@ fn fill_vnis(domain: &DomainName, before: &Contents, part: &[(usize, &Object)], 
             continue;
         };
         let kept = before.networks.get(&object.name).and_then(|(stored, _)| stored.vni);
-        let kept = kept.filter(|vni| used.other(*vni, domain, &object.name).is_none());
+        let kept = kept.filter(|vni| used.other_owner(*vni, domain, &object.name).is_none());
         spec.vni = kept.or_else(|| used.choose(domain, &object.name));
-        use_vni(
+        reserve_vni(
             &mut used,
             &Object {
                 spec: Spec::Network(spec.clone()),
@@ -90,7 +90,7 @@ fn mac(
     }
     address::macs(domain, name).find(|mac| {
         holders
-            .others(after, (name, &given.network), Held::Mac(*mac))
+            .others(after, (name, &given.network), AssignedAddress::Mac(*mac))
             .next()
             .is_none()
     })
@@ -115,7 +115,7 @@ fn addresses(
             .get(&(given.network.clone(), *address))
             .is_some_and(|holder| holder != name)
             || holders
-                .others(after, (name, &given.network), Held::Address(*address))
+                .others(after, (name, &given.network), AssignedAddress::Address(*address))
                 .next()
                 .is_some()
     };

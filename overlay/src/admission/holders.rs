@@ -11,12 +11,12 @@ use crate::types::name::{EndpointName, Mac, NetworkName};
 const INDEXED_FROM: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Held {
+pub(super) enum AssignedAddress {
     Mac(Mac),
     Address(IpAddr),
 }
 
-pub(super) struct Holders(Option<BTreeSet<(Held, Option<EndpointName>)>>);
+pub(super) struct Holders(Option<BTreeSet<(AssignedAddress, Option<EndpointName>)>>);
 
 impl Holders {
     /// Builds an index if the number of `objects` to check justifies one.
@@ -42,7 +42,7 @@ impl Holders {
         &'a self,
         contents: &'a Contents,
         (name, network): (&'a EndpointName, &'a NetworkName),
-        held: Held,
+        held: AssignedAddress,
     ) -> impl Iterator<Item = &'a EndpointName> {
         let indexed = self
             .0
@@ -62,14 +62,14 @@ impl Holders {
     }
 }
 
-fn all_held(spec: &EndpointSpec) -> impl Iterator<Item = Held> {
+fn all_held(spec: &EndpointSpec) -> impl Iterator<Item = AssignedAddress> {
     spec.addresses
         .iter()
         .copied()
-        .map(Held::Address)
-        .chain(spec.mac.map(Held::Mac))
+        .map(AssignedAddress::Address)
+        .chain(spec.mac.map(AssignedAddress::Mac))
 }
 
-fn entries(name: &EndpointName, spec: &EndpointSpec) -> impl Iterator<Item = (Held, Option<EndpointName>)> {
+fn entries(name: &EndpointName, spec: &EndpointSpec) -> impl Iterator<Item = (AssignedAddress, Option<EndpointName>)> {
     all_held(spec).map(|held| (held, Some(name.clone())))
 }

@@ -96,7 +96,7 @@ pub fn admit(catalogue: &Catalogue, objects: &[Object]) -> Verdicts {
         let before = catalogue.domain(domain).unwrap_or(&empty);
         let verdict = admit_domain(domain, before, &part, &vnis, &outside, catalogue.exclusive_sources);
         if let Ok(changes) = &verdict {
-            changes.iter().for_each(|change| use_vni(&mut vnis, &change.object));
+            changes.iter().for_each(|change| reserve_vni(&mut vnis, &change.object));
             outside
                 .gateways
                 .extend(part.iter().filter_map(|&(_, object)| match &object.spec {
@@ -110,7 +110,7 @@ pub fn admit(catalogue: &Catalogue, objects: &[Object]) -> Verdicts {
 }
 
 /// Reserves a network's VNI with the latest possible timestamp, so that any existing owner keeps it.
-fn use_vni(vnis: &mut Owners, object: &Object) {
+fn reserve_vni(vnis: &mut Owners, object: &Object) {
     if let Spec::Network(spec) = &object.spec
         && let Some(vni) = spec.vni
     {
@@ -137,7 +137,7 @@ fn admit_domain(
     outside: &edge::Outside<'_>,
     exclusive_sources: bool,
 ) -> Result<Vec<Change>, Vec<Refusal>> {
-    let refusals = repeated(part);
+    let refusals = find_duplicates(part);
     if !refusals.is_empty() {
         return Err(refusals);
     }
@@ -156,7 +156,7 @@ fn admit_domain(
     }
 }
 
-fn repeated(part: &[(usize, &Object)]) -> Vec<Refusal> {
+fn find_duplicates(part: &[(usize, &Object)]) -> Vec<Refusal> {
     let mut seen = BTreeSet::new();
     let again = part
         .iter()

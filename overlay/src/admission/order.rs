@@ -114,7 +114,7 @@ fn is_cosmetic(old: EndpointSpec, new: &EndpointSpec, selectors: &[&Selector]) -
 /// Builds the deny-all policy. Its description identifies the apply by a hash of the object names.
 fn fence_for(changes: &[Change]) -> Spec {
     let id = changes.iter().fold(0, |id, it| {
-        id ^ Hash::of(it.object.kind().as_str(), &[it.object.name.as_str()]).number()
+        id ^ Hash::of(it.object.kind().as_str(), &[it.object.name.as_str()]).to_u64()
     });
     let deny = json!([{"action": "deny", "description": format!("Repeat the interrupted apply ({id:x}) to remove this policy")}]);
     let spec = json!({"priority": u16::MAX, "appliesTo": {}, "ingress": deny, "egress": deny});

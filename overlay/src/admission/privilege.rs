@@ -45,7 +45,7 @@ fn privileged(contents: &Contents, spec: &Spec) -> Vec<(&'static str, Value)> {
             let external = it
                 .addresses
                 .iter()
-                .filter(|address| contents.gateways.values().any(|it| it.pools(**address)));
+                .filter(|address| contents.gateways.values().any(|it| it.pool_contains(**address)));
             vec![(
                 "external addresses and their ports",
                 external.map(|address| json!((address, &it.ports))).collect(),

@@ -19,7 +19,7 @@ impl Check<'_> {
                 self.refuse(index, "spec.networks", Rule::NoNetwork(network.clone()));
             }
             let mut others = after.routers_of(network).filter(|(other, _)| *other != name);
-            if let Some((router, _)) = others.find(|(other, _)| self.answers_for(index, (Kind::Router, other))) {
+            if let Some((router, _)) = others.find(|(other, _)| self.is_blamed(index, (Kind::Router, other))) {
                 let (network, router) = (network.clone(), router.clone());
                 self.refuse(index, "spec.networks", Rule::NetworkJoined { network, router });
             }
@@ -37,7 +37,7 @@ impl Check<'_> {
     }
 
     /// Refuses a network change that would invalidate its router. Routers in the same apply are checked separately.
-    pub(super) fn routers_of(&mut self, index: usize, network: &NetworkName) {
+    pub(super) fn check_affected_routers(&mut self, index: usize, network: &NetworkName) {
         let (before, after) = (self.before, self.after);
         for (router, spec) in after.routers_of(network) {
             let given = self.positions.contains_key(&(Kind::Router, router));
@@ -52,10 +52,16 @@ impl Check<'_> {
     }
 
     /// Checks an endpoint's `allowedAddresses`.
-    pub(super) fn sources(&mut self, index: usize, name: &EndpointName, given: &EndpointSpec, network: &NetworkSpec) {
+    pub(super) fn allowed_addresses(
+        &mut self,
+        index: usize,
+        name: &EndpointName,
+        given: &EndpointSpec,
+        network: &NetworkSpec,
+    ) {
         for &prefix in given.allowed_addresses.iter() {
             let source = Source(prefix);
-            if let Some((gateway, subnet)) = network.gateway_in(prefix) {
+            if let Some((gateway, subnet)) = network.router_address_in(prefix) {
                 let rule = Rule::SourceOfGateway {
                     prefix: source,
                     gateway,
@@ -71,13 +77,13 @@ impl Check<'_> {
             let mut same = others
                 .take_while(|_| self.exclusive_sources)
                 .filter(|(_, spec)| spec.allowed_addresses.contains(&prefix));
-            let same = same.find(|(other, _)| self.answers_for(index, (Kind::Endpoint, other)));
+            let same = same.find(|(other, _)| self.is_blamed(index, (Kind::Endpoint, other)));
             let allowed = same.map(|(endpoint, _)| Rule::SourceTaken {
                 prefix: source,
                 endpoint: endpoint.clone(),
             });
             let own = || {
-                let address = prefix.single()?;
+                let address = prefix.host_address()?;
                 let endpoint = self.holder(index, name, &given.network, address)?;
                 Some(Rule::AddressTaken { address, endpoint })
             };
@@ -123,7 +129,7 @@ fn faults(router: &RouterSpec, contents: &Contents) -> Vec<Rule> {
             match subnets.iter().find(|(_, subnet)| subnet.contains(address)) {
                 None => faults.push(Rule::HopOutside { hop: address, prefix }),
                 Some(&(_, subnet)) => {
-                    let unusable = subnet.admits(address).err();
+                    let unusable = subnet.check_assignable(address).err();
                     faults.extend(unusable.map(|why| Rule::AddressUnusable { address, subnet, why }));
                 }
             }

@@ -8,7 +8,7 @@ use membership::id::Label;
 
 use super::BODY_MAX;
 use super::catalogue::Contents;
-use super::holders::{Held, Holders};
+use super::holders::{AssignedAddress, Holders};
 use super::refusal::{Refusal, Rule};
 use crate::object::kinds::endpoint::Addresses;
 use crate::object::{EndpointSpec, Kind, NetworkSpec, Object, Spec};
@@ -91,22 +91,22 @@ impl Check<'_> {
     }
 
     /// Whether the object at `index` is blamed for a conflict with `other`. Within one apply, the later object is.
-    pub(super) fn answers_for(&self, index: usize, other: (Kind, &Label)) -> bool {
+    pub(super) fn is_blamed(&self, index: usize, other: (Kind, &Label)) -> bool {
         self.positions.get(&other).is_none_or(|other| *other < index)
     }
 
     fn network(&mut self, index: usize, name: &NetworkName, given: &NetworkSpec) {
         self.overlaps(index, name, given);
         self.vni(index, name, given);
-        self.in_use(index, name, given);
-        self.routers_of(index, name);
+        self.check_removed_subnets(index, name, given);
+        self.check_affected_routers(index, name);
         self.dns(index, given);
     }
 
     fn overlaps(&mut self, index: usize, name: &NetworkName, given: &NetworkSpec) {
         let after = self.after;
         for (other, (spec, _)) in after.networks.iter().filter(|(other, _)| *other != name) {
-            if !self.answers_for(index, (Kind::Network, other)) {
+            if !self.is_blamed(index, (Kind::Network, other)) {
                 continue;
             }
             for (position, &mine) in given.subnets.iter().enumerate() {
@@ -142,9 +142,9 @@ impl Check<'_> {
         {
             return;
         }
-        let elsewhere = self.vnis.other(vni, self.domain, name);
+        let elsewhere = self.vnis.other_owner(vni, self.domain, name);
         let stored = elsewhere
-            .filter(|owner| !self.moves_off(owner, vni))
+            .filter(|owner| !self.releases_vni(owner, vni))
             .map(|o| (o.domain.clone(), o.network.clone()));
         let beside = self
             .part
@@ -160,13 +160,13 @@ impl Check<'_> {
     }
 
     /// Whether this apply moves the VNI's current owner to another VNI.
-    fn moves_off(&self, owner: &crate::view::vni::Owner, vni: crate::types::name::Vni) -> bool {
+    fn releases_vni(&self, owner: &crate::view::vni::Owner, vni: crate::types::name::Vni) -> bool {
         let network = self.after.networks.get(&owner.network);
         owner.domain == *self.domain && network.is_some_and(|(spec, _)| spec.vni != Some(vni))
     }
 
     /// Refuses to remove a subnet whose addresses are in use. Endpoints in the same apply are checked separately.
-    fn in_use(&mut self, index: usize, name: &NetworkName, given: &NetworkSpec) {
+    fn check_removed_subnets(&mut self, index: usize, name: &NetworkName, given: &NetworkSpec) {
         let Some((old, _)) = self.before.networks.get(name) else {
             return;
         };
@@ -213,8 +213,8 @@ impl Check<'_> {
                 self.refuse(index, "spec.addresses", rule);
             }
         }
-        self.complete(index, name, given, network);
-        self.sources(index, name, given, network);
+        self.check_ipv6_addresses(index, name, given, network);
+        self.allowed_addresses(index, name, given, network);
     }
 
     fn mac(&mut self, index: usize, name: &EndpointName, given: &EndpointSpec) {
@@ -227,8 +227,10 @@ impl Check<'_> {
             let router = router.clone();
             self.refuse(index, "spec.mac", Rule::MacOfRouter { mac, router });
         }
-        let mut others = self.holders.others(after, (name, &given.network), Held::Mac(mac));
-        if let Some(other) = others.find(|other| self.answers_for(index, (Kind::Endpoint, other))) {
+        let mut others = self
+            .holders
+            .others(after, (name, &given.network), AssignedAddress::Mac(mac));
+        if let Some(other) = others.find(|other| self.is_blamed(index, (Kind::Endpoint, other))) {
             self.refuse(
                 index,
                 "spec.mac",
@@ -255,7 +257,7 @@ impl Check<'_> {
                 subnets: spec.subnets.to_vec(),
             });
         };
-        if let Err(why) = subnet.admits(address) {
+        if let Err(why) = subnet.check_assignable(address) {
             return Some(Rule::AddressUnusable { address, subnet, why });
         }
         let endpoint = self.holder(index, name, network, address)?;
@@ -270,8 +272,10 @@ impl Check<'_> {
         network: &NetworkName,
         address: IpAddr,
     ) -> Option<EndpointName> {
-        let mut others = self.holders.others(self.after, (name, network), Held::Address(address));
-        let fixed = others.find(|other| self.answers_for(index, (Kind::Endpoint, other)));
+        let mut others = self
+            .holders
+            .others(self.after, (name, network), AssignedAddress::Address(address));
+        let fixed = others.find(|other| self.is_blamed(index, (Kind::Endpoint, other)));
         let claimed = self
             .after
             .claimed
@@ -282,7 +286,7 @@ impl Check<'_> {
     }
 
     /// Checks that the endpoint got an address in every IPv6 subnet.
-    fn complete(&mut self, index: usize, name: &EndpointName, given: &EndpointSpec, network: &NetworkSpec) {
+    fn check_ipv6_addresses(&mut self, index: usize, name: &EndpointName, given: &EndpointSpec, network: &NetworkSpec) {
         let Some(filled) = self.after.endpoints.get(name) else {
             return;
         };

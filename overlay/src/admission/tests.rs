@@ -43,7 +43,7 @@ pub(super) fn apply(catalogue: &mut Catalogue, millis: u64, text: &str) -> Verdi
 }
 
 /// Outcomes in the order given, or refusals as "index path: rule".
-pub(super) fn shown(verdicts: &Verdicts) -> Vec<String> {
+pub(super) fn summarize(verdicts: &Verdicts) -> Vec<String> {
     let one = |verdict: &Result<Vec<Change>, Vec<Refusal>>| match verdict {
         Ok(changes) => changes
             .iter()
@@ -57,7 +57,7 @@ pub(super) fn shown(verdicts: &Verdicts) -> Vec<String> {
 pub(super) fn red() -> Catalogue {
     let mut catalogue = Catalogue::default();
     assert_eq!(
-        shown(&apply(&mut catalogue, 1, RED)),
+        summarize(&apply(&mut catalogue, 1, RED)),
         ["0 created", "1 created", "2 created"]
     );
     catalogue
@@ -82,12 +82,12 @@ fn omitted_values_are_allocated_and_stay_stable() {
     let ipv6: Vec<&IpAddr> = web.addresses.iter().filter(|a| a.is_ipv6()).collect();
     assert_eq!(ipv6.len(), 1);
     assert_eq!(
-        shown(&apply(&mut catalogue, 2, RED)),
+        summarize(&apply(&mut catalogue, 2, RED)),
         ["0 unchanged", "1 unchanged", "2 unchanged"]
     );
     let relabelled = RED.replace("addresses: [10.0.0.5]", "addresses: [10.0.0.5], labels: {app: web}");
     assert_eq!(
-        shown(&apply(&mut catalogue, 3, &relabelled)),
+        summarize(&apply(&mut catalogue, 3, &relabelled)),
         ["0 unchanged", "1 unchanged", "2 configured"]
     );
     let after = &contents(&catalogue).endpoints[&"web".parse().unwrap()];
@@ -106,7 +106,7 @@ fn applying_get_output_changes_nothing() {
         .collect();
     for text in [manifest::to_yaml(&stored), manifest::to_json(&stored)] {
         assert_eq!(
-            shown(&apply(&mut catalogue, 2, &text)),
+            summarize(&apply(&mut catalogue, 2, &text)),
             ["0 unchanged", "1 unchanged", "2 unchanged"],
             "{text}"
         );
@@ -199,7 +199,7 @@ fn conflicts_and_missing_references_are_refused() {
         let mut catalogue = red();
         let before = catalogue.clone();
         // These inputs start with `{`, but their unquoted keys make them YAML rather than JSON.
-        assert_eq!(shown(&apply(&mut catalogue, 2, text)), *expected, "{text}");
+        assert_eq!(summarize(&apply(&mut catalogue, 2, text)), *expected, "{text}");
         assert_eq!(catalogue, before);
     }
 }
@@ -209,13 +209,13 @@ fn subnet_can_be_removed_if_its_endpoints_change_too() {
     let mut catalogue = red();
     let text = RED.replace("10.0.0.0/24, ", "").replace(", addresses: [10.0.0.5]", "");
     assert_eq!(
-        shown(&apply(&mut catalogue, 2, &text)),
+        summarize(&apply(&mut catalogue, 2, &text)),
         ["0 unchanged", "1 configured", "2 configured"]
     );
     let text = RED.replace("'fd00::/64'", "'fd01::/64'");
     let mut catalogue = red();
     assert_eq!(
-        shown(&apply(&mut catalogue, 2, &text)),
+        summarize(&apply(&mut catalogue, 2, &text)),
         ["0 unchanged", "1 configured", "2 configured"]
     );
     let addresses = &contents(&catalogue).endpoints[&"web".parse().unwrap()].addresses;
@@ -235,16 +235,16 @@ fn claimed_addresses_count_as_used() {
         "{kind: Endpoint, domain: red, name: db, spec: {network: lan}}",
     );
     let place = ("lan".parse().unwrap(), "10.0.0.77".parse().unwrap());
-    catalogue.hold(&"red".parse().unwrap(), [(place, db)]);
+    catalogue.add_claimed_addresses(&"red".parse().unwrap(), [(place, db)]);
     let other = "{kind: Endpoint, domain: red, name: x, spec: {network: lan, addresses: [10.0.0.77]}}";
     assert_eq!(
-        shown(&admit(&catalogue, &objects(other))),
+        summarize(&admit(&catalogue, &objects(other))),
         ["0 spec.addresses: 10.0.0.77 is already assigned to endpoint db"]
     );
     let own = "{kind: Endpoint, domain: red, name: db, spec: {network: lan, addresses: [10.0.0.77]}}";
-    assert_eq!(shown(&admit(&catalogue, &objects(own))), ["0 configured"]);
+    assert_eq!(summarize(&admit(&catalogue, &objects(own))), ["0 configured"]);
     let shrunk = "{kind: Network, domain: red, name: lan, spec: {subnets: [10.0.0.0/26, 'fd00::/64']}}";
-    let refused = shown(&admit(&catalogue, &objects(shrunk)));
+    let refused = summarize(&admit(&catalogue, &objects(shrunk)));
     assert_eq!(
         refused,
         [
@@ -271,7 +271,7 @@ fn domains_are_admitted_separately_but_share_the_vni_space() {
     let verdicts = apply(&mut catalogue, 2, &text);
     let refused =
         format!("1 spec.vni: {taken} belongs to network red/lan; leave the field out and a free one is chosen");
-    assert_eq!(shown(&verdicts), [&refused, "2 created", "3 created"]);
+    assert_eq!(summarize(&verdicts), [&refused, "2 created", "3 created"]);
     assert!(catalogue.domain(&"blue".parse().unwrap()).is_none());
     assert_ne!(vni(&catalogue, "green", "lan"), Some(taken));
     // A network gets another VNI if an earlier document in the same apply takes its hashed one.
@@ -302,10 +302,13 @@ fn reapplying_the_loser_of_a_vni_conflict_allocates_a_new_vni() {
     };
     catalogue.insert(object, Stamp { millis: 2, logical: 0 });
     assert_eq!(
-        shown(&apply(&mut catalogue, 3, RED)),
+        summarize(&apply(&mut catalogue, 3, RED)),
         ["0 unchanged", "1 unchanged", "2 unchanged"]
     );
-    assert_eq!(shown(&apply(&mut catalogue, 3, blue)), ["0 unchanged", "1 configured"]);
+    assert_eq!(
+        summarize(&apply(&mut catalogue, 3, blue)),
+        ["0 unchanged", "1 configured"]
+    );
     assert_ne!(vni(&catalogue, "blue", "lan"), Some(taken));
     assert_eq!(vni(&catalogue, "red", "lan"), Some(taken));
 }

@@ -1,6 +1,6 @@
 //! The rules for DNS settings and additional MAC addresses.
 
-use super::holders::Held;
+use super::holders::AssignedAddress;
 use super::refusal::Rule;
 use super::rules::Check;
 use crate::object::kinds::services::RecordData;
@@ -47,7 +47,7 @@ impl Check<'_> {
         for &mac in given.allowed_macs.iter() {
             if let Some(other) = self
                 .holders
-                .others(after, (name, &given.network), Held::Mac(mac))
+                .others(after, (name, &given.network), AssignedAddress::Mac(mac))
                 .next()
             {
                 self.refuse(

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use membership::id::Label;
 
-use super::endpoints::Admitted;
+use super::endpoints::CompiledEndpoint;
 use crate::forwarding::Port;
 use crate::forwarding::chain::{Call, Chains, Instance, PortChains, Step, StepAction};
 use crate::forwarding::condition::{Cause, Report};
@@ -17,11 +17,11 @@ use crate::view::View;
 
 const DEFAULT_BUDGET: u32 = 100_000;
 
-type Endpoints<'a> = BTreeMap<EndpointName, Admitted<'a>>;
+type Endpoints<'a> = BTreeMap<EndpointName, CompiledEndpoint<'a>>;
 
 pub(super) fn resolve(view: &View, endpoints: &Endpoints<'_>, report: &mut Report) -> Chains {
     let chains = view.chains.iter().map(|(name, spec)| {
-        for target in spec.targets().filter(|it| station(endpoints, it).is_none()) {
+        for target in spec.targets().filter(|it| fdb_key(endpoints, it).is_none()) {
             report.add(Kind::Chain, name.as_str(), &Cause::TargetDetached(target.clone()));
         }
         let steps = spec.steps.iter().enumerate().map(|(index, it)| {
@@ -65,7 +65,7 @@ fn action(view: &View, endpoints: &Endpoints<'_>, step: &ChainStep) -> Result<St
             .iter()
             .flat_map(|it| it.instances.iter())
             .filter_map(|it| {
-                let ports = [station(endpoints, &it.input)?, station(endpoints, &it.out)?];
+                let ports = [fdb_key(endpoints, &it.input)?, fdb_key(endpoints, &it.out)?];
                 Some(Instance {
                     name: it.input.clone(),
                     id: hash(&[it.input.as_str()]),
@@ -89,7 +89,7 @@ fn action(view: &View, endpoints: &Endpoints<'_>, step: &ChainStep) -> Result<St
         manifest: manifest.clone(),
         package: package.cloned(),
         budget: step.time_budget.map_or(DEFAULT_BUDGET, |it| it.0),
-        mirror: step.mirror_to.as_ref().and_then(|it| station(endpoints, it)),
+        mirror: step.mirror_to.as_ref().and_then(|it| fdb_key(endpoints, it)),
     })))
 }
 
@@ -124,7 +124,7 @@ pub(super) fn select(
     }
 }
 
-fn station(endpoints: &Endpoints<'_>, name: &Label) -> Option<(Vni, Mac)> {
+fn fdb_key(endpoints: &Endpoints<'_>, name: &Label) -> Option<(Vni, Mac)> {
     endpoints
         .get(name)
         .filter(|it| it.attachment.is_some())
@@ -132,5 +132,5 @@ fn station(endpoints: &Endpoints<'_>, name: &Label) -> Option<(Vni, Mac)> {
 }
 
 fn hash(parts: &[&str]) -> u32 {
-    (Hash::of("chain", parts).number() as u32).max(1)
+    (Hash::of("chain", parts).to_u64() as u32).max(1)
 }

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use membership::id::{Label, NodeId};
 
-use super::endpoints::Admitted;
+use super::endpoints::CompiledEndpoint;
 use super::segments::Segments;
 use crate::forwarding::condition::{Cause, Report};
-use crate::forwarding::edge::{Balancer, Edge, Frontend, Gateway, Member};
-use crate::forwarding::{Place, Route, Router};
+use crate::forwarding::edge::{Balancer, Edge, EdgeEndpoint, Frontend, Gateway};
+use crate::forwarding::{Location, Route, Router};
 use crate::object::{FloatingIPSpec, Kind};
 use crate::types::name::{EndpointName, Mac, NetworkName, RouterName};
 use crate::view::View;
@@ -19,11 +19,11 @@ use crate::view::View;
 type FloatingIPs<'a> = BTreeMap<IpAddr, (&'a Label, &'a FloatingIPSpec)>;
 
 /// Compiles all gateways, floating IPs and load balancers. `members` lists only endpoints that are in the view.
-pub(super) fn in_force(
+pub(super) fn compile(
     view: &View,
     here: NodeId,
     segments: &Segments,
-    admitted: &BTreeMap<EndpointName, Admitted<'_>>,
+    admitted: &BTreeMap<EndpointName, CompiledEndpoint<'_>>,
     report: &mut Report,
 ) -> Edge {
     let mut edge = Edge {
@@ -56,7 +56,7 @@ pub(super) fn add_routes(view: &View, edge: &Edge, routers: &mut BTreeMap<Router
             }
         }
         for default in [IpNet::V4(Default::default()), IpNet::V6(Default::default())] {
-            if gateway.spec.carries(default.addr())
+            if gateway.spec.supports_family(default.addr())
                 && *routes.entry(default).or_insert(Route::Gateway) != Route::Gateway
             {
                 report.add(Kind::Gateway, name.as_str(), &Cause::DefaultRouteTaken(default));
@@ -69,7 +69,7 @@ fn gateways(view: &View, here: NodeId, segments: &Segments, report: &mut Report)
     let (mut gateways, mut routers) = (BTreeMap::new(), BTreeSet::new());
     for ((_, name), seen) in &view.edge.gateways {
         let mut report = |cause| report.add(Kind::Gateway, name.as_str(), &cause);
-        let networks = joined(segments, &seen.spec.router);
+        let networks = connected_networks(segments, &seen.spec.router);
         if let Some((prefix, domain, other)) = &seen.conflict {
             report(Cause::AddressConflict(*prefix, format!("Gateway {domain}/{other}")));
         } else if networks.is_empty() || !routers.insert(&seen.spec.router) {
@@ -80,7 +80,7 @@ fn gateways(view: &View, here: NodeId, segments: &Segments, report: &mut Report)
             let nodes = seen
                 .nodes
                 .iter()
-                .map(|id| id.map(|id| if id == here { Place::Here } else { Place::Host(id) }))
+                .map(|id| id.map(|id| if id == here { Location::Here } else { Location::Host(id) }))
                 .collect();
             gateways.insert(
                 name.clone(),
@@ -102,7 +102,7 @@ fn floating_ips<'a>(view: &'a View, edge: &Edge, report: &mut Report) -> Floatin
         if !edge
             .gateways
             .get(&spec.gateway)
-            .is_some_and(|it| it.spec.pools(spec.address))
+            .is_some_and(|it| it.spec.pool_contains(spec.address))
         {
             report(Cause::NoSubnetOrPool(spec.address));
         } else if let Some((other, _)) = floating.get(&spec.address) {
@@ -154,7 +154,7 @@ fn balancers(
 }
 
 fn frontend(address: IpAddr, segments: &Segments, edge: &Edge) -> Result<Frontend, Cause> {
-    if let Some(gateway) = edge.gateways.values().find(|it| it.spec.pools(address)) {
+    if let Some(gateway) = edge.gateways.values().find(|it| it.spec.pool_contains(address)) {
         return Ok(Frontend {
             address,
             network: None,
@@ -164,17 +164,17 @@ fn frontend(address: IpAddr, segments: &Segments, edge: &Edge) -> Result<Fronten
     let has_it = |network| {
         segments
             .subnets(network)
-            .any(|it| it.contains(address) && it.admits(address).is_ok())
+            .any(|it| it.contains(address) && it.check_assignable(address).is_ok())
     };
     let (network, segment) = segments
-        .in_force
+        .applied
         .iter()
         .find(|(network, _)| has_it(network))
         .ok_or(Cause::NoSubnetOrPool(address))?;
-    let scope = segment
-        .router
-        .as_ref()
-        .map_or_else(|| [network.clone()].into(), |router| joined(segments, router));
+    let scope = segment.router.as_ref().map_or_else(
+        || [network.clone()].into(),
+        |router| connected_networks(segments, router),
+    );
     Ok(Frontend {
         address,
         network: Some(network.clone()),
@@ -182,9 +182,9 @@ fn frontend(address: IpAddr, segments: &Segments, edge: &Edge) -> Result<Fronten
     })
 }
 
-fn joined(segments: &Segments, router: &RouterName) -> BTreeSet<NetworkName> {
+fn connected_networks(segments: &Segments, router: &RouterName) -> BTreeSet<NetworkName> {
     segments
-        .in_force
+        .applied
         .iter()
         .filter(|(_, it)| it.router.as_ref() == Some(router))
         .map(|(name, _)| name.clone())
@@ -219,12 +219,12 @@ impl<'a> Index<'a> {
         index
     }
 
-    fn member(&self, view: &View, name: &EndpointName, endpoint: &Admitted<'_>) -> Option<Arc<Member>> {
-        let mut member = Member {
+    fn member(&self, view: &View, name: &EndpointName, endpoint: &CompiledEndpoint<'_>) -> Option<Arc<EdgeEndpoint>> {
+        let mut member = EdgeEndpoint {
             host: endpoint.attachment?.0,
             network: endpoint.network.clone(),
             station: (endpoint.vni, endpoint.mac),
-            addresses: endpoint.own().chain(endpoint.single_prefixes()).collect(),
+            addresses: endpoint.own_addresses().chain(endpoint.held_host_addresses()).collect(),
             floating: BTreeMap::new(),
             blocks: Vec::new(),
             serves: self.serves(endpoint),
@@ -246,7 +246,7 @@ impl<'a> Index<'a> {
         Some(member.into())
     }
 
-    fn serves(&self, endpoint: &Admitted<'_>) -> Vec<(Label, IpAddr, Mac)> {
+    fn serves(&self, endpoint: &CompiledEndpoint<'_>) -> Vec<(Label, IpAddr, Mac)> {
         let selects = |it: &Balancer| {
             it.spec
                 .backends
@@ -261,13 +261,16 @@ impl<'a> Index<'a> {
             .iter()
             .filter(|(_, it)| selects(it))
             .flat_map(|it| firsts.into_iter().flatten().map(move |address| (it, address)));
-        let listed = endpoint.own().chain(endpoint.single_prefixes()).flat_map(|address| {
-            self.listed
-                .get(&address)
-                .into_iter()
-                .flatten()
-                .map(move |it| (*it, address))
-        });
+        let listed = endpoint
+            .own_addresses()
+            .chain(endpoint.held_host_addresses())
+            .flat_map(|address| {
+                self.listed
+                    .get(&address)
+                    .into_iter()
+                    .flatten()
+                    .map(move |it| (*it, address))
+            });
         let usable = selected
             .chain(listed)
             .filter(|((_, it), address)| it.frontends.iter().any(|it| it.reaches(endpoint.network, *address)));
@@ -287,6 +290,6 @@ impl<'a> Index<'a> {
     }
 }
 
-fn first_address(endpoint: &Admitted<'_>, v4: bool) -> Option<IpAddr> {
-    endpoint.own().find(|it| it.is_ipv4() == v4)
+fn first_address(endpoint: &CompiledEndpoint<'_>, v4: bool) -> Option<IpAddr> {
+    endpoint.own_addresses().find(|it| it.is_ipv4() == v4)
 }

@@ -10,18 +10,18 @@ use super::segments::Segments;
 use super::sharing::{self, Held};
 use super::sources;
 use crate::forwarding::condition::{Cause, Report};
-use crate::forwarding::{Group, Place, Port, PortOptions, Sharing, Station};
+use crate::forwarding::{FdbEntry, Group, Location, Port, PortOptions, Sharing};
 use crate::object::NetworkSpec;
 use crate::object::kinds::endpoint::Labels;
 use crate::types::address;
 use crate::types::name::{EndpointName, Mac, NetworkName, Vni};
 use crate::types::subnet::Subnet;
 use crate::view::fact::Attachment;
-use crate::view::{SeenEndpoint, View};
+use crate::view::{EndpointView, View};
 
 /// An endpoint that passed the conflict checks, and can forward once it is attached.
 #[derive(Debug)]
-pub(super) struct Admitted<'a> {
+pub(super) struct CompiledEndpoint<'a> {
     pub(super) network: &'a NetworkName,
     pub(super) vni: Vni,
     pub(super) mac: Mac,
@@ -30,17 +30,17 @@ pub(super) struct Admitted<'a> {
     addresses: BTreeMap<IpAddr, u8>,
     pub(super) prefixes: BTreeSet<IpNet>,
     pub(super) held: Held,
-    pub(super) seen: &'a SeenEndpoint,
+    pub(super) endpoint_view: &'a EndpointView,
 }
 
-impl Admitted<'_> {
+impl CompiledEndpoint<'_> {
     /// The endpoint's own addresses, except the link-local one.
-    pub(super) fn own(&self) -> impl Iterator<Item = IpAddr> + '_ {
+    pub(super) fn own_addresses(&self) -> impl Iterator<Item = IpAddr> + '_ {
         self.addresses.keys().copied()
     }
 
     /// The allowed and learned host addresses that the endpoint holds.
-    pub(super) fn single_prefixes(&self) -> impl Iterator<Item = IpAddr> + '_ {
+    pub(super) fn held_host_addresses(&self) -> impl Iterator<Item = IpAddr> + '_ {
         let single = self
             .prefixes
             .iter()
@@ -49,11 +49,11 @@ impl Admitted<'_> {
     }
 
     /// An address that resolves to the same MAC address as `other`, in the same family if possible.
-    pub(super) fn answering(&self, other: IpAddr) -> IpAddr {
+    pub(super) fn resolvable_address(&self, other: IpAddr) -> IpAddr {
         if self.held.learned.contains_key(&other) {
             return other;
         }
-        let same = self.own().find(|own| own.is_ipv4() == other.is_ipv4());
+        let same = self.own_addresses().find(|own| own.is_ipv4() == other.is_ipv4());
         same.unwrap_or(IpAddr::V6(self.mac.link_local()))
     }
 
@@ -62,7 +62,7 @@ impl Admitted<'_> {
         let attachment = self.attachment.filter(|(host, _)| *host == here).map(|(_, it)| it);
         let binding = attachment
             .map(|it| &it.binding)
-            .or_else(|| self.seen.standby.get(&here))?;
+            .or_else(|| self.endpoint_view.standby.get(&here))?;
         Some(Port {
             network: self.network.clone(),
             vni: self.vni,
@@ -73,24 +73,30 @@ impl Admitted<'_> {
             options: PortOptions {
                 standby: attachment.is_none(),
                 moved: attachment.is_some_and(|it| !it.moves.is_empty()),
-                allowed_macs: self.seen.spec.allowed_macs.to_vec(),
-                any_mac: !self.seen.spec.port_security,
+                allowed_macs: self.endpoint_view.spec.allowed_macs.to_vec(),
+                any_mac: !self.endpoint_view.spec.port_security,
                 ..PortOptions::default()
             },
         })
     }
 
     /// The FDB entry for the endpoint's own MAC address, or for an additional one that it holds.
-    pub(super) fn station(&self, name: &EndpointName, mac: Mac, place: Place, groups: BTreeSet<Group>) -> Station {
+    pub(super) fn fdb_entry(
+        &self,
+        name: &EndpointName,
+        mac: Mac,
+        place: Location,
+        groups: BTreeSet<Group>,
+    ) -> FdbEntry {
         let learned = self.held.learned.iter().filter(|(_, (holder, _))| *holder == mac);
         let mut sharing = Sharing {
             secondary: mac != self.mac,
-            unrestricted: !self.seen.spec.port_security,
+            unrestricted: !self.endpoint_view.spec.port_security,
             sources: self.held.sources.clone(),
             learned: learned.map(|(address, (_, bits))| (*address, *bits)).collect(),
         };
         let mut prefixes: BTreeSet<IpNet> = sharing.learned.keys().copied().map(IpNet::from).collect();
-        let mut addresses: BTreeSet<IpAddr> = self.own().chain([self.mac.link_local().into()]).collect();
+        let mut addresses: BTreeSet<IpAddr> = self.own_addresses().chain([self.mac.link_local().into()]).collect();
         if sharing.secondary {
             // VRRP sends from the virtual MAC with the interface's own IP address.
             sharing
@@ -99,7 +105,7 @@ impl Admitted<'_> {
         } else {
             prefixes.extend(&self.prefixes);
         }
-        Station {
+        FdbEntry {
             endpoint: name.clone(),
             place,
             addresses,
@@ -112,31 +118,31 @@ impl Admitted<'_> {
 
 /// The endpoint that owns each MAC and IP address, by network.
 #[derive(Default)]
-pub(super) struct Taken<'a> {
+pub(super) struct AddressOwners<'a> {
     macs: HashMap<(&'a NetworkName, Mac), &'a EndpointName>,
     pub(super) addresses: HashMap<(&'a NetworkName, IpAddr), &'a EndpointName>,
 }
 
-pub(super) fn in_force<'a>(
+pub(super) fn compile<'a>(
     view: &'a View,
     segments: &Segments,
     report: &mut Report,
-) -> BTreeMap<EndpointName, Admitted<'a>> {
-    let mut by_age: Vec<(&EndpointName, &SeenEndpoint)> = view.endpoints.iter().collect();
+) -> BTreeMap<EndpointName, CompiledEndpoint<'a>> {
+    let mut by_age: Vec<(&EndpointName, &EndpointView)> = view.endpoints.iter().collect();
     // The sort is stable, so names break ties.
     by_age.sort_by_key(|(_, endpoint)| endpoint.stamp);
-    let mut taken = Taken::default();
+    let mut taken = AddressOwners::default();
     let mut admitted = Vec::with_capacity(by_age.len());
     for (name, seen) in &by_age {
         match admit(view, segments, name, seen, &mut taken, report) {
             Ok(endpoint) => admitted.push((*name, endpoint)),
             Err(cause) => report.endpoint(name, &cause),
         }
-        placement(view, name, seen, report);
+        report_attachment(view, name, seen, report);
     }
     for (name, endpoint) in &mut admitted {
-        claimed(view, name, endpoint.seen, endpoint, &mut taken, report);
-        complete(view, name, endpoint, report);
+        add_claimed_addresses(view, name, endpoint.endpoint_view, endpoint, &mut taken, report);
+        report_missing_addresses(view, name, endpoint, report);
     }
     admitted.sort_by_cached_key(|(name, _)| *name);
     let mut admitted = admitted.into_iter().map(|(name, it)| (name.clone(), it)).collect();
@@ -151,17 +157,17 @@ fn admit<'a>(
     view: &'a View,
     segments: &Segments,
     name: &'a EndpointName,
-    seen: &'a SeenEndpoint,
-    taken: &mut Taken<'a>,
+    seen: &'a EndpointView,
+    taken: &mut AddressOwners<'a>,
     report: &mut Report,
-) -> Result<Admitted<'a>, Cause> {
+) -> Result<CompiledEndpoint<'a>, Cause> {
     let network = &seen.spec.network;
     let object = view
         .networks
         .get(network)
         .ok_or_else(|| Cause::NoNetwork(network.clone()))?;
     let segment = segments
-        .in_force
+        .applied
         .get(network)
         .ok_or_else(|| Cause::NetworkDenied(network.clone()))?;
     let mac = seen.spec.mac.ok_or(Cause::NoMac)?;
@@ -175,7 +181,7 @@ fn admit<'a>(
             other: (*other).clone(),
         });
     }
-    let addresses = usable(network, &object.spec, name, seen, report);
+    let addresses = usable_static_addresses(network, &object.spec, name, seen, report);
     for &address in addresses.keys() {
         if let Some(other) = taken.addresses.get(&(network, address)) {
             return Err(Cause::DuplicateAddress {
@@ -189,7 +195,7 @@ fn admit<'a>(
         .addresses
         .extend(addresses.keys().map(|address| ((network, *address), name)));
     let attachment = seen.attachment.as_ref().map(|(host, attachment)| (*host, attachment));
-    Ok(Admitted {
+    Ok(CompiledEndpoint {
         network,
         vni: segment.vni,
         mac,
@@ -198,23 +204,23 @@ fn admit<'a>(
         addresses,
         prefixes: BTreeSet::new(),
         held: Held::default(),
-        seen,
+        endpoint_view: seen,
     })
 }
 
 /// The static addresses that are assignable in a subnet of the network, with that subnet's prefix length.
-fn usable(
+fn usable_static_addresses(
     name: &NetworkName,
     network: &NetworkSpec,
     endpoint: &EndpointName,
-    seen: &SeenEndpoint,
+    seen: &EndpointView,
     report: &mut Report,
 ) -> BTreeMap<IpAddr, u8> {
     let mut addresses = BTreeMap::new();
     for &address in seen.spec.addresses.iter() {
         match network
             .subnet_of(address)
-            .map(|subnet| (subnet, subnet.admits(address)))
+            .map(|subnet| (subnet, subnet.check_assignable(address)))
         {
             None => report.endpoint(
                 endpoint,
@@ -233,12 +239,12 @@ fn usable(
 }
 
 /// Adds the claimed addresses. All static addresses must be assigned first, because they take precedence.
-fn claimed<'a>(
+fn add_claimed_addresses<'a>(
     view: &'a View,
     name: &'a EndpointName,
-    seen: &SeenEndpoint,
-    endpoint: &mut Admitted<'a>,
-    taken: &mut Taken<'a>,
+    seen: &EndpointView,
+    endpoint: &mut CompiledEndpoint<'a>,
+    taken: &mut AddressOwners<'a>,
     report: &mut Report,
 ) {
     for &address in &seen.claimed {
@@ -246,7 +252,7 @@ fn claimed<'a>(
             .networks
             .get(endpoint.network)
             .and_then(|network| network.spec.subnet_of(address));
-        let Some(subnet) = subnet.filter(|subnet| subnet.admits(address).is_ok()) else {
+        let Some(subnet) = subnet.filter(|subnet| subnet.check_assignable(address).is_ok()) else {
             continue;
         };
         let holder = *taken.addresses.entry((endpoint.network, address)).or_insert(name);
@@ -265,7 +271,7 @@ fn claimed<'a>(
 }
 
 /// Reports the subnets in which an endpoint has no address.
-fn complete(view: &View, name: &EndpointName, endpoint: &Admitted<'_>, report: &mut Report) {
+fn report_missing_addresses(view: &View, name: &EndpointName, endpoint: &CompiledEndpoint<'_>, report: &mut Report) {
     let Some(network) = view.networks.get(endpoint.network) else {
         return;
     };
@@ -280,7 +286,7 @@ fn complete(view: &View, name: &EndpointName, endpoint: &Admitted<'_>, report: &
 }
 
 /// Reports a missing attachment, a disallowed host, or a host without a tunnel endpoint.
-fn placement(view: &View, name: &EndpointName, seen: &SeenEndpoint, report: &mut Report) {
+fn report_attachment(view: &View, name: &EndpointName, seen: &EndpointView, report: &mut Report) {
     let refused: &BTreeSet<NodeId> = &seen.refused;
     for host in refused {
         report.endpoint(name, &Cause::HostNotAllowed(*host));

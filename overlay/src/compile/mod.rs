@@ -24,12 +24,12 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use membership::id::NodeId;
 
-use self::endpoints::Admitted;
+use self::endpoints::CompiledEndpoint;
 use self::ruleset::Ruleset;
 use self::segments::Segments;
 use crate::forwarding::condition::{Cause, Report};
 use crate::forwarding::edge::Edge;
-use crate::forwarding::{Forwarding, Group, Place, Port, Route, Router, Segment, Station};
+use crate::forwarding::{FdbEntry, Forwarding, Group, Location, Port, Route, Router, Segment};
 use crate::object::kinds::endpoint::Labels;
 use crate::types::name::{EndpointName, Mac, NetworkName, RouterName, Vni};
 use crate::types::subnet::Subnet;
@@ -49,13 +49,13 @@ pub(crate) fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<Netwo
     for ((kind, name), why) in &view.unreadable {
         report.add(*kind, name, &Cause::Unreadable(why.clone()));
     }
-    let mut segments = segments::in_force(view, &mut report);
-    routers::joined(view, &mut segments, &mut report);
-    let admitted = endpoints::in_force(view, &segments, &mut report);
-    let mut routers = routers::in_force(view, here, &segments, &admitted, &mut report);
-    let mut edge = edge::in_force(view, here, &segments, &admitted, &mut report);
+    let mut segments = segments::compile(view, &mut report);
+    routers::connect_networks(view, &mut segments, &mut report);
+    let admitted = endpoints::compile(view, &segments, &mut report);
+    let mut routers = routers::compile(view, here, &segments, &admitted, &mut report);
+    let mut edge = edge::compile(view, here, &segments, &admitted, &mut report);
     edge::add_routes(view, &edge, &mut routers, &mut report);
-    let (default_policy, ruleset) = policies::in_force(view, &mut report);
+    let (default_policy, ruleset) = policies::compile(view, &mut report);
     let mut ports = ports(&admitted, &segments, &routers, here);
     chains::select(view, &admitted, &mut ports, &mut report);
     let steered = edge
@@ -71,15 +71,15 @@ pub(crate) fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<Netwo
         .collect();
     // Appliances and mirror targets exchange packets with hosts of any network.
     if !local.is_empty() && view.chains.values().any(|it| it.targets().next().is_some()) {
-        local.extend(segments.in_force.keys());
+        local.extend(segments.applied.keys());
     }
-    let mut networks = needed(&segments, &local);
+    let mut networks = needed_segments(&segments, &local);
     routers.retain(|name, _| networks.values().any(|segment| segment.router.as_ref() == Some(name)));
     edge.gateways.retain(|_, it| routers.contains_key(&it.spec.router));
     edge.members.retain(|_, it| networks.contains_key(&it.network));
     services::add_addresses(&view.domain, &edge, &mut networks, &mut routers);
-    let stations = stations(view, &admitted, &networks, &ruleset, here, &mut report);
-    fill(&mut networks, &stations);
+    let stations = fdb_entries(view, &admitted, &networks, &ruleset, here, &mut report);
+    fill_members(&mut networks, &stations);
     Forwarding {
         domain: view.domain.clone(),
         default_policy,
@@ -102,23 +102,23 @@ pub(crate) fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<Netwo
 #[must_use]
 pub fn networks(view: &View) -> BTreeMap<NetworkName, Segment> {
     let mut report = Report::default();
-    let mut segments = segments::in_force(view, &mut report);
-    routers::joined(view, &mut segments, &mut report);
-    segments.in_force
+    let mut segments = segments::compile(view, &mut report);
+    routers::connect_networks(view, &mut segments, &mut report);
+    segments.applied
 }
 
 /// All of the domain's gateways, floating IPs and load balancers, including those that this host does not need.
 #[must_use]
 pub fn edge(view: &View, here: NodeId) -> Edge {
     let mut report = Report::default();
-    let mut segments = segments::in_force(view, &mut report);
-    routers::joined(view, &mut segments, &mut report);
-    let admitted = endpoints::in_force(view, &segments, &mut report);
-    edge::in_force(view, here, &segments, &admitted, &mut report)
+    let mut segments = segments::compile(view, &mut report);
+    routers::connect_networks(view, &mut segments, &mut report);
+    let admitted = endpoints::compile(view, &segments, &mut report);
+    edge::compile(view, here, &segments, &admitted, &mut report)
 }
 
 fn ports(
-    admitted: &BTreeMap<EndpointName, Admitted<'_>>,
+    admitted: &BTreeMap<EndpointName, CompiledEndpoint<'_>>,
     segments: &Segments,
     routers: &BTreeMap<RouterName, Router>,
     here: NodeId,
@@ -126,15 +126,15 @@ fn ports(
     let mut routes = BTreeMap::new();
     let local = admitted.iter().filter_map(|(name, endpoint)| {
         let mut port = endpoint.port(here)?;
-        port.gateways = gateways(endpoint, segments);
-        let segment = segments.in_force.get(endpoint.network)?;
+        port.gateways = router_addresses(endpoint, segments);
+        let segment = segments.applied.get(endpoint.network)?;
         port.options.no_default_route = segment.services.dhcp.as_ref().is_some_and(|it| !it.default_route);
         if let Some(router) = &segment.router {
             let router = routers.get(router)?;
             port.options.routes = Arc::clone(
                 routes
                     .entry(endpoint.network)
-                    .or_insert_with(|| routed(router, endpoint.network).into()),
+                    .or_insert_with(|| routed_prefixes(router, endpoint.network).into()),
             );
         }
         Some((name.clone(), port))
@@ -143,7 +143,7 @@ fn ports(
 }
 
 /// The prefixes that a network reaches through its router.
-fn routed(router: &Router, network: &NetworkName) -> BTreeSet<IpNet> {
+fn routed_prefixes(router: &Router, network: &NetworkName) -> BTreeSet<IpNet> {
     let on_link = Route::Connected(network.clone());
     let routes = router
         .routes
@@ -153,35 +153,35 @@ fn routed(router: &Router, network: &NetworkName) -> BTreeSet<IpNet> {
 }
 
 /// The router addresses of the subnets in which an endpoint has an address.
-fn gateways(endpoint: &Admitted<'_>, segments: &Segments) -> BTreeSet<IpAddr> {
-    let segment = segments.in_force.get(endpoint.network);
+fn router_addresses(endpoint: &CompiledEndpoint<'_>, segments: &Segments) -> BTreeSet<IpAddr> {
+    let segment = segments.applied.get(endpoint.network);
     if segment.is_none_or(|segment| segment.router.is_none()) {
         return BTreeSet::new();
     }
-    let used = |subnet: &Subnet| endpoint.own().any(|address| subnet.contains(address));
+    let used = |subnet: &Subnet| endpoint.own_addresses().any(|address| subnet.contains(address));
     let subnets = segments.subnets(endpoint.network).filter(used);
-    subnets.map(Subnet::gateway).collect()
+    subnets.map(Subnet::router_address).collect()
 }
 
 /// The segments with a local port, and those that share a router with one of them.
-fn needed(segments: &Segments, local: &BTreeSet<&NetworkName>) -> BTreeMap<NetworkName, Segment> {
-    let router = |name: &&NetworkName| segments.in_force.get(*name)?.router.as_ref();
+fn needed_segments(segments: &Segments, local: &BTreeSet<&NetworkName>) -> BTreeMap<NetworkName, Segment> {
+    let router = |name: &&NetworkName| segments.applied.get(*name)?.router.as_ref();
     let routers: BTreeSet<&RouterName> = local.iter().filter_map(router).collect();
-    let needed = segments.in_force.iter().filter(|(name, segment)| {
+    let needed = segments.applied.iter().filter(|(name, segment)| {
         let routed = segment.router.as_ref().is_some_and(|router| routers.contains(router));
         routed || local.contains(name)
     });
     needed.map(|(name, segment)| (name.clone(), segment.clone())).collect()
 }
 
-fn stations(
+fn fdb_entries(
     view: &View,
-    admitted: &BTreeMap<EndpointName, Admitted<'_>>,
+    admitted: &BTreeMap<EndpointName, CompiledEndpoint<'_>>,
     networks: &BTreeMap<NetworkName, Segment>,
     ruleset: &Ruleset<'_>,
     here: NodeId,
     report: &mut Report,
-) -> BTreeMap<(Vni, Mac), Station> {
+) -> BTreeMap<(Vni, Mac), FdbEntry> {
     // Most endpoints share their labels with others.
     let mut groups: BTreeMap<&Labels, BTreeSet<Group>> = BTreeMap::new();
     let mut stations = BTreeMap::new();
@@ -190,24 +190,31 @@ fn stations(
         .filter(|(_, endpoint)| networks.contains_key(endpoint.network))
     {
         let Some((host, _)) = endpoint.attachment else { continue };
-        let place = if host == here { Place::Here } else { Place::Host(host) };
-        if place != Place::Here && !reachable(view, name, host, here, report) {
+        let place = if host == here {
+            Location::Here
+        } else {
+            Location::Host(host)
+        };
+        if place != Location::Here && !reachable(view, name, host, here, report) {
             continue;
         }
         let groups = groups.entry(endpoint.labels);
         let groups = groups.or_insert_with(|| ruleset.groups(endpoint.labels));
         for &mac in endpoint.held.macs.iter().chain([&endpoint.mac]) {
-            stations.insert((endpoint.vni, mac), endpoint.station(name, mac, place, groups.clone()));
+            stations.insert(
+                (endpoint.vni, mac),
+                endpoint.fdb_entry(name, mac, place, groups.clone()),
+            );
         }
     }
     stations
 }
 
 /// Sets each segment's `members` to the remote hosts with an FDB entry in it.
-fn fill(networks: &mut BTreeMap<NetworkName, Segment>, stations: &BTreeMap<(Vni, Mac), Station>) {
+fn fill_members(networks: &mut BTreeMap<NetworkName, Segment>, stations: &BTreeMap<(Vni, Mac), FdbEntry>) {
     let mut members: BTreeMap<Vni, BTreeSet<NodeId>> = BTreeMap::new();
     for ((vni, _), station) in stations {
-        if let Place::Host(host) = station.place {
+        if let Location::Host(host) = station.place {
             members.entry(*vni).or_default().insert(host);
         }
     }
@@ -227,10 +234,10 @@ fn reachable(view: &View, endpoint: &EndpointName, host: NodeId, here: NodeId, r
     true
 }
 
-fn hosts(view: &View, stations: &BTreeMap<(Vni, Mac), Station>, edge: &Edge) -> BTreeMap<NodeId, Vtep> {
+fn hosts(view: &View, stations: &BTreeMap<(Vni, Mac), FdbEntry>, edge: &Edge) -> BTreeMap<NodeId, Vtep> {
     let there = stations.values().filter_map(|station| match station.place {
-        Place::Host(host) => Some((host, view.hosts.get(&host)?.clone())),
-        Place::Here => None,
+        Location::Host(host) => Some((host, view.hosts.get(&host)?.clone())),
+        Location::Here => None,
     });
     there
         .chain(

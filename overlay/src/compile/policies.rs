@@ -8,7 +8,7 @@ use crate::object::policy::FENCE;
 use crate::view::{PolicyVersion, View};
 
 /// Returns the default policy and the rules. If the rules exceed the limits, all traffic is denied.
-pub(crate) fn in_force<'a>(view: &'a View, report: &mut Report) -> (DefaultPolicy, Ruleset<'a>) {
+pub(crate) fn compile<'a>(view: &'a View, report: &mut Report) -> (DefaultPolicy, Ruleset<'a>) {
     for (name, versions) in &view.policies {
         if name.as_str() == FENCE {
             report.add(Kind::Domain, view.domain.as_str(), &Cause::ApplyUnfinished);

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use membership::id::NodeId;
 
-use super::endpoints::Admitted;
+use super::endpoints::CompiledEndpoint;
 use super::segments::Segments;
 use crate::forwarding::condition::{Cause, Report};
 use crate::forwarding::{Route, Router};
@@ -14,18 +14,18 @@ use crate::object::kinds::router::Target;
 use crate::types::address::router_mac;
 use crate::types::name::{EndpointName, Mac, NetworkName, RouterName};
 use crate::types::prefix::Prefix;
-use crate::view::{SeenRouter, View};
+use crate::view::{RouterView, View};
 
 /// Assigns each network its router. If several list it, the oldest wins.
-pub(super) fn joined(view: &View, segments: &mut Segments, report: &mut Report) {
-    let mut by_age: Vec<(&RouterName, &SeenRouter)> = view.routers.iter().collect();
+pub(super) fn connect_networks(view: &View, segments: &mut Segments, report: &mut Report) {
+    let mut by_age: Vec<(&RouterName, &RouterView)> = view.routers.iter().collect();
     by_age.sort_by_key(|(name, router)| (router.stamp, *name));
     for (name, router) in by_age {
         if router.versions > 1 {
             report.router(name, &Cause::RouterConflict(router.versions));
         }
         for network in router.spec.networks.iter() {
-            let Some(segment) = segments.in_force.get_mut(network) else {
+            let Some(segment) = segments.applied.get_mut(network) else {
                 let cause = match view.networks.contains_key(network) {
                     true => Cause::NetworkDenied(network.clone()),
                     false => Cause::NothingToJoin(network.clone()),
@@ -48,22 +48,22 @@ pub(super) fn joined(view: &View, segments: &mut Segments, report: &mut Report) 
 type Hops<'a> = BTreeMap<(&'a NetworkName, IpAddr), IpAddr>;
 
 /// Compiles all routers with their addresses and routes.
-pub(super) fn in_force(
+pub(super) fn compile(
     view: &View,
     here: NodeId,
     segments: &Segments,
-    admitted: &BTreeMap<EndpointName, Admitted<'_>>,
+    admitted: &BTreeMap<EndpointName, CompiledEndpoint<'_>>,
     report: &mut Report,
 ) -> BTreeMap<RouterName, Router> {
     let hops = hops(view, here, admitted);
     let routers = view.routers.iter().map(|(name, seen)| {
         let mac = router_mac(&view.domain, name);
-        let mut joining = Joining {
+        let mut joining = RouterBuilder {
             name,
             view,
             segments,
             hops: &hops,
-            joined: joined_by(name, seen, segments),
+            connected_networks: connected_networks(name, seen, segments),
             report,
         };
         let router = Router {
@@ -76,42 +76,42 @@ pub(super) fn in_force(
     routers.collect()
 }
 
-fn joined_by<'a>(name: &RouterName, seen: &'a SeenRouter, segments: &Segments) -> BTreeSet<&'a NetworkName> {
+fn connected_networks<'a>(name: &RouterName, seen: &'a RouterView, segments: &Segments) -> BTreeSet<&'a NetworkName> {
     let of_this = |network: &&NetworkName| {
-        let segment = segments.in_force.get(*network);
+        let segment = segments.applied.get(*network);
         segment.is_some_and(|segment| segment.router.as_ref() == Some(name))
     };
     seen.spec.networks.iter().filter(of_this).collect()
 }
 
 /// Builds one router's addresses and routes.
-struct Joining<'a> {
+struct RouterBuilder<'a> {
     name: &'a RouterName,
     view: &'a View,
     segments: &'a Segments,
     hops: &'a Hops<'a>,
-    joined: BTreeSet<&'a NetworkName>,
+    connected_networks: BTreeSet<&'a NetworkName>,
     report: &'a mut Report,
 }
 
-impl Joining<'_> {
+impl RouterBuilder<'_> {
     /// The router's addresses in each connected network.
     fn addresses(&self, mac: Mac) -> BTreeMap<NetworkName, BTreeMap<IpAddr, u8>> {
         let link_local = IpAddr::V6(mac.link_local());
         let of = |network: &NetworkName| {
             let subnets = self.segments.subnets(network);
-            let gateways = subnets.map(|subnet| (subnet.gateway(), subnet.net().prefix_len()));
+            let gateways = subnets.map(|subnet| (subnet.router_address(), subnet.net().prefix_len()));
             gateways.chain([(link_local, 128)]).collect()
         };
-        let networks = self.joined.iter().copied();
+        let networks = self.connected_networks.iter().copied();
         networks.map(|network| (network.clone(), of(network))).collect()
     }
 
     /// Connected subnets first, then static routes. Unusable subnets and routes without a next hop become unreachable
     /// routes, so that their packets do not fall through to a shorter prefix.
-    fn routes(&mut self, seen: &SeenRouter) -> BTreeMap<IpNet, Route> {
+    fn routes(&mut self, seen: &RouterView) -> BTreeMap<IpNet, Route> {
         let mut routes = self.connected();
-        let lost = self.lost(seen, &routes);
+        let lost = self.unconnected_subnets(seen, &routes);
         routes.extend(lost.into_iter().map(|net| (net, Route::Via(BTreeSet::new()))));
         for (&prefix, target) in seen.spec.routes.iter() {
             if routes.contains_key(&prefix.net()) {
@@ -120,7 +120,7 @@ impl Joining<'_> {
             }
             let route = match target {
                 Target::Blackhole => Route::Blackhole,
-                Target::Via(hops) => Route::Via(self.reached(prefix, hops)),
+                Target::Via(hops) => Route::Via(self.resolve_next_hops(prefix, hops)),
             };
             routes.insert(prefix.net(), route);
         }
@@ -128,7 +128,7 @@ impl Joining<'_> {
     }
 
     fn connected(&self) -> BTreeMap<IpNet, Route> {
-        let networks = self.joined.iter().copied();
+        let networks = self.connected_networks.iter().copied();
         let connected = networks.flat_map(|network| {
             let subnets = self.segments.subnets(network);
             subnets.map(|subnet| (subnet.net(), Route::Connected(network.clone())))
@@ -137,7 +137,7 @@ impl Joining<'_> {
     }
 
     /// The subnets of the router's listed networks that no connected route covers.
-    fn lost(&self, seen: &SeenRouter, connected: &BTreeMap<IpNet, Route>) -> Vec<IpNet> {
+    fn unconnected_subnets(&self, seen: &RouterView, connected: &BTreeMap<IpNet, Route>) -> Vec<IpNet> {
         let named = seen.spec.networks.iter();
         let subnets = named.flat_map(|network| {
             let network = self.view.networks.get(network);
@@ -148,10 +148,10 @@ impl Joining<'_> {
     }
 
     /// Resolves a route's next hops, and reports the missing ones.
-    fn reached(&mut self, prefix: Prefix, named: &BTreeSet<IpAddr>) -> BTreeSet<(NetworkName, IpAddr)> {
+    fn resolve_next_hops(&mut self, prefix: Prefix, named: &BTreeSet<IpAddr>) -> BTreeSet<(NetworkName, IpAddr)> {
         let mut reached = BTreeSet::new();
         for &hop in named {
-            match self.via(hop) {
+            match self.resolve_next_hop(hop) {
                 Some(found) => {
                     reached.insert(found);
                 }
@@ -164,9 +164,9 @@ impl Joining<'_> {
         reached
     }
 
-    fn via(&self, hop: IpAddr) -> Option<(NetworkName, IpAddr)> {
+    fn resolve_next_hop(&self, hop: IpAddr) -> Option<(NetworkName, IpAddr)> {
         let holds = |network: &NetworkName| self.segments.subnets(network).any(|subnet| subnet.contains(hop));
-        let network = self.joined.iter().copied().find(|network| holds(network))?;
+        let network = self.connected_networks.iter().copied().find(|network| holds(network))?;
         let address = self.hops.get(&(network, hop))?;
         Some((network.clone(), *address))
     }
@@ -174,7 +174,7 @@ impl Joining<'_> {
 
 /// Collects the addresses of reachable endpoints as possible next hops. An allowed address maps to one of the
 /// endpoint's own, for which Fabric knows the MAC address.
-fn hops<'a>(view: &View, here: NodeId, admitted: &BTreeMap<EndpointName, Admitted<'a>>) -> Hops<'a> {
+fn hops<'a>(view: &View, here: NodeId, admitted: &BTreeMap<EndpointName, CompiledEndpoint<'a>>) -> Hops<'a> {
     let mut hops = Hops::new();
     if view.routers.values().all(|router| router.spec.routes.is_empty()) {
         return hops;
@@ -184,10 +184,11 @@ fn hops<'a>(view: &View, here: NodeId, admitted: &BTreeMap<EndpointName, Admitte
         if !endpoint.attachment.is_some_and(|(host, _)| reachable(host)) {
             continue;
         }
-        for hop in endpoint.single_prefixes() {
-            hops.entry((endpoint.network, hop)).or_insert(endpoint.answering(hop));
+        for hop in endpoint.held_host_addresses() {
+            hops.entry((endpoint.network, hop))
+                .or_insert(endpoint.resolvable_address(hop));
         }
-        hops.extend(endpoint.own().map(|own| ((endpoint.network, own), own)));
+        hops.extend(endpoint.own_addresses().map(|own| ((endpoint.network, own), own)));
     }
     hops
 }

@@ -8,17 +8,17 @@ use crate::forwarding::{Segment, Services};
 use crate::object::kinds::network::UnknownUnicast;
 use crate::types::name::{Mtu, NetworkName, Vni};
 use crate::types::subnet::Subnet;
-use crate::view::{SeenNetwork, View};
+use crate::view::{NetworkView, View};
 
 /// The underlay MTU assumed until a host publishes its own.
-const USUAL_UNDERLAY: u16 = 1500;
+const DEFAULT_UNDERLAY_MTU: u16 = 1500;
 /// Maximum number of hosts listed in a message.
-const NAMED_MAX: usize = 5;
+const LISTED_HOSTS_MAX: usize = 5;
 
 /// The applied networks.
 #[derive(Debug)]
 pub(super) struct Segments {
-    pub(super) in_force: BTreeMap<NetworkName, Segment>,
+    pub(super) applied: BTreeMap<NetworkName, Segment>,
     /// Each network's routable subnets.
     subnets: BTreeMap<NetworkName, Vec<Subnet>>,
 }
@@ -30,24 +30,27 @@ impl Segments {
     }
 }
 
-pub(super) fn in_force(view: &View, report: &mut Report) -> Segments {
+pub(super) fn compile(view: &View, report: &mut Report) -> Segments {
     let smallest = view
         .hosts
         .values()
         .map(|vtep| vtep.underlay_mtu)
         .min()
-        .unwrap_or(USUAL_UNDERLAY);
-    let mut by_age: Vec<(&NetworkName, &SeenNetwork)> = view.networks.iter().collect();
+        .unwrap_or(DEFAULT_UNDERLAY_MTU);
+    let mut by_age: Vec<(&NetworkName, &NetworkView)> = view.networks.iter().collect();
     by_age.sort_by_key(|(name, network)| (network.stamp, *name));
     let mut numbers: BTreeMap<Vni, &NetworkName> = BTreeMap::new();
     let (mut segments, mut subnets) = (BTreeMap::new(), BTreeMap::new());
     for (index, (name, network)) in by_age.iter().enumerate() {
-        subnets.insert((*name).clone(), apart(name, network, &by_age[..index], report));
-        match number(view, network, &numbers) {
+        subnets.insert(
+            (*name).clone(),
+            routable_subnets(name, network, &by_age[..index], report),
+        );
+        match resolve_vni(view, network, &numbers) {
             Ok(vni) => {
                 numbers.insert(vni, name);
-                let mtu = network.spec.mtu.unwrap_or_else(|| Mtu::inside(smallest));
-                fits(view, name, mtu, report);
+                let mtu = network.spec.mtu.unwrap_or_else(|| Mtu::for_underlay(smallest));
+                check_mtu(view, name, mtu, report);
                 let segment = Segment {
                     vni,
                     mtu: mtu.get(),
@@ -67,13 +70,13 @@ pub(super) fn in_force(view: &View, report: &mut Report) -> Segments {
         }
     }
     Segments {
-        in_force: segments,
+        applied: segments,
         subnets,
     }
 }
 
 /// The VNI of a network, if no older one has it.
-fn number(view: &View, network: &SeenNetwork, numbers: &BTreeMap<Vni, &NetworkName>) -> Result<Vni, Cause> {
+fn resolve_vni(view: &View, network: &NetworkView, numbers: &BTreeMap<Vni, &NetworkName>) -> Result<Vni, Cause> {
     let vni = network.spec.vni.ok_or(Cause::NoVni)?;
     if let Some((domain, other, vni)) = &network.vni_taken_by {
         return Err(Cause::VniConflict {
@@ -94,10 +97,10 @@ fn number(view: &View, network: &SeenNetwork, numbers: &BTreeMap<Vni, &NetworkNa
 
 /// The subnets that overlap no older network. An overlapping subnet is not routable, but switching within it still
 /// works.
-fn apart(
+fn routable_subnets(
     name: &NetworkName,
-    network: &SeenNetwork,
-    older: &[(&NetworkName, &SeenNetwork)],
+    network: &NetworkView,
+    older: &[(&NetworkName, &NetworkView)],
     report: &mut Report,
 ) -> Vec<Subnet> {
     let mut apart = network.spec.subnets.to_vec();
@@ -117,7 +120,7 @@ fn apart(
     apart
 }
 
-fn fits(view: &View, name: &NetworkName, mtu: Mtu, report: &mut Report) {
+fn check_mtu(view: &View, name: &NetworkName, mtu: Mtu, report: &mut Report) {
     let carried = |underlay: u16| underlay.saturating_sub(Mtu::TUNNEL_OVERHEAD);
     let narrow: Vec<_> = view
         .hosts
@@ -129,11 +132,11 @@ fn fits(view: &View, name: &NetworkName, mtu: Mtu, report: &mut Report) {
     };
     let mut nodes: Vec<String> = narrow
         .iter()
-        .take(NAMED_MAX)
+        .take(LISTED_HOSTS_MAX)
         .map(|(node, _)| node.to_string())
         .collect();
-    if narrow.len() > NAMED_MAX {
-        nodes.push(format!("{} more", narrow.len() - NAMED_MAX));
+    if narrow.len() > LISTED_HOSTS_MAX {
+        nodes.push(format!("{} more", narrow.len() - LISTED_HOSTS_MAX));
     }
     report.network(
         name,

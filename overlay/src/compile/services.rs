@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::endpoints::Admitted;
+use super::endpoints::CompiledEndpoint;
 use crate::forwarding::Route;
 use crate::forwarding::edge::Edge;
 use crate::forwarding::{Router, SERVICE_LINK_LOCAL, Segment, Zone};
@@ -47,7 +47,7 @@ pub(super) fn add_addresses(
                 .services
                 .subnets
                 .iter()
-                .map(|subnet| (subnet.gateway(), subnet.net().prefix_len())),
+                .map(|subnet| (subnet.router_address(), subnet.net().prefix_len())),
         );
         addresses.insert(SERVICE_LINK_LOCAL.into(), 128);
         // The router answers for load balancers, and routes their packets back into the network.
@@ -72,14 +72,14 @@ pub(super) fn add_addresses(
 /// The addresses of all endpoints, if a network on this host has a resolver.
 pub(super) fn names(
     networks: &BTreeMap<NetworkName, Segment>,
-    admitted: &BTreeMap<EndpointName, Admitted<'_>>,
+    admitted: &BTreeMap<EndpointName, CompiledEndpoint<'_>>,
 ) -> BTreeMap<EndpointName, Box<[IpAddr]>> {
     if networks.values().all(|segment| segment.services.dns.is_none()) {
         return BTreeMap::new();
     }
     admitted
         .iter()
-        .map(|(name, endpoint)| (name.clone(), endpoint.own().collect()))
+        .map(|(name, endpoint)| (name.clone(), endpoint.own_addresses().collect()))
         .collect()
 }
 
@@ -87,7 +87,7 @@ pub(super) fn names(
 pub(super) fn zone(
     view: &View,
     networks: &BTreeMap<NetworkName, Segment>,
-    admitted: &BTreeMap<EndpointName, Admitted<'_>>,
+    admitted: &BTreeMap<EndpointName, CompiledEndpoint<'_>>,
 ) -> Zone {
     if networks.values().all(|segment| segment.services.dns.is_none()) {
         return Zone::default();
@@ -97,11 +97,13 @@ pub(super) fn zone(
         .values()
         .filter_map(|it| it.spec.dns.as_ref())
         .filter(|dns| dns.enabled);
-    let aliased = admitted.iter().filter(|(_, it)| !it.seen.spec.aliases.is_empty());
+    let aliased = admitted
+        .iter()
+        .filter(|(_, it)| !it.endpoint_view.spec.aliases.is_empty());
     Zone {
         records: resolvers.flat_map(|dns| dns.records.iter().cloned()).collect(),
         aliases: aliased
-            .map(|(name, it)| (name.clone(), it.seen.spec.aliases.to_vec()))
+            .map(|(name, it)| (name.clone(), it.endpoint_view.spec.aliases.to_vec()))
             .collect(),
     }
 }

@@ -8,10 +8,10 @@ use std::net::IpAddr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use super::endpoints::Admitted;
+use super::endpoints::CompiledEndpoint;
 use crate::forwarding::host_bits;
 use crate::types::name::{EndpointName, Mac, NetworkName};
-use crate::view::SeenEndpoint;
+use crate::view::EndpointView;
 
 /// The shared and learned addresses that an endpoint holds.
 #[derive(Debug, Default)]
@@ -26,19 +26,22 @@ pub(super) struct Held {
 
 /// An endpoint with any permission beyond its own addresses.
 struct Member<'a, 'b> {
-    seen: &'a SeenEndpoint,
-    endpoint: &'b mut Admitted<'a>,
+    seen: &'a EndpointView,
+    endpoint: &'b mut CompiledEndpoint<'a>,
     permitted: BTreeSet<IpNet>,
 }
 
 /// Narrows each endpoint's `prefixes` from the permitted ones to those that it currently holds, and fills `held`.
 pub(super) fn resolve<'a>(
     is_primary: impl Fn(&'a NetworkName, Mac) -> bool,
-    admitted: &mut BTreeMap<EndpointName, Admitted<'a>>,
+    admitted: &mut BTreeMap<EndpointName, CompiledEndpoint<'a>>,
 ) {
     let mut networks: BTreeMap<&NetworkName, Vec<Member<'_, '_>>> = BTreeMap::new();
-    for endpoint in admitted.values_mut().filter(|it| it.seen.spec.shares()) {
-        let seen = endpoint.seen;
+    for endpoint in admitted
+        .values_mut()
+        .filter(|it| it.endpoint_view.spec.may_share_addresses())
+    {
+        let seen = endpoint.endpoint_view;
         let mut permitted = std::mem::take(&mut endpoint.prefixes);
         if !seen.spec.port_security {
             permitted.extend([IpNet::V4(Ipv4Net::default()), IpNet::V6(Ipv6Net::default())]);
@@ -112,7 +115,7 @@ fn assign_prefixes(members: &mut [Member<'_, '_>]) -> BTreeMap<IpNet, Vec<usize>
             members[holder].endpoint.prefixes.insert(*prefix);
         }
         for &index in sharers {
-            if sharers.len() > 1 || members[index].seen.spec.has_more_macs() {
+            if sharers.len() > 1 || members[index].seen.spec.has_extra_macs() {
                 members[index].endpoint.held.sources.insert(*prefix);
             }
         }

@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::endpoints::{Admitted, Taken};
+use super::endpoints::{AddressOwners, CompiledEndpoint};
 use crate::forwarding::condition::{Cause, Report};
 use crate::object::kinds::endpoint::Source;
 use crate::types::name::EndpointName;
 use crate::types::prefix::Prefix;
-use crate::view::{SeenEndpoint, View};
+use crate::view::{EndpointView, View};
 
 pub(super) fn allow<'a>(
     view: &'a View,
-    by_age: &[(&'a EndpointName, &'a SeenEndpoint)],
-    taken: &Taken<'a>,
-    admitted: &mut BTreeMap<EndpointName, Admitted<'a>>,
+    by_age: &[(&'a EndpointName, &'a EndpointView)],
+    taken: &AddressOwners<'a>,
+    admitted: &mut BTreeMap<EndpointName, CompiledEndpoint<'a>>,
     report: &mut Report,
 ) {
     for (name, seen) in by_age.iter().filter(|(_, it)| !it.spec.allowed_addresses.is_empty()) {
@@ -22,7 +22,7 @@ pub(super) fn allow<'a>(
             continue;
         };
         for &prefix in seen.spec.allowed_addresses.iter() {
-            match refusal(view, name, endpoint, prefix, taken) {
+            match conflict(view, name, endpoint, prefix, taken) {
                 Some(cause) => report.endpoint(name, &cause),
                 None => {
                     endpoint.prefixes.insert(prefix.net());
@@ -32,16 +32,16 @@ pub(super) fn allow<'a>(
     }
 }
 
-fn refusal(
+fn conflict(
     view: &View,
     name: &EndpointName,
-    endpoint: &Admitted<'_>,
+    endpoint: &CompiledEndpoint<'_>,
     prefix: Prefix,
-    taken: &Taken<'_>,
+    taken: &AddressOwners<'_>,
 ) -> Option<Cause> {
     let source = Source(prefix);
     let network = view.networks.get(endpoint.network)?;
-    if let Some((gateway, subnet)) = network.spec.gateway_in(prefix) {
+    if let Some((gateway, subnet)) = network.spec.router_address_in(prefix) {
         return Some(Cause::PrefixOfGateway {
             prefix: source,
             gateway,
@@ -49,6 +49,10 @@ fn refusal(
         });
     }
     let holder = |address: IpAddr| taken.addresses.get(&(endpoint.network, address)).copied();
-    let other = prefix.single().and_then(holder).filter(|other| *other != name)?.clone();
+    let other = prefix
+        .host_address()
+        .and_then(holder)
+        .filter(|other| *other != name)?
+        .clone();
     Some(Cause::PrefixOfOther { prefix: source, other })
 }

@@ -9,7 +9,7 @@ use membership::replica::Replica;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::edge::{Edge, Frontend, Member};
+use super::edge::{Edge, EdgeEndpoint, Frontend};
 use crate::types::name::{DomainName, EndpointName};
 use crate::view::edge::Checks;
 use crate::view::fact::Content as _;
@@ -49,7 +49,7 @@ pub enum BackendState {
 pub struct Backend<'a> {
     pub endpoint: &'a EndpointName,
     /// The endpoint's location.
-    pub member: &'a Member,
+    pub member: &'a EdgeEndpoint,
     pub address: IpAddr,
     pub state: BackendState,
 }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use membership::id::{Label, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::Place;
+use super::Location;
+pub use crate::compat::forwarding_edge::*;
 use crate::object::{GatewaySpec, LoadBalancerSpec};
 use crate::types::hash::Hash;
 use crate::types::name::{EndpointName, Mac, NetworkName, Vni};
@@ -19,7 +20,7 @@ pub struct Edge {
     pub gateways: BTreeMap<Label, Gateway>,
     pub balancers: BTreeMap<Label, Balancer>,
     /// The attached endpoints.
-    pub members: BTreeMap<EndpointName, Arc<Member>>,
+    pub members: BTreeMap<EndpointName, Arc<EdgeEndpoint>>,
     /// The addresses of all nodes. Gateways never forward to them.
     pub node_addresses: Arc<BTreeSet<IpAddr>>,
     /// The health of backends. `compile` leaves it empty.
@@ -31,7 +32,7 @@ pub struct Edge {
 pub struct Gateway {
     pub spec: GatewaySpec,
     /// The gateway nodes in order of preference; `None` for one that is unknown or has no tunnel address.
-    pub nodes: Vec<Option<Place>>,
+    pub nodes: Vec<Option<Location>>,
     /// The networks of its router.
     pub networks: BTreeSet<NetworkName>,
 }
@@ -100,7 +101,7 @@ pub struct Frontend {
 
 /// An attached endpoint's NAT and load balancing state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
+pub struct EdgeEndpoint {
     pub network: NetworkName,
     /// The endpoint's FDB key.
     pub station: (Vni, Mac),
@@ -169,7 +170,7 @@ impl Edge {
             .values()
             .flat_map(|it| &it.nodes)
             .filter_map(|node| match node {
-                Some(Place::Host(host)) => Some(*host),
+                Some(Location::Host(host)) => Some(*host),
                 _ => None,
             })
     }
@@ -183,7 +184,7 @@ impl Edge {
             .flat_map(|member| member.floating.values().copied());
         let pooled = floating
             .chain(self.frontends().map(|it| it.address))
-            .filter(|it| gateway.pools(*it));
+            .filter(|it| gateway.pool_contains(*it));
         pooled
             .chain(
                 gateway
@@ -200,13 +201,13 @@ impl Gateway {
     /// This host's index among the gateway's nodes.
     #[must_use]
     pub fn position(&self) -> Option<usize> {
-        self.nodes.iter().position(|node| *node == Some(Place::Here))
+        self.nodes.iter().position(|node| *node == Some(Location::Here))
     }
 
     /// A hash of the gateway's nodes, interface and next hops. Gateways with the same hash share probes and fail over
     /// together.
     #[must_use]
-    pub fn uplink(&self) -> u64 {
+    pub fn failover_group(&self) -> u64 {
         let hops: Vec<String> = self.spec.next_hops.iter().map(ToString::to_string).collect();
         let parts = self
             .spec
@@ -214,7 +215,7 @@ impl Gateway {
             .iter()
             .map(Label::as_str)
             .chain(self.spec.interface.iter().chain(&hops).map(String::as_str));
-        Hash::of("uplink", &Vec::from_iter(parts)).number()
+        Hash::of("uplink", &Vec::from_iter(parts)).to_u64()
     }
 }
 

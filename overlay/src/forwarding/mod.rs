@@ -22,6 +22,7 @@ use self::condition::Conditions;
 pub use self::condition_reason::ConditionReason;
 use self::edge::Edge;
 pub use self::workload::{PortOptions, SERVICE_LINK_LOCAL, Services, Sharing, TrackedConnection, Zone, host_bits};
+pub use crate::compat::forwarding::*;
 use crate::object::Kind;
 use crate::object::kinds::domain::{DefaultPolicy, Encapsulation};
 pub use crate::object::kinds::policy::Action;
@@ -44,14 +45,14 @@ pub struct Forwarding {
     /// The domain's rules in evaluation order: by descending priority, then policy name, version and position. Empty
     /// groups and unmatchable rules are omitted only where that changes no verdict.
     ///
-    /// Each run of rules is evaluated separately ([`Rule::is_decided_with`]). A policy whose versions differ in
+    /// Each run of rules is evaluated separately ([`Rule::is_in_same_run`]). A policy whose versions differ in
     /// priority has several runs. If [`RULES_MAX`] or [`GROUPS_MAX`] is exceeded, the list is empty and the default
     /// policy is deny.
     pub rules: Vec<Rule>,
     /// Endpoints attached on this host.
     pub ports: BTreeMap<EndpointName, Port>,
     /// The forwarding database (FDB) of these networks, including local ports.
-    pub stations: BTreeMap<(Vni, Mac), Station>,
+    pub stations: BTreeMap<(Vni, Mac), FdbEntry>,
     /// The tunnel endpoints of the remote hosts that have FDB entries or are gateway nodes.
     pub hosts: BTreeMap<NodeId, Vtep>,
     /// The conditions of the domain's objects, as computed on this host.
@@ -75,27 +76,27 @@ pub struct Change {
     /// The endpoints that were recompiled.
     pub endpoints: BTreeSet<EndpointName>,
     /// The FDB entries that may have changed: the new value, or `None` for a removal.
-    pub stations: BTreeMap<(Vni, Mac), Option<Station>>,
+    pub stations: BTreeMap<(Vni, Mac), Option<FdbEntry>>,
     /// The rules before the change, if it replaces them.
     pub previous_rules: Option<Vec<Rule>>,
 }
 
 impl Change {
     /// Applies this change's conditions to `known`.
-    pub fn tell(&self, known: &mut Conditions) {
+    pub fn update_conditions(&self, known: &mut Conditions) {
         let endpoints = self.endpoints.iter().map(|name| (Kind::Endpoint, name.to_string()));
-        let ground = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Endpoint);
+        let kinds = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Endpoint);
         let of = |kind| {
             known
                 .range((kind, String::new())..)
                 .take_while(move |((of, _), _)| *of == kind)
         };
-        let stale: Vec<_> = ground.flat_map(of).map(|(about, _)| about.clone()).collect();
+        let stale: Vec<_> = kinds.flat_map(of).map(|(about, _)| about.clone()).collect();
         for about in stale.into_iter().chain(endpoints) {
             known.remove(&about);
         }
-        let told = self.forwarding.conditions.iter();
-        known.extend(told.map(|(about, conditions)| (about.clone(), conditions.clone())));
+        let current = self.forwarding.conditions.iter();
+        known.extend(current.map(|(about, conditions)| (about.clone(), conditions.clone())));
     }
 }
 
@@ -175,7 +176,7 @@ impl Rule {
     /// Whether the next rule of this direction belongs to the same run: the same policy, and the same or a later
     /// version. A lower version starts a new run, so each version's rules are contiguous within a run.
     #[must_use]
-    pub fn is_decided_with(&self, next: &Self) -> bool {
+    pub fn is_in_same_run(&self, next: &Self) -> bool {
         self.policy == next.policy && self.version <= next.version
     }
 }
@@ -234,9 +235,9 @@ pub struct Port {
 
 /// An FDB entry: the endpoint behind a MAC address, its location and its addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Station {
+pub struct FdbEntry {
     pub endpoint: EndpointName,
-    pub place: Place,
+    pub place: Location,
     /// The addresses that the endpoint may send from and that resolve to this MAC address: its own, and the link-local
     /// one derived from the MAC (RFC 4291 appendix A).
     pub addresses: BTreeSet<IpAddr>,
@@ -251,7 +252,7 @@ pub struct Station {
 
 /// The location of an FDB entry or gateway node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum Location {
     /// On this host.
     Here,
     /// On a remote host, reached through a tunnel.

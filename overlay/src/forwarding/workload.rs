@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::chain::PortChains;
-use super::{Forwarding, Station};
+use super::{FdbEntry, Forwarding};
 use crate::object::kinds::network::PacketRate;
 use crate::object::kinds::services::{Dhcp, Dns, DnsName, Record};
 use crate::types::name::{EndpointName, Mac, Vni};
@@ -60,7 +60,7 @@ pub struct PortOptions {
 impl PortOptions {
     /// Whether the endpoint may use MAC addresses besides its own.
     #[must_use]
-    pub fn has_more_macs(&self) -> bool {
+    pub fn has_extra_macs(&self) -> bool {
         self.any_mac || !self.allowed_macs.is_empty()
     }
 }
@@ -95,7 +95,7 @@ impl Forwarding {
     /// Whether an endpoint may send DHCP replies and router advertisements: only without port security, in a network
     /// without `dhcp`.
     #[must_use]
-    pub fn may_serve_dhcp(&self, vni: Vni, station: &Station) -> bool {
+    pub fn may_serve_dhcp(&self, vni: Vni, station: &FdbEntry) -> bool {
         station.sharing.as_ref().is_some_and(|it| it.unrestricted)
             && self
                 .networks

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::{DOCUMENTS_MAX, TEXT_MAX};
+pub use crate::compat::manifest_error::*;
 use crate::object::Kind;
 use crate::object::kind::UnknownKind;
 use crate::types::suggest;
@@ -11,7 +12,7 @@ use crate::types::text::excerpt;
 
 /// A location in a manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct Location {
     /// The file name, or a label for another source.
     pub file: Arc<str>,
     /// The document number, starting at 1.
@@ -20,7 +21,7 @@ pub struct Place {
     pub line: Option<usize>,
 }
 
-impl Place {
+impl Location {
     /// The file as a whole.
     #[must_use]
     pub fn file(file: &Arc<str>) -> Self {
@@ -32,7 +33,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.file)?;
         if let Some(document) = self.document {
@@ -49,7 +50,7 @@ impl fmt::Display for Place {
 /// An error in a manifest, displayed as `FILE: document N, line L: PATH: cause`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ManifestError {
-    pub place: Place,
+    pub place: Location,
     /// The field path, such as `spec.subnets[0]`; empty for the whole document.
     pub path: String,
     pub cause: Cause,
@@ -88,7 +89,7 @@ pub enum Cause {
     #[error("{0}")]
     Syntax(String),
     /// A field that the schema does not have.
-    #[error("there is no field `{given}`; {}", meant(given, nearest.as_deref(), known))]
+    #[error("there is no field `{given}`; {}", unknown_field_hint(given, nearest.as_deref(), known))]
     UnknownField {
         given: String,
         /// The most similar known field, if any is close.
@@ -118,7 +119,7 @@ pub enum Cause {
     DocumentTooLarge,
 }
 
-fn meant(given: &str, nearest: Option<&str>, known: &[String]) -> String {
+fn unknown_field_hint(given: &str, nearest: Option<&str>, known: &[String]) -> String {
     match nearest {
         _ if given.starts_with(|c: char| c.is_ascii_digit()) => {
             "within { }, put a list in brackets, such as [80, 443]".into()

@@ -35,7 +35,7 @@ pub(super) fn read(text: &str, reader: &mut Reader) -> Result<(), Failure> {
             vec![value]
         } {
             builder.nodes = 0;
-            reader.take(&builder.node(document, 0)?)?;
+            reader.add_document(&builder.node(document, 0)?)?;
             if reader.is_full() {
                 return Ok(());
             }

@@ -23,7 +23,8 @@ use self::tree::Node;
 use self::typed::Typed;
 use crate::object::Object;
 
-pub use error::{Cause, ManifestError, Place};
+pub use crate::compat::manifest::*;
+pub use error::{Cause, Location, ManifestError};
 
 /// Maximum size of a manifest, in bytes.
 pub const TEXT_MAX: usize = 48 * 1024 * 1024;
@@ -38,7 +39,7 @@ const EXPANDED_MAX: usize = 256 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Document {
     /// Where the document begins.
-    pub place: Place,
+    pub place: Location,
     pub object: Object,
     /// The version that the object is expected to have. The caller enforces it.
     pub version: Option<String>,
@@ -60,9 +61,9 @@ pub fn parse(file: &str, text: &str) -> Result<Vec<Document>, Vec<ManifestError>
         reader.errors.insert(
             0,
             ManifestError {
-                place: Place {
+                place: Location {
                     line: Some(line + 1),
-                    ..Place::file(&reader.file)
+                    ..Location::file(&reader.file)
                 },
                 path: String::new(),
                 cause,
@@ -84,9 +85,9 @@ pub fn parse_as<T: DeserializeOwned>(file: &str, text: &str) -> Result<T, Box<Ma
         .flatten()
         .unwrap_or_else(|| Node::scalar("", true, 1));
     let parsed = T::deserialize(Typed::new(&node, "")).map_err(|Failure { path, line, cause }| ManifestError {
-        place: Place {
+        place: Location {
             line,
-            ..Place::file(&reader.file)
+            ..Location::file(&reader.file)
         },
         path,
         cause,
@@ -160,7 +161,7 @@ impl Reader {
     }
 
     /// Processes the next document. Invalid objects are collected in `errors`; a returned error aborts parsing.
-    fn take(&mut self, node: &Node) -> Result<(), Failure> {
+    fn add_document(&mut self, node: &Node) -> Result<(), Failure> {
         let fields = node
             .entries()
             .unwrap_or_default()
@@ -179,7 +180,7 @@ impl Reader {
         }
         match (!node.is_null() && self.trees.is_empty()).then(|| document::object(node)) {
             Some(Ok((object, version))) => self.documents.push(Document {
-                place: self.place(Some(node.line)),
+                place: self.location(Some(node.line)),
                 object,
                 version,
                 prefix_lengths: document::prefix_lengths(node),
@@ -194,8 +195,8 @@ impl Reader {
         Ok(())
     }
 
-    fn place(&self, line: Option<usize>) -> Place {
-        Place {
+    fn location(&self, line: Option<usize>) -> Location {
+        Location {
             file: Arc::clone(&self.file),
             document: Some(self.number),
             line,
@@ -204,7 +205,7 @@ impl Reader {
 
     fn fail(&mut self, Failure { path, line, cause }: Failure) {
         self.errors.push(ManifestError {
-            place: self.place(line),
+            place: self.location(line),
             path,
             cause,
         });

@@ -34,7 +34,9 @@ pub(super) fn read(text: &str, reader: &mut Reader) -> Result<(), Failure> {
             (Event::SequenceEnd { .. }, _) => in_list = false,
             event => {
                 let (anchors, nodes) = (builder.anchors.len(), builder.nodes);
-                builder.node(event, 0)?.map_or(Ok(()), |node| reader.take(&node))?;
+                builder
+                    .node(event, 0)?
+                    .map_or(Ok(()), |node| reader.add_document(&node))?;
                 if builder.anchors.len() == anchors {
                     builder.nodes = nodes;
                 }

@@ -31,7 +31,7 @@ impl Host {
     }
 
     /// The domain that has this VNI.
-    pub(super) fn segment(&self, vni: Vni) -> Option<&Forwarding> {
+    pub(super) fn domain_of_vni(&self, vni: Vni) -> Option<&Forwarding> {
         let mut domains = self.domains.values();
         domains.find(|domain| domain.networks.values().any(|segment| segment.vni == vni))
     }

@@ -15,7 +15,7 @@ impl Model {
     /// Returns the last host that processes a workload's frame, and its verdict, which is never
     /// [`Verdict::Encapsulate`].
     #[must_use]
-    pub fn journey(&mut self, ingress: &Ingress, frame: &[u8], now: Duration) -> (NodeId, Verdict) {
+    pub fn forward_end_to_end(&mut self, ingress: &Ingress, frame: &[u8], now: Duration) -> (NodeId, Verdict) {
         match self.from_endpoint(ingress, frame, now) {
             Verdict::Encapsulate {
                 to,
@@ -26,8 +26,8 @@ impl Model {
                 ..
             } => {
                 let payload = match encapsulation {
-                    Encapsulation::Vxlan => vxlan::seal(vni, &frame),
-                    Encapsulation::Geneve => geneve::seal(vni, &frame),
+                    Encapsulation::Vxlan => vxlan::encapsulate(vni, &frame),
+                    Encapsulation::Geneve => geneve::encapsulate(vni, &frame),
                 };
                 let length = u16::try_from(UDP_TUNNEL + frame.len()).unwrap_or(u16::MAX);
                 let tunnelled = Tunnelled {

@@ -419,8 +419,8 @@ use membership::id::NodeId;
 
 use self::local::icmp_error::Limits;
 use self::port::Sender;
-use self::stage::admission::Memory;
-use self::stage::fragment::Entrance;
+use self::stage::admission::HostState;
+use self::stage::fragment::EntryPoint;
 use crate::types::name::{DomainName, EndpointName, Mac};
 
 pub use self::parse::outer::Tunnelled;
@@ -439,7 +439,7 @@ const ARP: u16 = 0x0806;
 #[derive(Debug, Clone, Default)]
 pub struct Model {
     hosts: BTreeMap<NodeId, Host>,
-    memories: BTreeMap<NodeId, Memory>,
+    states: BTreeMap<NodeId, HostState>,
     limits: BTreeMap<NodeId, Limits>,
 }
 
@@ -469,18 +469,18 @@ impl Model {
 
     /// Removes a host's conntrack and fragment state of domains that it no longer serves, and the fragment state of
     /// endpoints that left. The datapath does the same when it reuses their local IDs.
-    pub fn forget_absent(&mut self, host: NodeId) {
-        let (Some(memory), Some(host)) = (self.memories.get_mut(&host), self.hosts.get(&host)) else {
+    pub fn prune_state(&mut self, host: NodeId) {
+        let (Some(memory), Some(host)) = (self.states.get_mut(&host), self.hosts.get(&host)) else {
             return;
         };
         let domain = |name: &DomainName| host.domains.get(name).filter(|domain| !domain.networks.is_empty());
         memory.connections.retain(|name| domain(name).is_some());
         memory
             .fragments
-            .retain(|name, entrance| match (domain(name), entrance) {
-                (Some(domain), Entrance::Port(endpoint)) => domain.ports.contains_key(endpoint),
-                (domain, Entrance::Tunnel(_)) => domain.is_some(),
-                (None, Entrance::Port(_)) => false,
+            .retain(|name, entry_point| match (domain(name), entry_point) {
+                (Some(domain), EntryPoint::Port(endpoint)) => domain.ports.contains_key(endpoint),
+                (domain, EntryPoint::Tunnel(_)) => domain.is_some(),
+                (None, EntryPoint::Port(_)) => false,
             });
     }
 
@@ -490,11 +490,11 @@ impl Model {
         let sender = match Sender::of(self.hosts.get(&ingress.host), ingress) {
             Ok(sender) => sender.with_source(frame),
             Err(reason) => {
-                self.memories.entry(ingress.host).or_default().account = Account::default();
+                self.states.entry(ingress.host).or_default().account = Account::default();
                 return Verdict::dropped(reason);
             }
         };
-        let memory = self.memories.entry(ingress.host).or_default();
+        let memory = self.states.entry(ingress.host).or_default();
         memory.account = Account {
             owner: Some((ingress.domain.clone(), Some(ingress.endpoint.clone()))),
             ..Account::default()
@@ -508,21 +508,21 @@ impl Model {
     /// Processes a frame of an uncached flow from a workload whose slow-path quota is exhausted (P1, P1a).
     #[must_use]
     pub fn from_exhausted(&mut self, ingress: &Ingress) -> Verdict {
-        self.refuse(ingress, Reason::UnknownPort, Reason::RateLimit)
+        self.drop_at_port(ingress, Reason::UnknownPort, Reason::RateLimit)
     }
 
     /// Processes a frame sent to a workload's interface. It passes only if it has the datapath's mark.
     #[must_use]
     pub fn to_endpoint(&mut self, ingress: &Ingress, marked: bool) -> Verdict {
-        let verdict = self.refuse(ingress, Reason::NotForwarded, Reason::NotForwarded);
+        let verdict = self.drop_at_port(ingress, Reason::NotForwarded, Reason::NotForwarded);
         if marked { Verdict::Pass } else { verdict }
     }
 
     /// Drops a frame with the reason `known` if the interface is a programmed port, and `unknown` otherwise.
-    fn refuse(&mut self, ingress: &Ingress, unknown: Reason, known: Reason) -> Verdict {
+    fn drop_at_port(&mut self, ingress: &Ingress, unknown: Reason, known: Reason) -> Verdict {
         let is_known = Sender::of(self.hosts.get(&ingress.host), ingress).is_ok();
         let owner = is_known.then(|| (ingress.domain.clone(), Some(ingress.endpoint.clone())));
-        self.memories.entry(ingress.host).or_default().account = Account {
+        self.states.entry(ingress.host).or_default().account = Account {
             owner,
             ..Account::default()
         };
@@ -535,10 +535,10 @@ impl Model {
         let Some(vtep) = self.hosts.get(&host).and_then(|host| host.vtep.as_ref()) else {
             return Verdict::Pass;
         };
-        match outer::ours(vtep, packet) {
+        match outer::parse(vtep, packet) {
             Some(tunnelled) => self.from_tunnel(host, &tunnelled, now),
             None => {
-                self.memories.entry(host).or_default().account = Account::default();
+                self.states.entry(host).or_default().account = Account::default();
                 Verdict::Pass
             }
         }
@@ -547,7 +547,7 @@ impl Model {
     /// Processes a tunnel packet addressed to the host (T1 onwards).
     #[must_use]
     pub fn from_tunnel(&mut self, host: NodeId, tunnelled: &Tunnelled<'_>, now: Duration) -> Verdict {
-        let memory = self.memories.entry(host).or_default();
+        let memory = self.states.entry(host).or_default();
         memory.account = Account::default();
         let Some(host) = self.hosts.get(&host) else {
             return Verdict::dropped(Reason::UnknownVtep);
@@ -560,23 +560,23 @@ impl Model {
     /// The counter updates for the last packet that a host processed.
     #[must_use]
     pub fn account(&self, host: NodeId) -> Account {
-        let memory = self.memories.get(&host);
+        let memory = self.states.get(&host);
         memory.map(|memory| memory.account.clone()).unwrap_or_default()
     }
 
     /// The level of a workload's ICMP error token bucket at `now`, as the time that its tokens take to accrue.
     #[must_use]
-    pub fn errors_left(&self, ingress: &Ingress, now: Duration) -> Duration {
+    pub fn icmp_tokens(&self, ingress: &Ingress, now: Duration) -> Duration {
         let owner = (ingress.domain.clone(), ingress.endpoint.clone());
         let limits = self.limits.get(&ingress.host);
         limits.map_or_else(
-            || Limits::default().held(&owner, now),
-            |limits| limits.held(&owner, now),
+            || Limits::default().tokens(&owner, now),
+            |limits| limits.tokens(&owner, now),
         )
     }
 }
 
 /// Whether a MAC address is broadcast or multicast (IEEE 802-2014 section 8.2).
-fn is_group(mac: [u8; 6]) -> bool {
+fn is_multicast_mac(mac: [u8; 6]) -> bool {
     mac[0] & 1 == 1
 }

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
-use super::stage::owner::{NO_GROUPS, Owner, longest};
-use super::stage::policy::{self, End, Spoken};
+use super::stage::owner::{NO_GROUPS, Owner, longest_match};
+use super::stage::policy::{self, End, MatchFields};
 use crate::forwarding::edge::Gateway;
-use crate::forwarding::{Direction, Forwarding, Route, Station};
+use crate::forwarding::{Direction, FdbEntry, Forwarding, Route};
 use crate::object::gateway::GatewayMode;
 use crate::types::name::{DomainName, EndpointName};
 
@@ -62,8 +62,9 @@ impl Flow {
 #[must_use]
 pub fn outcomes(domain: &Forwarding, host: &Ports, sent: &Flow) -> Vec<Result<Outcome, Dropped>> {
     let (gateway, to) = (domain.edge.gateways.values().next(), sent.destination.ip());
-    let is_outside =
-        |ip| gateway.and_then(|it| longest(&domain.routers.get(&it.spec.router)?.routes, ip)) == Some(&Route::Gateway);
+    let is_outside = |ip| {
+        gateway.and_then(|it| longest_match(&domain.routers.get(&it.spec.router)?.routes, ip)) == Some(&Route::Gateway)
+    };
     if sent.party.is_none() && !is_outside(sent.source.ip()) {
         return vec![Err("gateway_source")];
     }
@@ -182,22 +183,22 @@ fn authorize(domain: &Forwarding, sent: &Flow, to: SocketAddr) -> Result<(), Dro
         End {
             address,
             groups: station.map_or(&NO_GROUPS, |it| &it.groups),
-            asked: station.is_some(),
+            evaluated: station.is_some(),
         }
     });
-    let what = Spoken::to(sent.protocol, to);
+    let what = MatchFields::for_destination(sent.protocol, to);
     let sides = [
         (Direction::Egress, (source, destination)),
         (Direction::Ingress, (destination, source)),
     ];
     sides
         .into_iter()
-        .all(|(direction, ends)| !ends.0.asked || policy::allows(domain, direction, ends, what, &mut Vec::new()))
+        .all(|(direction, ends)| !ends.0.evaluated || policy::allows(domain, direction, ends, what, &mut Vec::new()))
         .then_some(())
         .ok_or("policy")
 }
 
-fn station(domain: &Forwarding, address: IpAddr) -> Option<&Station> {
+fn station(domain: &Forwarding, address: IpAddr) -> Option<&FdbEntry> {
     domain
         .networks
         .values()

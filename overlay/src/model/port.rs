@@ -6,22 +6,22 @@ use std::time::Duration;
 use etherparse::Ethernet2HeaderSlice;
 use membership::id::NodeId;
 
-use super::local::icmp_error::{IcmpError, Stop};
+use super::local::icmp_error::{IcmpError, Rejection};
 use super::local::{arp, nd};
 use super::parse::ip::Ip;
 use super::parse::transport::Transport;
-use super::stage::admission::{Memory, Passenger};
+use super::stage::admission::{CheckedPacket, HostState};
 use super::stage::flood;
-use super::stage::fragment::Entrance;
-use super::stage::owner::{self, Owner, Speaker};
+use super::stage::fragment::EntryPoint;
+use super::stage::owner::{self, Owner, SenderKey};
 use super::stage::policy::End;
-use super::stage::route::{self, Onward, Routed};
-use super::{ARP, ETHERNET, Host, Ingress, Reason, Verdict, is_group};
-use crate::forwarding::{Forwarding, Place, Port, Segment, Station};
+use super::stage::route::{self, Forwarded, Routed};
+use super::{ARP, ETHERNET, Host, Ingress, Reason, Verdict, is_multicast_mac};
+use crate::forwarding::{FdbEntry, Forwarding, Location, Port, Segment};
 use crate::types::name::Mac;
 
 /// The tunnel overhead without the outer IP header: inner Ethernet 14, UDP 8, VXLAN or Geneve 8.
-const TUNNEL: usize = 14 + 8 + 8;
+const TUNNEL_OVERHEAD: usize = 14 + 8 + 8;
 
 /// The local endpoint that sends a frame, with its host and domain.
 #[derive(Debug)]
@@ -55,7 +55,9 @@ impl<'a> Sender<'a> {
 
     /// Switches to the frame's source MAC address, if the endpoint holds it (P3).
     pub(super) fn with_source(self, frame: &[u8]) -> Self {
-        let source = frame.get(6..12).and_then(|source| self.held(source.try_into().ok()?));
+        let source = frame
+            .get(6..12)
+            .and_then(|source| self.own_mac(source.try_into().ok()?));
         Self {
             mac: source.unwrap_or(self.mac),
             ..self
@@ -63,29 +65,29 @@ impl<'a> Sender<'a> {
     }
 
     /// The MAC address, if it is one of the endpoint's.
-    pub(super) fn held(&self, mac: [u8; 6]) -> Option<Mac> {
-        let (mac, station) = owner::station(self.domain, self.port.vni, mac)?;
+    pub(super) fn own_mac(&self, mac: [u8; 6]) -> Option<Mac> {
+        let (mac, station) = owner::fdb_lookup(self.domain, self.port.vni, mac)?;
         (station.endpoint == self.ingress.endpoint).then_some(mac)
     }
 
     /// Whether the address is in any FDB entry's allowed prefixes, so that a workload may answer ARP or ND for it.
-    pub(super) fn is_allowed(&self, address: IpAddr) -> bool {
+    pub(super) fn is_in_allowed_prefix(&self, address: IpAddr) -> bool {
         !owner::is_mapped(address) && Owner::by_prefix(self.domain, self.port.vni, address).is_some()
     }
 
     /// The sender's FDB key.
-    pub(super) fn speaker(&self) -> Speaker {
+    pub(super) fn fdb_key(&self) -> SenderKey {
         let (vni, mac) = (self.port.vni, self.mac);
-        Speaker { vni, mac }
+        SenderKey { vni, mac }
     }
 
     /// Whether the sender may use this source address.
     pub(super) fn may_use(&self, address: IpAddr) -> bool {
-        self.speaker().may_use(self.domain, address)
+        self.fdb_key().may_use(self.domain, address)
     }
 
     /// Whether the address is one of the sender's own, not counting allowed prefixes.
-    pub(super) fn has(&self, address: IpAddr) -> bool {
+    pub(super) fn owns_exactly(&self, address: IpAddr) -> bool {
         self.owner(address).is_some_and(|owner| owner.mac() == self.mac)
     }
 
@@ -95,9 +97,9 @@ impl<'a> Sender<'a> {
     }
 
     /// Whether the MAC address belongs to a remote endpoint in the sender's segment.
-    pub(super) fn is_elsewhere(&self, mac: [u8; 6]) -> bool {
-        let station = owner::station(self.domain, self.port.vni, mac);
-        station.is_some_and(|(_, station)| station.place != Place::Here)
+    pub(super) fn is_remote_mac(&self, mac: [u8; 6]) -> bool {
+        let station = owner::fdb_lookup(self.domain, self.port.vni, mac);
+        station.is_some_and(|(_, station)| station.place != Location::Here)
     }
 
     fn segment(&self) -> Result<&'a Segment, Reason> {
@@ -108,7 +110,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Validates and forwards a frame (P2 to P22).
-    pub(super) fn send(&self, memory: &mut Memory, frame: &[u8], now: Duration) -> Result<Verdict, Stop> {
+    pub(super) fn send(&self, memory: &mut HostState, frame: &[u8], now: Duration) -> Result<Verdict, Rejection> {
         let ethernet = Ethernet2HeaderSlice::from_slice(frame).map_err(|_| Reason::Truncated)?;
         if ethernet.source() != self.mac.octets() {
             return Err(Reason::SourceMac.into());
@@ -122,45 +124,47 @@ impl<'a> Sender<'a> {
         if flood::is_reserved(destination) {
             return Err(Reason::Multicast.into());
         }
-        if flood::is_tag(ether_type) {
+        if flood::is_vlan_tag(ether_type) {
             return Err(Reason::EtherType.into());
         }
         let packet = &frame[ETHERNET..];
         if ether_type == ARP {
             let answer = arp::answer(self, segment.flood, destination, packet)?;
-            return answer.map_or_else(|| self.plain(memory, segment, frame), Ok);
+            return answer.map_or_else(|| self.forward_without_rules(memory, segment, frame), Ok);
         }
         let Some(ip) = Ip::of(ether_type, packet)? else {
-            flood::carries(self.domain)?;
-            return self.plain(memory, segment, frame);
+            flood::check_non_ip(self.domain)?;
+            return self.forward_without_rules(memory, segment, frame);
         };
         self.check_source(&ip, destination)?;
-        if ip.transport().is_some_and(|of| of.is_server(ip.source.is_ipv4()))
-            && !self.speaker().may_serve_dhcp(self.domain)
+        if ip
+            .transport()
+            .is_some_and(|of| of.is_ra_or_dhcp_reply(ip.source.is_ipv4()))
+            && !self.fdb_key().may_serve_dhcp(self.domain)
         {
             return Err(Reason::RogueServer.into());
         }
         if let Some(message) = ip.icmpv6().filter(|message| matches!(message[0], 135 | 136)) {
             let answer = nd::answer(self, segment.flood, destination, &ip, message)?;
-            return answer.map_or_else(|| self.plain(memory, segment, frame), Ok);
+            return answer.map_or_else(|| self.forward_without_rules(memory, segment, frame), Ok);
         }
-        let entrance = Entrance::Port(self.ingress.endpoint.clone());
-        let group = is_group(destination);
-        let passenger = Passenger::board(memory, self.domain, entrance, (&ip, group), now)?;
+        let entry_point = EntryPoint::Port(self.ingress.endpoint.clone());
+        let group = is_multicast_mac(destination);
+        let checked = CheckedPacket::check(memory, self.domain, entry_point, (&ip, group), now)?;
         if group || (segment.flood && self.is_unknown(destination)) {
-            return self.everybody(memory, &passenger, segment, frame);
+            return self.flood_ip(memory, &checked, segment, frame);
         }
-        let onward = match self.onward(&passenger, segment, destination, frame)? {
+        let onward = match self.route_or_switch(&checked, segment, destination, frame)? {
             Routed::Answered(verdict) => return Ok(verdict),
-            Routed::On(onward) => onward,
+            Routed::Forward(onward) => onward,
         };
-        self.admit(memory, &passenger, &onward)?;
-        self.leave(&ip, onward)
+        self.admit(memory, &checked, &onward)?;
+        self.output(&ip, onward)
     }
 
     /// Source address anti-spoofing (P9).
     fn check_source(&self, ip: &Ip<'_>, destination: [u8; 6]) -> Result<(), Reason> {
-        if is_nameless(ip, destination) || self.may_use(ip.source) {
+        if may_have_unspecified_source(ip, destination) || self.may_use(ip.source) {
             Ok(())
         } else {
             Err(Reason::SourceAddress)
@@ -171,28 +175,28 @@ impl<'a> Sender<'a> {
     fn is_unknown(&self, mac: [u8; 6]) -> bool {
         let router = owner::router(self.domain, self.port.vni);
         let routed = router.is_some_and(|router| router.mac.octets() == mac);
-        !routed && owner::station(self.domain, self.port.vni, mac).is_none() && mac != self.mac.octets()
+        !routed && owner::fdb_lookup(self.domain, self.port.vni, mac).is_none() && mac != self.mac.octets()
     }
 
     /// Routes or switches a unicast frame (P14, P15).
-    fn onward(
+    fn route_or_switch(
         &self,
-        passenger: &Passenger<'_>,
+        packet: &CheckedPacket<'_>,
         segment: &'a Segment,
         destination: [u8; 6],
         frame: &[u8],
-    ) -> Result<Routed<'a>, Stop> {
+    ) -> Result<Routed<'a>, Rejection> {
         let vni = segment.vni;
         let router = owner::router(self.domain, vni);
         if let Some(router) = router.filter(|router| router.mac.octets() == destination) {
-            return route::route(self, router, passenger, frame);
+            return route::route(self, router, packet, frame);
         }
-        let station = owner::station(self.domain, vni, destination).filter(|_| self.held(destination).is_none());
+        let station = owner::fdb_lookup(self.domain, vni, destination).filter(|_| self.own_mac(destination).is_none());
         let (mac, station) = station.ok_or(Reason::UnknownDestination)?;
-        if owner::is_anothers(self.domain, vni, Some(mac), passenger.ip.destination) {
+        if owner::has_other_owner(self.domain, vni, Some(mac), packet.ip.destination) {
             return Err(Reason::DestinationAddress.into());
         }
-        Ok(Routed::On(Onward {
+        Ok(Routed::Forward(Forwarded {
             segment,
             station,
             frame: frame.to_vec(),
@@ -200,37 +204,42 @@ impl<'a> Sender<'a> {
     }
 
     /// Applies conntrack and policy (P16, P17).
-    fn admit(&self, memory: &mut Memory, passenger: &Passenger<'_>, onward: &Onward<'_>) -> Result<(), Reason> {
-        let ip = passenger.ip;
+    fn admit(&self, memory: &mut HostState, packet: &CheckedPacket<'_>, onward: &Forwarded<'_>) -> Result<(), Reason> {
+        let ip = packet.ip;
         let source = End {
             address: ip.source,
-            groups: self.speaker().groups(self.domain),
-            asked: true,
+            groups: self.fdb_key().groups(self.domain),
+            evaluated: true,
         };
         let destination = End {
             address: ip.destination,
             groups: &onward.station.groups,
-            asked: onward.station.place == Place::Here,
+            evaluated: onward.station.place == Location::Here,
         };
-        passenger.admit(memory, self.speaker(), source, destination)
+        packet.admit(memory, self.fdb_key(), source, destination)
     }
 
     /// Checks the segment's MTU and outputs the frame (P18 to P22).
-    fn leave(&self, ip: &Ip<'_>, onward: Onward<'_>) -> Result<Verdict, Stop> {
-        let Onward {
+    fn output(&self, ip: &Ip<'_>, onward: Forwarded<'_>) -> Result<Verdict, Rejection> {
+        let Forwarded {
             segment,
             station,
             frame,
         } = onward;
         if ip.packet.len() > usize::from(segment.mtu) {
-            return Err(Stop::telling(Reason::Mtu, IcmpError::TooBig(segment.mtu)));
+            return Err(Rejection::with_error(Reason::Mtu, IcmpError::TooBig(segment.mtu)));
         }
-        self.carry(segment, station, frame)
+        self.deliver_or_encapsulate(segment, station, frame)
     }
 
     /// Delivers a frame locally or encapsulates it (P19 to P22).
-    pub(super) fn carry(&self, segment: &Segment, station: &Station, frame: Vec<u8>) -> Result<Verdict, Stop> {
-        let Place::Host(to) = station.place else {
+    pub(super) fn deliver_or_encapsulate(
+        &self,
+        segment: &Segment,
+        station: &FdbEntry,
+        frame: Vec<u8>,
+    ) -> Result<Verdict, Rejection> {
+        let Location::Host(to) = station.place else {
             return Ok(Verdict::Deliver {
                 domain: self.domain.domain.clone(),
                 endpoint: station.endpoint.clone(),
@@ -255,29 +264,29 @@ impl<'a> Sender<'a> {
     }
 
     /// Returns the tunnel's addresses, if the host is reachable and a frame of `length` bytes fits (P20, P21).
-    pub(super) fn path(&self, to: NodeId, length: usize) -> Result<(IpAddr, IpAddr), Stop> {
+    pub(super) fn path(&self, to: NodeId, length: usize) -> Result<(IpAddr, IpAddr), Rejection> {
         let theirs = self.domain.hosts.get(&to).filter(|_| !self.host.unrouted.contains(&to));
         let ends = theirs
             .and_then(|theirs| self.host.tunnel_to(theirs))
             .ok_or(Reason::NoRoute)?;
-        let around = TUNNEL + if ends.0.is_ipv4() { 20 } else { 40 };
+        let around = TUNNEL_OVERHEAD + if ends.0.is_ipv4() { 20 } else { 40 };
         let path = self.host.vtep.as_ref().map_or(0, |ours| ours.underlay_mtu);
         let fits = usize::from(path).saturating_sub(around);
         if length - ETHERNET > fits {
             let mtu = u16::try_from(fits).unwrap_or(u16::MAX);
-            return Err(Stop::telling(Reason::Mtu, IcmpError::TooBig(mtu)));
+            return Err(Rejection::with_error(Reason::Mtu, IcmpError::TooBig(mtu)));
         }
         Ok(ends)
     }
 }
 
 /// Whether the packet may have an unspecified source address: a broadcast or multicast DHCP, MLD or ND message (P9).
-pub(super) fn is_nameless(ip: &Ip<'_>, destination: [u8; 6]) -> bool {
+pub(super) fn may_have_unspecified_source(ip: &Ip<'_>, destination: [u8; 6]) -> bool {
     let permitted = match ip.source {
         IpAddr::V4(_) => ip.transport().is_some_and(Transport::is_dhcp4_request),
         IpAddr::V6(_) => ip
             .icmpv6()
             .is_some_and(|message| matches!(message[0], 131 | 132 | 133 | 135 | 143)),
     };
-    permitted && ip.source.is_unspecified() && is_group(destination)
+    permitted && ip.source.is_unspecified() && is_multicast_mac(destination)
 }

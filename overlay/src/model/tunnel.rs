@@ -10,22 +10,22 @@ use super::local::{arp, nd, probe};
 use super::parse::ip::Ip;
 use super::parse::transport::Message;
 use super::parse::{geneve, vxlan};
-use super::port::is_nameless;
-use super::stage::admission::{Memory, Passenger};
-use super::stage::flood::{self, Asked};
-use super::stage::fragment::Entrance;
-use super::stage::owner::{self, NO_GROUPS, Speaker, longest};
+use super::port::may_have_unspecified_source;
+use super::stage::admission::{CheckedPacket, HostState};
+use super::stage::flood::{self, PolicyInput};
+use super::stage::fragment::EntryPoint;
+use super::stage::owner::{self, NO_GROUPS, SenderKey, longest_match};
 use super::stage::policy::End;
 use super::stage::{origin, rewrite};
-use super::{ARP, ETHERNET, Host, Reason, Tunnelled, Verdict, is_group};
-use crate::forwarding::{Forwarding, Place, Route, Segment, Station};
+use super::{ARP, ETHERNET, Host, Reason, Tunnelled, Verdict, is_multicast_mac};
+use crate::forwarding::{FdbEntry, Forwarding, Location, Route, Segment};
 use crate::object::kinds::domain::Encapsulation;
 use crate::types::name::{Mac, Vni};
 
 /// Length of a UDP header.
 const UDP: usize = 8;
 /// Length of a UDP header and a VXLAN or Geneve header.
-const LEAST: u16 = 8 + 8;
+const UDP_LENGTH_MIN: u16 = 8 + 8;
 /// ECN codepoints (RFC 3168 section 5).
 const NOT_ECT: u8 = 0;
 const ECT_1: u8 = 1;
@@ -34,15 +34,15 @@ const CE: u8 = 3;
 
 /// The sender of an inner frame, according to its source MAC address.
 enum Origin {
-    Station(Mac),
+    Endpoint(Mac),
     Router,
 }
 
 impl Origin {
     /// The sending endpoint's MAC address; `None` for a routed frame.
-    fn station(&self) -> Option<Mac> {
+    fn mac(&self) -> Option<Mac> {
         match self {
-            Self::Station(mac) => Some(*mac),
+            Self::Endpoint(mac) => Some(*mac),
             Self::Router => None,
         }
     }
@@ -58,7 +58,7 @@ struct Arrival<'a> {
 
 pub(super) fn from_tunnel(
     host: &Host,
-    memory: &mut Memory,
+    memory: &mut HostState,
     tunnelled: &Tunnelled<'_>,
     now: Duration,
 ) -> Result<Verdict, Reason> {
@@ -73,22 +73,22 @@ pub(super) fn from_tunnel(
         return Err(Reason::OuterChecksum);
     }
     let (header, behind) = tunnelled.payload.split_first_chunk().ok_or(Reason::Truncated)?;
-    if tunnelled.length < LEAST || tunnelled.room > UDP + tunnelled.payload.len() {
+    if tunnelled.length < UDP_LENGTH_MIN || tunnelled.room > UDP + tunnelled.payload.len() {
         return Err(Reason::Truncated);
     }
     if usize::from(tunnelled.length) != tunnelled.room {
         return Err(Reason::OuterLength);
     }
     let (number, frame) = match tunnelled.encapsulation {
-        Encapsulation::Vxlan => vxlan::open(*header, behind, host.strict)?,
-        Encapsulation::Geneve => geneve::open(*header, behind)?,
+        Encapsulation::Vxlan => vxlan::decapsulate(*header, behind, host.strict)?,
+        Encapsulation::Geneve => geneve::decapsulate(*header, behind)?,
     };
     if number == probe::VNI && tunnelled.encapsulation == Encapsulation::Vxlan {
-        return Err(probe::refused(frame));
+        return Err(probe::drop_reason(frame));
     }
     let vni = Vni::try_from(u64::from(number)).map_err(|_| Reason::UnknownVni)?;
     let domain = host
-        .segment(vni)
+        .domain_of_vni(vni)
         .filter(|domain| domain.encapsulation == tunnelled.encapsulation);
     let arrival = Arrival {
         host,
@@ -102,119 +102,118 @@ pub(super) fn from_tunnel(
 
 impl Arrival<'_> {
     /// Validates and delivers the inner frame (T6 to T21).
-    fn receive(&self, memory: &mut Memory, frame: &[u8], now: Duration) -> Result<Verdict, Reason> {
+    fn receive(&self, memory: &mut HostState, frame: &[u8], now: Duration) -> Result<Verdict, Reason> {
         let ethernet = Ethernet2HeaderSlice::from_slice(frame).map_err(|_| Reason::Truncated)?;
         let (destination, ether_type) = (ethernet.destination(), ethernet.ether_type().0);
         let origin = self.origin(ethernet.source())?;
         if flood::is_reserved(destination) {
             return Err(Reason::Multicast);
         }
-        if flood::is_tag(ether_type) {
+        if flood::is_vlan_tag(ether_type) {
             return Err(Reason::EtherType);
         }
         let packet = &frame[ETHERNET..];
         if ether_type == ARP {
-            arp::check(
-                self.domain,
-                self.vni,
-                origin.station().ok_or(Reason::WrongVtep)?,
-                packet,
-            )?;
-            return self.plain(memory, destination, frame, None);
+            arp::check(self.domain, self.vni, origin.mac().ok_or(Reason::WrongVtep)?, packet)?;
+            return self.forward_without_rules(memory, destination, frame, None);
         }
         let Some(ip) = Ip::of(ether_type, packet)? else {
-            flood::carries(self.domain)?;
-            origin.station().ok_or(Reason::WrongVtep)?;
-            return self.plain(memory, destination, frame, None);
+            flood::check_non_ip(self.domain)?;
+            origin.mac().ok_or(Reason::WrongVtep)?;
+            return self.forward_without_rules(memory, destination, frame, None);
         };
         self.check_source(&origin, &ip, destination)?;
-        if ip.transport().is_some_and(|of| of.is_server(ip.source.is_ipv4()))
+        if ip
+            .transport()
+            .is_some_and(|of| of.is_ra_or_dhcp_reply(ip.source.is_ipv4()))
             && !self
-                .speaker(&origin, ip.source)
+                .sender_key(&origin, ip.source)
                 .is_some_and(|it| it.may_serve_dhcp(self.domain))
         {
             return Err(Reason::RogueServer);
         }
         if let Some(message) = ip.icmpv6().filter(|message| matches!(message[0], 135 | 136)) {
-            let mac = origin.station().ok_or(Reason::NeighbourSpoof)?;
+            let mac = origin.mac().ok_or(Reason::NeighbourSpoof)?;
             nd::check(self.domain, self.vni, mac, &ip, message)?;
-            return self.plain(memory, destination, frame, Some(&ip));
+            return self.forward_without_rules(memory, destination, frame, Some(&ip));
         }
-        let group = is_group(destination);
-        let entrance = Entrance::Tunnel(self.vni);
-        let passenger = Passenger::board(memory, self.domain, entrance, (&ip, group), now)?;
+        let group = is_multicast_mac(destination);
+        let entry_point = EntryPoint::Tunnel(self.vni);
+        let checked = CheckedPacket::check(memory, self.domain, entry_point, (&ip, group), now)?;
         let Some((mac, station)) = self.receiver(memory, destination)? else {
-            return self.everybody(memory, &origin, &passenger, frame);
+            return self.flood_ip(memory, &origin, &checked, frame);
         };
-        if owner::is_anothers(self.domain, self.vni, Some(mac), ip.destination) && !self.is_sent_on(&origin, &ip) {
+        if owner::has_other_owner(self.domain, self.vni, Some(mac), ip.destination)
+            && !self.is_routed_to_next_hop(&origin, &ip)
+        {
             return Err(Reason::DestinationAddress);
         }
         // `check_source` has already verified that the sender exists.
-        let speaker = self.speaker(&origin, ip.source).ok_or(Reason::WrongVtep)?;
+        let sender_key = self.sender_key(&origin, ip.source).ok_or(Reason::WrongVtep)?;
         let source = End {
             address: ip.source,
-            groups: speaker.groups(self.domain),
-            asked: false,
+            groups: sender_key.groups(self.domain),
+            evaluated: false,
         };
         let receiver = End {
             address: ip.destination,
             groups: &station.groups,
-            asked: true,
+            evaluated: true,
         };
-        passenger.admit(memory, speaker, source, receiver)?;
+        checked.admit(memory, sender_key, source, receiver)?;
         self.deliver(station, frame, Some(&ip))
     }
 
     /// Floods an IP packet to the local ports whose ingress rules allow it (T13).
-    fn everybody(
+    fn flood_ip(
         &self,
-        memory: &mut Memory,
+        memory: &mut HostState,
         origin: &Origin,
-        passenger: &Passenger<'_>,
+        packet: &CheckedPacket<'_>,
         frame: &[u8],
     ) -> Result<Verdict, Reason> {
-        if passenger.transport.message() == Some(Message::Error) {
+        if packet.transport.message() == Some(Message::Error) {
             return Err(Reason::Unrelated);
         }
-        let ip = passenger.ip;
-        if owner::is_anothers(self.domain, self.vni, None, ip.destination) {
+        let ip = packet.ip;
+        if owner::has_other_owner(self.domain, self.vni, None, ip.destination) {
             return Err(Reason::DestinationAddress);
         }
-        passenger.expect_replies(memory, frame);
-        passenger.remember(memory);
-        let speaker = self.speaker(origin, ip.source);
+        packet.expect_replies(memory, frame);
+        packet.record_fragment(memory);
+        let sender_key = self.sender_key(origin, ip.source);
         let source = End {
             address: ip.source,
-            groups: speaker.map_or(&NO_GROUPS, |speaker| speaker.groups(self.domain)),
-            asked: false,
+            groups: sender_key.map_or(&NO_GROUPS, |sender_key| sender_key.groups(self.domain)),
+            evaluated: false,
         };
         memory.account.length = ip.packet.len();
-        self.spread(memory, frame, Some(ip), Some((source, passenger.spoken())))
+        self.replicate(memory, frame, Some(ip), Some((source, packet.match_fields())))
     }
 
     /// Delivers or floods a frame that bypasses policy rules: non-IP, ARP or ND.
-    fn plain(
+    fn forward_without_rules(
         &self,
-        memory: &mut Memory,
+        memory: &mut HostState,
         destination: [u8; 6],
         frame: &[u8],
         ip: Option<&Ip<'_>>,
     ) -> Result<Verdict, Reason> {
         match self.receiver(memory, destination)? {
             Some((_, station)) => self.deliver(station, frame, ip),
-            None => self.spread(memory, frame, ip, None),
+            None => self.replicate(memory, frame, ip, None),
         }
     }
 
-    fn spread(
+    fn replicate(
         &self,
-        memory: &mut Memory,
+        memory: &mut HostState,
         frame: &[u8],
         ip: Option<&Ip<'_>>,
-        asked: Asked<'_>,
+        asked: PolicyInput<'_>,
     ) -> Result<Verdict, Reason> {
         let segment = self.segment().ok_or(Reason::UnknownVni)?;
-        let frame = self.opened(frame, ip)?;
+        let frame = self.propagate_ecn(frame, ip)?;
         let endpoints = flood::receivers(self.domain, segment, None, asked, &mut memory.account);
         if endpoints.is_empty() {
             return Err(Reason::Multicast);
@@ -229,28 +228,28 @@ impl Arrival<'_> {
         })
     }
 
-    fn deliver(&self, station: &Station, frame: &[u8], ip: Option<&Ip<'_>>) -> Result<Verdict, Reason> {
+    fn deliver(&self, station: &FdbEntry, frame: &[u8], ip: Option<&Ip<'_>>) -> Result<Verdict, Reason> {
         Ok(Verdict::Deliver {
             domain: self.domain.domain.clone(),
             endpoint: station.endpoint.clone(),
-            frame: self.opened(frame, ip)?,
+            frame: self.propagate_ecn(frame, ip)?,
         })
     }
 
     /// Propagates the outer ECN field to the inner frame (T20).
-    fn opened(&self, frame: &[u8], ip: Option<&Ip<'_>>) -> Result<Vec<u8>, Reason> {
+    fn propagate_ecn(&self, frame: &[u8], ip: Option<&Ip<'_>>) -> Result<Vec<u8>, Reason> {
         let Some(ip) = ip else { return Ok(frame.to_vec()) };
         let ecn = decapsulated(ip.ecn, self.tunnelled.ecn).ok_or(Reason::Ecn)?;
         Ok(if ecn == ip.ecn {
             frame.to_vec()
         } else {
-            rewrite::marked(frame, ip.source.is_ipv4(), ecn)
+            rewrite::with_ecn(frame, ip.source.is_ipv4(), ecn)
         })
     }
 
     /// The local FDB entry for a destination MAC address, or `None` if the frame is flooded.
-    fn receiver(&self, memory: &mut Memory, mac: [u8; 6]) -> Result<Option<(Mac, &Station)>, Reason> {
-        if is_group(mac) {
+    fn receiver(&self, memory: &mut HostState, mac: [u8; 6]) -> Result<Option<(Mac, &FdbEntry)>, Reason> {
+        if is_multicast_mac(mac) {
             return Ok(None);
         }
         let floods = self.segment().is_some_and(|segment| segment.flood);
@@ -273,30 +272,30 @@ impl Arrival<'_> {
         if owner::router(self.domain, self.vni).is_some_and(|router| router.mac.octets() == mac) {
             return Ok(Origin::Router);
         }
-        let station = owner::station(self.domain, self.vni, mac);
+        let station = owner::fdb_lookup(self.domain, self.vni, mac);
         let there = station.filter(|(_, station)| self.sent_by(station.place));
-        there.map(|(mac, _)| Origin::Station(mac)).ok_or(Reason::WrongVtep)
+        there.map(|(mac, _)| Origin::Endpoint(mac)).ok_or(Reason::WrongVtep)
     }
 
     /// Source address anti-spoofing (T10).
     fn check_source(&self, origin: &Origin, ip: &Ip<'_>, destination: [u8; 6]) -> Result<(), Reason> {
         let may = match origin {
-            Origin::Station(mac) => {
-                owner::may_use(self.domain, self.vni, *mac, ip.source) || is_nameless(ip, destination)
+            Origin::Endpoint(mac) => {
+                owner::may_use(self.domain, self.vni, *mac, ip.source) || may_have_unspecified_source(ip, destination)
             }
-            Origin::Router => self.speaker(origin, ip.source).is_some(),
+            Origin::Router => self.sender_key(origin, ip.source).is_some(),
         };
         if may { Ok(()) } else { Err(Reason::WrongVtep) }
     }
 
     /// Looks up the destination MAC address, which must be a local endpoint's (T15 to T17).
-    fn destination(&self, mac: [u8; 6]) -> Result<(Mac, &Station), Reason> {
+    fn destination(&self, mac: [u8; 6]) -> Result<(Mac, &FdbEntry), Reason> {
         if owner::router(self.domain, self.vni).is_some_and(|router| router.mac.octets() == mac) {
             return Err(Reason::NotHere);
         }
-        let station = owner::station(self.domain, self.vni, mac);
+        let station = owner::fdb_lookup(self.domain, self.vni, mac);
         let (mac, station) = station.ok_or(Reason::UnknownDestination)?;
-        if station.place == Place::Here {
+        if station.place == Location::Here {
             Ok((mac, station))
         } else {
             Err(Reason::NotHere)
@@ -304,9 +303,9 @@ impl Arrival<'_> {
     }
 
     /// The sender's FDB key. For a routed frame it is found by reverse path lookup, and may be in another segment.
-    fn speaker(&self, origin: &Origin, source: IpAddr) -> Option<Speaker> {
+    fn sender_key(&self, origin: &Origin, source: IpAddr) -> Option<SenderKey> {
         match origin {
-            Origin::Station(mac) => Some(Speaker {
+            Origin::Endpoint(mac) => Some(SenderKey {
                 vni: self.vni,
                 mac: *mac,
             }),
@@ -318,16 +317,16 @@ impl Arrival<'_> {
     }
 
     /// Whether the frame was routed to a next hop rather than to its final destination.
-    fn is_sent_on(&self, origin: &Origin, ip: &Ip<'_>) -> bool {
+    fn is_routed_to_next_hop(&self, origin: &Origin, ip: &Ip<'_>) -> bool {
         let router = owner::router(self.domain, self.vni).filter(|_| matches!(origin, Origin::Router));
-        let route = router.and_then(|router| longest(&router.routes, ip.destination));
+        let route = router.and_then(|router| longest_match(&router.routes, ip.destination));
         matches!(route, Some(Route::Via(_)))
     }
 
-    fn sent_by(&self, place: Place) -> bool {
+    fn sent_by(&self, place: Location) -> bool {
         match place {
-            Place::Here => false,
-            Place::Host(node) => self.host.hosts_at(self.tunnelled.source).any(|at| at == node),
+            Location::Here => false,
+            Location::Host(node) => self.host.hosts_at(self.tunnelled.source).any(|at| at == node),
         }
     }
 }

@@ -6,54 +6,55 @@
 use membership::hlc::Stamp;
 use membership::record::{Body, Intent};
 
-use super::body::{keep, kept_since};
+use super::body::{carried_age, encode_with_age};
 use super::{EndpointSpec, Kind, NetworkSpec, Spec};
+pub use crate::compat::object_age::*;
 
 /// When the object acquired its resources: the version's timestamp, or an earlier one carried in its body.
 #[must_use]
-pub fn since(version: &Intent) -> Stamp {
+pub fn acquired_at(version: &Intent) -> Stamp {
     let can_keep = matches!(
         Kind::of_key(&version.key),
         Some((Kind::Network | Kind::Endpoint | Kind::Gateway, _))
     );
-    let kept = version.body.as_ref().filter(|_| can_keep).and_then(kept_since);
+    let kept = version.body.as_ref().filter(|_| can_keep).and_then(carried_age);
     kept.map_or(version.stamp, |since| since.min(version.stamp))
 }
 
 /// Returns the body to write in place of the `replaced` versions. If it acquires no new resource, it carries the oldest
 /// of their timestamps. Reading such a body requires wire version 2.
-pub fn follow<'a>(replaced: impl IntoIterator<Item = &'a Intent>, kind: Kind, body: Body) -> Body {
+pub fn carry_age_forward<'a>(replaced: impl IntoIterator<Item = &'a Intent>, kind: Kind, body: Body) -> Body {
     let Ok(spec) = Spec::decode(kind, &body) else {
         return body;
     };
     let had = replaced.into_iter().filter(|version| {
         let before = version.body.as_ref().map(|body| Spec::decode(kind, body));
-        matches!(before, Some(Ok(before)) if gains_nothing(&before, &spec))
+        matches!(before, Some(Ok(before)) if acquires_nothing_new(&before, &spec))
     });
-    match had.map(since).min() {
-        Some(since) => keep(since, &spec),
+    match had.map(acquired_at).min() {
+        Some(since) => encode_with_age(since, &spec),
         None => spec.encode(),
     }
 }
 
 /// Whether `before` already held every exclusive resource of `after`.
-fn gains_nothing(before: &Spec, after: &Spec) -> bool {
+fn acquires_nothing_new(before: &Spec, after: &Spec) -> bool {
     match (before, after) {
-        (Spec::Network(before), Spec::Network(after)) => network(before, after),
-        (Spec::Endpoint(before), Spec::Endpoint(after)) => endpoint(before, after),
+        (Spec::Network(before), Spec::Network(after)) => network_acquires_nothing(before, after),
+        (Spec::Endpoint(before), Spec::Endpoint(after)) => endpoint_acquires_nothing(before, after),
         (Spec::Gateway(before), Spec::Gateway(after)) => after
-            .externals()
-            .all(|(_, new)| before.externals().any(|(_, old)| old.contains(&new))),
+            .external_prefixes()
+            .all(|(_, new)| before.external_prefixes().any(|(_, old)| old.contains(&new))),
         // For other kinds, every edit resets the age.
         _ => false,
     }
 }
 
-fn network(before: &NetworkSpec, after: &NetworkSpec) -> bool {
+fn network_acquires_nothing(before: &NetworkSpec, after: &NetworkSpec) -> bool {
     before.vni == after.vni && after.subnets.iter().all(|subnet| before.subnets.contains(subnet))
 }
 
-fn endpoint(before: &EndpointSpec, after: &EndpointSpec) -> bool {
+fn endpoint_acquires_nothing(before: &EndpointSpec, after: &EndpointSpec) -> bool {
     before.network == after.network
         && before.mac == after.mac
         && after.addresses.iter().all(|address| before.addresses.contains(address))
@@ -90,11 +91,11 @@ mod tests {
         for (spec, millis) in specs.iter().zip(1..) {
             let text = format!("{{kind: {kind}, domain: red, name: x, spec: {spec}}}");
             let spec = manifest::parse("test", &text).unwrap().remove(0).object.spec;
-            let body = follow(&last, kind, spec.encode());
+            let body = carry_age_forward(&last, kind, spec.encode());
             assert_eq!(Spec::decode(kind, &body), Ok(spec));
             last = Some(version(millis, kind, body));
         }
-        since(&last.unwrap()).millis
+        acquired_at(&last.unwrap()).millis
     }
 
     #[test]
@@ -130,6 +131,9 @@ mod tests {
             multicast_rate: None,
         });
         let later = Stamp { millis: 9, logical: 0 };
-        assert_eq!(since(&version(5, Kind::Network, keep(later, &spec))).millis, 5);
+        assert_eq!(
+            acquired_at(&version(5, Kind::Network, encode_with_age(later, &spec))).millis,
+            5
+        );
     }
 }

@@ -11,7 +11,7 @@ use crate::types::suggest;
 
 /// The error for an unknown kind name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("there is no kind {given:?}; {}kinds are {kinds}", meant(*nearest), kinds = Kind::ALL.map(Kind::as_str).join(", "))]
+#[error("there is no kind {given:?}; {}kinds are {kinds}", suggestion(*nearest), kinds = Kind::ALL.map(Kind::as_str).join(", "))]
 pub struct UnknownKind {
     pub given: String,
     /// The kind with the most similar name, if any is close.
@@ -64,7 +64,7 @@ impl FromStr for Kind {
     }
 }
 
-fn meant(nearest: Option<Kind>) -> String {
+fn suggestion(nearest: Option<Kind>) -> String {
     nearest.map(|kind| format!("did you mean {kind}? ")).unwrap_or_default()
 }
 

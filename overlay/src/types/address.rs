@@ -23,7 +23,7 @@ pub fn claim_key(network: &Label, address: IpAddr) -> String {
 
 /// The claim key of a tunnel address: `tunnel/ADDRESS`, exclusive within the system scope.
 #[must_use]
-pub fn tunnel_key(address: IpAddr) -> String {
+pub fn tunnel_claim_key(address: IpAddr) -> String {
     format!("tunnel/{address}")
 }
 
@@ -32,14 +32,14 @@ pub fn tunnel_key(address: IpAddr) -> String {
 pub fn macs<'a>(domain: &'a DomainName, endpoint: &'a EndpointName) -> impl Iterator<Item = Mac> + 'a {
     (0..PROBES_MAX).map(|attempt| {
         let hash = Hash::of("mac", &[domain.as_str(), endpoint.as_str(), &attempt.to_string()]);
-        Mac::local(hash.six())
+        Mac::locally_administered(hash.first_six_bytes())
     })
 }
 
 /// The MAC address of a router, the same in all its segments and on every host.
 #[must_use]
 pub fn router_mac(domain: &DomainName, router: &RouterName) -> Mac {
-    Mac::local(Hash::of("router", &[domain.as_str(), router.as_str()]).six())
+    Mac::locally_administered(Hash::of("router", &[domain.as_str(), router.as_str()]).first_six_bytes())
 }
 
 /// Candidate IPv6 addresses for an endpoint, in order of preference. As in RFC 7217, the interface ID does not reveal
@@ -61,8 +61,8 @@ pub fn ipv6<'a>(
                 &attempt.to_string(),
             ],
         );
-        let address = Ipv6Addr::from(u128::from(subnet.network()) + 2 + hash.wide() % usable);
-        admitted(IpAddr::V6(address), subnet.into()).then_some(address)
+        let address = Ipv6Addr::from(u128::from(subnet.network()) + 2 + hash.to_u128() % usable);
+        is_assignable(IpAddr::V6(address), subnet.into()).then_some(address)
     })
 }
 
@@ -74,7 +74,7 @@ pub fn ipv4<'a>(
     subnet: Ipv4Net,
     taken: impl Fn(Ipv4Addr) -> bool + 'a,
 ) -> impl Iterator<Item = Ipv4Addr> + 'a {
-    let hash = Hash::of("ipv4", &[domain.as_str(), endpoint.as_str(), &subnet.to_string()]).wide();
+    let hash = Hash::of("ipv4", &[domain.as_str(), endpoint.as_str(), &subnet.to_string()]).to_u128();
     let size = 1u64 << (32 - u32::from(subnet.prefix_len()));
     // The size is a power of two and the stride is odd, so they are coprime and the sequence covers every address.
     let (start, stride) = (hash as u64 % size, ((hash >> 64) as u64 % size) | 1);
@@ -83,11 +83,11 @@ pub fn ipv4<'a>(
     (0..probes as u64)
         .filter_map(move |n| u32::try_from(base + (start + n * stride) % size).ok())
         .map(Ipv4Addr::from)
-        .filter(move |address| admitted(IpAddr::V4(*address), subnet.into()) && !taken(*address))
+        .filter(move |address| is_assignable(IpAddr::V4(*address), subnet.into()) && !taken(*address))
 }
 
-pub(crate) fn admitted(address: IpAddr, net: ipnet::IpNet) -> bool {
-    Subnet::try_from(net).is_ok_and(|subnet| subnet.admits(address).is_ok())
+pub(crate) fn is_assignable(address: IpAddr, net: ipnet::IpNet) -> bool {
+    Subnet::try_from(net).is_ok_and(|subnet| subnet.check_assignable(address).is_ok())
 }
 
 #[cfg(test)]
@@ -117,7 +117,10 @@ mod tests {
             let set: BTreeSet<Ipv4Addr> = order.iter().copied().collect();
             assert_eq!((order.len(), set.len()), (usable, usable), "{net}");
             let subnet: Subnet = net.parse().unwrap();
-            assert!(set.iter().all(|a| subnet.admits(IpAddr::V4(*a)).is_ok()), "{net}");
+            assert!(
+                set.iter().all(|a| subnet.check_assignable(IpAddr::V4(*a)).is_ok()),
+                "{net}"
+            );
         }
         assert!(all("10.0.0.0/8", &[]).len() <= PROBES_MAX);
         assert!(all("10.0.0.0/8", &[]).len() > PROBES_MAX - 4);
@@ -149,7 +152,10 @@ mod tests {
             let subnet = Subnet::try_from(ipnet::IpNet::V6(net)).unwrap();
             let some: Vec<Ipv6Addr> = ipv6(&domain, &endpoint, net).take(20).collect();
             assert_eq!(some, ipv6(&domain, &endpoint, net).take(20).collect::<Vec<_>>());
-            assert!(some.iter().all(|a| subnet.admits(IpAddr::V6(*a)).is_ok()), "{some:?}");
+            assert!(
+                some.iter().all(|a| subnet.check_assignable(IpAddr::V6(*a)).is_ok()),
+                "{some:?}"
+            );
             let highest = u128::from(net.broadcast()) - RESERVED_ANYCAST;
             assert!(some.iter().all(|a| u128::from(*a) <= highest), "{some:?}");
             assert_ne!(some[0], some[1]);

@@ -20,18 +20,18 @@ impl Hash {
     }
 
     /// The first 64 bits, little-endian.
-    pub(crate) fn number(self) -> u64 {
-        self.wide() as u64
+    pub(crate) fn to_u64(self) -> u64 {
+        self.to_u128() as u64
     }
 
     /// The first 128 bits, little-endian.
-    pub(crate) fn wide(self) -> u128 {
+    pub(crate) fn to_u128(self) -> u128 {
         let [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p, ..] = self.0;
         u128::from_le_bytes([a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p])
     }
 
     /// The first six bytes.
-    pub(crate) fn six(self) -> [u8; 6] {
+    pub(crate) fn first_six_bytes(self) -> [u8; 6] {
         let [a, b, c, d, e, f, ..] = self.0;
         [a, b, c, d, e, f]
     }

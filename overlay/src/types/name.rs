@@ -123,7 +123,7 @@ impl Mtu {
 
     /// The overlay MTU for an underlay MTU, clamped to the valid range.
     #[must_use]
-    pub fn inside(underlay: u16) -> Self {
+    pub fn for_underlay(underlay: u16) -> Self {
         Self(
             underlay
                 .saturating_sub(Self::TUNNEL_OVERHEAD)
@@ -162,7 +162,7 @@ pub struct Mac([u8; 6]);
 
 impl Mac {
     /// Turns six bytes into a locally administered unicast address (IEEE 802c: first octet x2, x6, xa, xe).
-    pub(crate) fn local([first, b, c, d, e, f]: [u8; 6]) -> Self {
+    pub(crate) fn locally_administered([first, b, c, d, e, f]: [u8; 6]) -> Self {
         Self([(first & 0xfc) | 0x02, b, c, d, e, f])
     }
 
@@ -293,7 +293,7 @@ mod tests {
             assert_eq!(Mtu::try_from(mtu), Err(ValueError::Mtu(mtu)));
         }
         let inside: Vec<u16> = [0, 1349, 1350, 1500, 9000, 65_535]
-            .map(|m| Mtu::inside(m).get())
+            .map(|m| Mtu::for_underlay(m).get())
             .to_vec();
         assert_eq!(inside, [1280, 1280, 1280, 1430, 8930, 9150]);
     }

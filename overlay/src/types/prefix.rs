@@ -28,14 +28,14 @@ impl Prefix {
 
     /// The address, if this is a host prefix (/32 or /128).
     #[must_use]
-    pub fn single(self) -> Option<IpAddr> {
+    pub fn host_address(self) -> Option<IpAddr> {
         (self.0.prefix_len() == self.0.max_prefix_len()).then(|| self.0.addr())
     }
 
     /// Returns the reason if the whole prefix lies in a range that workloads cannot use. Those ranges are prefixes too,
     /// so checking the first and last address is enough.
     #[must_use]
-    pub fn unusable(self) -> Option<&'static str> {
+    pub fn unusable_reason(self) -> Option<&'static str> {
         let [first, last] = [self.0.network(), self.0.broadcast()].map(unusable_address);
         first.filter(|_| first == last)
     }
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn prefix_inside_a_reserved_range_is_unusable() {
-        let unusable = |text: &str| text.parse::<Prefix>().unwrap().unusable();
+        let unusable = |text: &str| text.parse::<Prefix>().unwrap().unusable_reason();
         for text in [
             "0.0.0.0/0",
             "::/0",

@@ -64,7 +64,7 @@ impl Subnet {
 
     /// The router address: the first usable address of the subnet.
     #[must_use]
-    pub fn gateway(self) -> IpAddr {
+    pub fn router_address(self) -> IpAddr {
         match self.0 {
             IpNet::V4(net) => IpAddr::V4((u32::from(net.network()) + 1).into()),
             IpNet::V6(net) => IpAddr::V6((u128::from(net.network()) + 1).into()),
@@ -82,14 +82,14 @@ impl Subnet {
     }
 
     /// Checks that the address can be assigned to a workload.
-    pub fn admits(self, address: IpAddr) -> Result<(), Unusable> {
+    pub fn check_assignable(self, address: IpAddr) -> Result<(), Unusable> {
         if !self.contains(address) {
             Err(Unusable::Outside)
         } else if address == self.0.network() {
             Err(Unusable::Network)
         } else if address.is_ipv4() && address == self.0.broadcast() {
             Err(Unusable::Broadcast)
-        } else if address == self.gateway() {
+        } else if address == self.router_address() {
             Err(Unusable::Gateway)
         } else {
             Ok(())
@@ -237,7 +237,7 @@ mod tests {
         ];
         for (net, address, expected) in table {
             assert_eq!(
-                subnet(net).admits(address.parse().unwrap()),
+                subnet(net).check_assignable(address.parse().unwrap()),
                 expected,
                 "{address} in {net}"
             );

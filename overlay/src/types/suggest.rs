@@ -1,7 +1,7 @@
 //! Suggests the known word closest to a misspelt one.
 
 /// Minimum similarity for a suggestion, from 0 (nothing in common) to 1 (identical).
-const LIKENESS_MIN: f64 = 0.5;
+const SIMILARITY_MIN: f64 = 0.5;
 
 /// The most similar known word, ignoring case, or `None` if no word is similar enough.
 pub(crate) fn nearest<'a>(given: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
@@ -10,7 +10,7 @@ pub(crate) fn nearest<'a>(given: &str, known: impl IntoIterator<Item = &'a str>)
     let near = known
         .into_iter()
         .map(|word| (likeness(word), word))
-        .filter(|(likeness, _)| *likeness >= LIKENESS_MIN);
+        .filter(|(likeness, _)| *likeness >= SIMILARITY_MIN);
     near.max_by(|(one, _), (other, _)| one.total_cmp(other))
         .map(|(_, word)| word)
 }

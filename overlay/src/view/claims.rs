@@ -17,12 +17,12 @@ use crate::types::name::{DomainName, EndpointName, NetworkName};
 
 /// A verified address claim: the claiming host and the endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Held {
+pub(crate) struct VerifiedClaim {
     stamp: Stamp,
     origin: NodeId,
     pub(crate) endpoint: EndpointName,
     /// The version of the latest anchor list that validates the claim.
-    list: u64,
+    anchor_list: u64,
 }
 
 /// Returns the winning valid claim for each address of a domain. The later anchor list wins, then the older claim, then
@@ -30,16 +30,16 @@ pub(crate) struct Held {
 ///
 /// `may_have` tells whether an endpoint can have an address in a network. Claims that fail it are ignored, so they
 /// cannot displace the real holder.
-pub(crate) fn held(
+pub(crate) fn winning_claims(
     domain: &DomainName,
     facts: &[&Fact],
     may_have: &dyn Fn(&EndpointName, &NetworkName) -> bool,
     verify: &dyn Fn(&Claim) -> Option<u64>,
-) -> BTreeMap<(NetworkName, IpAddr), Held> {
-    let mut held: BTreeMap<(NetworkName, IpAddr), Held> = BTreeMap::new();
+) -> BTreeMap<(NetworkName, IpAddr), VerifiedClaim> {
+    let mut held: BTreeMap<(NetworkName, IpAddr), VerifiedClaim> = BTreeMap::new();
     for (place, claim) in facts.iter().filter_map(|fact| read(domain, fact, may_have, verify)) {
         let best = held.entry(place).or_insert_with(|| claim.clone());
-        if (Reverse(claim.list), &claim) < (Reverse(best.list), &*best) {
+        if (Reverse(claim.anchor_list), &claim) < (Reverse(best.anchor_list), &*best) {
             *best = claim;
         }
     }
@@ -51,32 +51,32 @@ fn read(
     fact: &Fact,
     may_have: &dyn Fn(&EndpointName, &NetworkName) -> bool,
     verify: &dyn Fn(&Claim) -> Option<u64>,
-) -> Option<((NetworkName, IpAddr), Held)> {
+) -> Option<((NetworkName, IpAddr), VerifiedClaim)> {
     if !FactKind::AddressClaim.matches(&fact.key) {
         return None;
     }
-    let said = AddressClaim::decode(fact.body.as_ref()?).ok()?;
-    let network: NetworkName = said.network.parse().ok()?;
-    let endpoint: EndpointName = said.endpoint.parse().ok()?;
-    let claim = &said.claim;
-    let consistent = fact.key == said.key()
+    let address_claim = AddressClaim::decode(fact.body.as_ref()?).ok()?;
+    let network: NetworkName = address_claim.network.parse().ok()?;
+    let endpoint: EndpointName = address_claim.endpoint.parse().ok()?;
+    let claim = &address_claim.claim;
+    let consistent = fact.key == address_claim.key()
         && claim.holder == fact.origin
         && claim.scope == Scope::Domain(domain.clone())
-        && *claim.key == *claim_key(&network, said.address);
+        && *claim.key == *claim_key(&network, address_claim.address);
     if !consistent || !may_have(&endpoint, &network) {
         return None;
     }
-    let held = Held {
+    let held = VerifiedClaim {
         stamp: fact.stamp,
         origin: fact.origin,
         endpoint,
-        list: verify(claim)?,
+        anchor_list: verify(claim)?,
     };
-    Some(((network, said.address), held))
+    Some(((network, address_claim.address), held))
 }
 
 /// Whether an endpoint is in this network. An endpoint that cannot be decoded may be in any.
-pub(crate) fn may_have(view: &View, endpoint: &EndpointName, network: &NetworkName) -> bool {
+pub(crate) fn is_in_network(view: &View, endpoint: &EndpointName, network: &NetworkName) -> bool {
     let seen = view.endpoints.get(endpoint);
     let is_unreadable = || view.unreadable.contains_key(&(Kind::Endpoint, endpoint.to_string()));
     seen.map_or_else(is_unreadable, |seen| seen.spec.network == *network)
@@ -85,25 +85,25 @@ pub(crate) fn may_have(view: &View, endpoint: &EndpointName, network: &NetworkNa
 /// Gives each endpoint at most one claimed address per subnet without a static one. Claims by the endpoint's current
 /// host come first, then older claims. Claims for any endpoint's static address are ignored: configuration overrides
 /// allocation.
-pub(crate) fn assign(view: &mut View, held: BTreeMap<(NetworkName, IpAddr), Held>) {
-    let fixed = fixed(view);
-    let mut claims: Vec<((NetworkName, IpAddr), Held)> =
+pub(crate) fn assign(view: &mut View, held: BTreeMap<(NetworkName, IpAddr), VerifiedClaim>) {
+    let fixed = static_addresses(view);
+    let mut claims: Vec<((NetworkName, IpAddr), VerifiedClaim)> =
         held.into_iter().filter(|(at, _)| !fixed.contains(at)).collect();
     claims.sort_by(|(a_place, a), (b_place, b)| (a, a_place).cmp(&(b, b_place)));
-    for at_home in [true, false] {
+    for same_host in [true, false] {
         for ((network, address), claim) in &claims {
             let Some(endpoint) = view.endpoints.get_mut(&claim.endpoint) else {
                 continue;
             };
-            let home = endpoint.attachment.as_ref().map(|(node, _)| *node);
-            if (home == Some(claim.origin)) != at_home || endpoint.spec.network != *network {
+            let attached_host = endpoint.attachment.as_ref().map(|(node, _)| *node);
+            if (attached_host == Some(claim.origin)) != same_host || endpoint.spec.network != *network {
                 continue;
             }
             let subnet = view
                 .networks
                 .get(network)
                 .and_then(|seen| seen.spec.subnet_of(*address));
-            let Some(subnet) = subnet.filter(|subnet| subnet.admits(*address).is_ok()) else {
+            let Some(subnet) = subnet.filter(|subnet| subnet.check_assignable(*address).is_ok()) else {
                 continue;
             };
             if !endpoint.addresses().any(|other| subnet.contains(other)) {
@@ -121,11 +121,11 @@ pub(crate) fn claimant(fact: &Fact) -> Option<EndpointName> {
     if !FactKind::AddressClaim.matches(&fact.key) {
         return None;
     }
-    let said = AddressClaim::decode(fact.body.as_ref()?).ok()?;
-    said.endpoint.parse().ok()
+    let claim = AddressClaim::decode(fact.body.as_ref()?).ok()?;
+    claim.endpoint.parse().ok()
 }
 
-fn fixed(view: &View) -> BTreeSet<(NetworkName, IpAddr)> {
+fn static_addresses(view: &View) -> BTreeSet<(NetworkName, IpAddr)> {
     let endpoints = view.endpoints.values().map(|seen| &seen.spec);
     endpoints
         .flat_map(|spec| spec.addresses.iter().map(|address| (spec.network.clone(), *address)))
@@ -170,7 +170,7 @@ mod tests {
 
     fn claim(origin: u8, endpoint: &str, millis: u64) -> Fact {
         let address = "10.0.0.7".parse().unwrap();
-        let said = AddressClaim {
+        let address_claim = AddressClaim {
             network: "lan".to_owned(),
             endpoint: endpoint.to_owned(),
             address,
@@ -187,9 +187,9 @@ mod tests {
             epoch: 1,
             seq: 1,
             previous: Digest::default(),
-            key: said.key(),
+            key: address_claim.key(),
             stamp: stamp(millis),
-            body: Some(said.encode().unwrap()),
+            body: Some(address_claim.encode().unwrap()),
         }
     }
 

@@ -15,9 +15,9 @@ use membership::replica::Replica;
 use super::edge::{self, ExternalOwner};
 use super::fact::{Content, FactKind, TunnelClaim, Vtep};
 use super::vni::{Owner, Owners};
-use crate::object::age::since;
+use crate::object::age::acquired_at;
 use crate::object::{Kind, Spec};
-use crate::types::address::tunnel_key;
+use crate::types::address::tunnel_claim_key;
 use crate::types::name::Vni;
 
 /// The cluster-wide inputs of a domain's view.
@@ -55,7 +55,7 @@ impl Cluster {
                 .collect(),
         );
         let gateway_conflicts = edge::conflicts(&intents);
-        let (hosts, clashes) = tunnel_ends(system, verify);
+        let (hosts, clashes) = resolve_vteps(system, verify);
         let vnis = Owners::of(intents.into_iter().filter_map(owner));
         Self {
             hosts,
@@ -85,16 +85,16 @@ impl Cluster {
 
 /// Resolves duplicate tunnel addresses, which would let one host impersonate another. A verified claim wins. The
 /// earlier timestamp decides only for unclaimed addresses, because each host sets its own clock.
-fn tunnel_ends<'a>(
+fn resolve_vteps<'a>(
     system: impl IntoIterator<Item = &'a Fact>,
     verify: &dyn Fn(&Claim) -> Option<u64>,
 ) -> (BTreeMap<NodeId, Vtep>, BTreeMap<NodeId, (IpAddr, NodeId)>) {
     let facts: Vec<&Fact> = system.into_iter().filter(|fact| fact.scope == Scope::System).collect();
-    let mut said: Vec<(Stamp, NodeId, Vtep)> = facts.iter().filter_map(|fact| vtep(fact)).collect();
-    said.sort_by_key(|(stamp, node, _)| (*stamp, *node));
+    let mut vteps: Vec<(Stamp, NodeId, Vtep)> = facts.iter().filter_map(|fact| vtep(fact)).collect();
+    vteps.sort_by_key(|(stamp, node, _)| (*stamp, *node));
     let (mut hosts, mut clashes) = (BTreeMap::new(), BTreeMap::new());
-    let mut holders = claimed(&facts, &said, verify);
-    for (_, node, vtep) in said {
+    let mut holders = claim_holders(&facts, &vteps, verify);
+    for (_, node, vtep) in vteps {
         let holder = |address: IpAddr| holders.get(&address).copied().filter(|holder| *holder != node);
         let clash = vtep.addresses().find_map(|address| Some((address, holder(address)?)));
         match clash {
@@ -113,19 +113,19 @@ fn tunnel_ends<'a>(
 /// The holder of each claimed tunnel address. A claim counts only while its host publishes the address, so an abandoned
 /// address is free before the anchors release it. If two claims verify, the later anchor list wins, then the older
 /// claim, then the lower node ID.
-fn claimed(
+fn claim_holders(
     facts: &[&Fact],
-    said: &[(Stamp, NodeId, Vtep)],
+    published: &[(Stamp, NodeId, Vtep)],
     verify: &dyn Fn(&Claim) -> Option<u64>,
 ) -> BTreeMap<IpAddr, NodeId> {
-    let ends = said
+    let ends = published
         .iter()
         .flat_map(|(_, node, vtep)| vtep.addresses().map(|address| (*node, address)));
     let ends: BTreeSet<(NodeId, IpAddr)> = ends.collect();
     let proven = facts.iter().filter_map(|fact| {
-        let said = claim(fact).filter(|said| ends.contains(&(fact.origin, said.address)))?;
-        let list = verify(&said.claim)?;
-        Some((Reverse(list), fact.stamp, fact.origin, said.address))
+        let published = claim(fact).filter(|published| ends.contains(&(fact.origin, published.address)))?;
+        let list = verify(&published.claim)?;
+        Some((Reverse(list), fact.stamp, fact.origin, published.address))
     });
     let mut proven: Vec<(Reverse<u64>, Stamp, NodeId, IpAddr)> = proven.collect();
     proven.sort_unstable();
@@ -141,13 +141,13 @@ fn claim(fact: &Fact) -> Option<TunnelClaim> {
     if !FactKind::TunnelClaim.matches(&fact.key) {
         return None;
     }
-    let said = TunnelClaim::decode(fact.body.as_ref()?).ok()?;
-    let claim = &said.claim;
-    let consistent = fact.key == said.key()
+    let tunnel_claim = TunnelClaim::decode(fact.body.as_ref()?).ok()?;
+    let claim = &tunnel_claim.claim;
+    let consistent = fact.key == tunnel_claim.key()
         && claim.holder == fact.origin
         && claim.scope == Scope::System
-        && *claim.key == *tunnel_key(said.address);
-    consistent.then_some(said)
+        && *claim.key == *tunnel_claim_key(tunnel_claim.address);
+    consistent.then_some(tunnel_claim)
 }
 
 fn node_addresses(fact: &Fact) -> Option<Vec<IpAddr>> {
@@ -177,7 +177,7 @@ fn owner(intent: &Intent) -> Option<(Vni, Owner)> {
     Some((
         spec.vni?,
         Owner {
-            stamp: since(intent),
+            stamp: acquired_at(intent),
             domain: domain.clone(),
             network,
         },
@@ -194,7 +194,7 @@ mod tests {
         NodeId::of_key(&[number; 32])
     }
 
-    fn fact(origin: NodeId, millis: u64, key: Key, said: &impl Content) -> Fact {
+    fn fact(origin: NodeId, millis: u64, key: Key, content: &impl Content) -> Fact {
         Fact {
             origin,
             scope: Scope::System,
@@ -203,19 +203,19 @@ mod tests {
             previous: Digest::default(),
             key,
             stamp: Stamp { millis, logical: 0 },
-            body: Some(said.encode().unwrap()),
+            body: Some(content.encode().unwrap()),
         }
     }
 
     /// A host's VTEP fact.
     fn end(origin: NodeId, millis: u64, address: &str, underlay_mtu: u16) -> Fact {
-        let said = Vtep {
+        let vtep = Vtep {
             ipv4: Some(address.parse().unwrap()),
             ipv6: None,
             port: 4789,
             underlay_mtu,
         };
-        fact(origin, millis, Vtep::key(), &said)
+        fact(origin, millis, Vtep::key(), &vtep)
     }
 
     /// A tunnel claim fact that `origin` publishes and that names `holder`.
@@ -223,12 +223,12 @@ mod tests {
         let address = address.parse().unwrap();
         let claim = Claim {
             scope: Scope::System,
-            key: tunnel_key(address).into(),
+            key: tunnel_claim_key(address).into(),
             holder,
             witnesses: Vec::new(),
         };
-        let said = TunnelClaim { address, claim };
-        fact(origin, millis, said.key(), &said)
+        let published = TunnelClaim { address, claim };
+        fact(origin, millis, published.key(), &published)
     }
 
     /// Returns the hosts with a usable VTEP, and the conflicts as (loser, owner). Only claims of `proven` hosts verify.

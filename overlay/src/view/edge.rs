@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::fact::{Content, FactError, FactKind};
 pub use crate::compat::view_edge::*;
-use crate::object::age::since;
+use crate::object::age::acquired_at;
 use crate::object::{FloatingIPSpec, GatewaySpec, Kind, LoadBalancerSpec, Spec};
 use crate::types::hash::Hash;
 use crate::types::name::{DomainName, EndpointName};
@@ -26,8 +26,8 @@ const FIRST_PORT: u16 = 1024;
 
 /// A domain's gateways, floating IPs and load balancers, each oldest first, and its SNAT port blocks.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct SeenEdge {
-    pub gateways: BTreeMap<(Stamp, Label), SeenGateway>,
+pub struct EdgeView {
+    pub gateways: BTreeMap<(Stamp, Label), GatewayView>,
     pub floating_ips: BTreeMap<(Stamp, Label), FloatingIPSpec>,
     pub balancers: BTreeMap<(Stamp, Label), Arc<LoadBalancerSpec>>,
     /// Each endpoint's latest port blocks, with their timestamp and publishing host. After a migration, the old host's
@@ -39,7 +39,7 @@ pub struct SeenEdge {
 
 /// A Gateway with its nodes resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SeenGateway {
+pub struct GatewayView {
     pub spec: GatewaySpec,
     /// The IDs of its nodes; `None` for one that is no member or has no tunnel address.
     pub nodes: Vec<Option<NodeId>>,
@@ -74,7 +74,7 @@ pub struct Checks(pub BTreeMap<IpAddr, bool>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drained(pub bool);
 
-impl SeenEdge {
+impl EdgeView {
     /// Reads a fact if it lists port blocks.
     pub fn read_fact(&mut self, fact: &Fact) -> Option<()> {
         let blocks =
@@ -96,7 +96,7 @@ impl SeenEdge {
     #[must_use]
     pub fn spare_claims<'a>(&self, unused: &[&'a str], hosts: usize) -> Vec<&'a str> {
         let mut spare = Vec::new();
-        for SeenGateway { spec, .. } in self.gateways.values() {
+        for GatewayView { spec, .. } in self.gateways.values() {
             for address in spec.snat_addresses.iter() {
                 let listed = self.all_blocks().filter(|it| it.address == *address).count();
                 let free = usize::from(blocks_per_address(spec)).saturating_sub(listed);
@@ -113,7 +113,7 @@ impl PortBlock {
     /// All blocks of a family in the order in which an endpoint tries them: address by address, each from a hashed
     /// position.
     pub fn candidates(gateway: &GatewaySpec, endpoint: &EndpointName, v4: bool) -> impl Iterator<Item = Self> + use<> {
-        let hash = Hash::of("ports", &[endpoint.as_str()]).number() as usize;
+        let hash = Hash::of("ports", &[endpoint.as_str()]).to_u64() as usize;
         let mut addresses: Vec<_> = gateway
             .snat_addresses
             .iter()
@@ -203,7 +203,7 @@ fn blocks_per_address(gateway: &GatewaySpec) -> u16 {
 pub(super) fn conflicts(intents: &[&Intent]) -> BTreeMap<(DomainName, Label), ExternalOwner> {
     let gateway = |intent: &&Intent| match (&intent.scope, Kind::of_key(&intent.key)?) {
         (Scope::Domain(domain), (Kind::Gateway, name)) => match Spec::decode(Kind::Gateway, intent.body.as_ref()?) {
-            Ok(Spec::Gateway(spec)) => Some(((since(intent), domain.clone(), name), spec)),
+            Ok(Spec::Gateway(spec)) => Some(((acquired_at(intent), domain.clone(), name), spec)),
             _ => None,
         },
         _ => None,
@@ -212,10 +212,13 @@ pub(super) fn conflicts(intents: &[&Intent]) -> BTreeMap<(DomainName, Label), Ex
     for ((_, domain, name), spec) in intents.iter().filter_map(gateway).collect::<BTreeMap<_, _>>() {
         match owners
             .iter()
-            .find(|(theirs, ..)| spec.externals().any(|(_, own)| overlap(own, *theirs)))
+            .find(|(theirs, ..)| spec.external_prefixes().any(|(_, own)| overlap(own, *theirs)))
         {
             Some(owner) => drop(conflicts.insert((domain, name), owner.clone())),
-            None => owners.extend(spec.externals().map(|(_, own)| (own, domain.clone(), name.clone()))),
+            None => owners.extend(
+                spec.external_prefixes()
+                    .map(|(_, own)| (own, domain.clone(), name.clone())),
+            ),
         }
     }
     conflicts
@@ -232,8 +235,8 @@ mod tests {
         let object = crate::manifest::parse("test", text).unwrap().remove(0).object;
         let Spec::Gateway(spec) = object.spec else { panic!() };
         let blocks = Vec::from_iter(PortBlock::candidates(&spec, &object.name, true));
-        let (mut edge, rank) = (SeenEdge::default(), (Stamp::default(), NodeId::of_key(&[1; 32])));
-        let gateway = SeenGateway {
+        let (mut edge, rank) = (EdgeView::default(), (Stamp::default(), NodeId::of_key(&[1; 32])));
+        let gateway = GatewayView {
             spec,
             nodes: Vec::new(),
             conflict: None,

@@ -284,17 +284,17 @@ mod tests {
             },
         ] {
             let attachment = attachment(binding);
-            let said = attachment.encode().unwrap();
-            assert!(Detachment::decode(&said).is_err());
-            assert_eq!(Attachment::decode(&said), Ok(attachment));
+            let encoded = attachment.encode().unwrap();
+            assert!(Detachment::decode(&encoded).is_err());
+            assert_eq!(Attachment::decode(&encoded), Ok(attachment));
         }
         let detachment = Detachment { counter: 3 };
-        let said = detachment.encode().unwrap();
+        let encoded = detachment.encode().unwrap();
         assert!(
-            Attachment::decode(&said).is_err(),
+            Attachment::decode(&encoded).is_err(),
             "a detachment must not decode as an attachment"
         );
-        assert_eq!(Detachment::decode(&said), Ok(detachment));
+        assert_eq!(Detachment::decode(&encoded), Ok(detachment));
     }
 
     #[test]
@@ -309,16 +309,19 @@ mod tests {
             (None, Some("ff02::1")),
             (None, Some("::")),
         ] {
-            let said = vtep(v4, v6);
-            assert!(matches!(said.encode(), Err(FactError::TunnelAddress(..))), "{said:?}");
-            let bytes = postcard::to_stdvec(&said).unwrap().into();
+            let published = vtep(v4, v6);
+            assert!(
+                matches!(published.encode(), Err(FactError::TunnelAddress(..))),
+                "{published:?}"
+            );
+            let bytes = postcard::to_stdvec(&published).unwrap().into();
             assert!(
                 Vtep::decode(&Body {
                     version: VERSION,
                     bytes
                 })
                 .is_err(),
-                "{said:?}"
+                "{published:?}"
             );
         }
         for name in ["", "..", "a/b", "a b", "sixteen-bytes-xx"] {

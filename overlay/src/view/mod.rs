@@ -24,10 +24,11 @@ use membership::record::{Fact, Intent, Key};
 use membership::replica::Replica;
 
 use self::cluster::Cluster;
-use self::edge::{SeenEdge, SeenGateway};
+use self::edge::{EdgeView, GatewayView};
 use self::fact::{Attachment, Binding, Content, Detachment, FactKind, Vtep};
 use self::workload::Learned;
-use crate::object::age::since;
+pub use crate::compat::view::*;
+use crate::object::age::acquired_at;
 use crate::object::kinds::domain::DefaultPolicy;
 use crate::object::{
     ChainSpec, DomainSpec, EndpointSpec, FunctionSpec, Kind, NetworkSpec, RouterSpec, SecurityPolicySpec, Spec,
@@ -43,9 +44,9 @@ pub struct View {
     pub spec: DomainSpec,
     /// The timestamp of the Domain object's shown version.
     pub stamp: Stamp,
-    pub networks: BTreeMap<NetworkName, SeenNetwork>,
-    pub endpoints: BTreeMap<EndpointName, SeenEndpoint>,
-    pub routers: BTreeMap<RouterName, SeenRouter>,
+    pub networks: BTreeMap<NetworkName, NetworkView>,
+    pub endpoints: BTreeMap<EndpointName, EndpointView>,
+    pub routers: BTreeMap<RouterName, RouterView>,
     /// All concurrent versions of each policy, the shown one first.
     pub policies: BTreeMap<PolicyName, Vec<PolicyVersion>>,
     /// Every host's tunnel endpoint.
@@ -53,14 +54,14 @@ pub struct View {
     /// The objects that this release cannot decode, with the error.
     pub unreadable: BTreeMap<(Kind, String), String>,
     /// Gateways, floating IPs and load balancers.
-    pub edge: SeenEdge,
+    pub edge: EdgeView,
     pub functions: BTreeMap<Label, FunctionSpec>,
     pub chains: BTreeMap<Label, ChainSpec>,
 }
 
 /// A network in a view.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SeenNetwork {
+pub struct NetworkView {
     pub spec: NetworkSpec,
     /// When the network acquired its VNI and subnets.
     pub stamp: Stamp,
@@ -79,7 +80,7 @@ pub const fn precedence(counter: u64, host: NodeId) -> Precedence {
 
 /// An endpoint in a view, with the facts about it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SeenEndpoint {
+pub struct EndpointView {
     pub spec: EndpointSpec,
     /// When the endpoint acquired its MAC address, static addresses and allowed addresses.
     pub stamp: Stamp,
@@ -99,7 +100,7 @@ pub struct SeenEndpoint {
 
 /// A router in a view.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SeenRouter {
+pub struct RouterView {
     pub spec: RouterSpec,
     /// The timestamp of the shown version.
     pub stamp: Stamp,
@@ -142,29 +143,29 @@ impl View {
         for (key, mut versions) in objects {
             versions.sort_by(|a, b| rank(b).cmp(&rank(a)));
             match Kind::of_key(key) {
-                Some((Kind::SecurityPolicy, name)) => view.policy(name, &versions),
-                Some((Kind::Domain, name)) if name == *domain => spec = view.domain(&versions),
+                Some((Kind::SecurityPolicy, name)) => view.add_policy(name, &versions),
+                Some((Kind::Domain, name)) if name == *domain => spec = view.read_domain(&versions),
                 Some((Kind::Domain, _)) | None => {}
-                Some((kind, name)) => view.see(kind, name, &versions, cluster),
+                Some((kind, name)) => view.add_object(kind, name, &versions, cluster),
             }
         }
         view.spec = spec?;
         let facts: Vec<&Fact> = facts.into_iter().filter(|fact| fact.scope == scope).collect();
         for fact in &facts {
-            view.place(fact, cluster);
+            view.read_attachment(fact, cluster);
         }
         for endpoint in view.endpoints.values_mut() {
             let detached = endpoint.detached;
             endpoint
                 .attachment
-                .take_if(|(host, said)| Some(precedence(said.counter, *host)) < detached);
+                .take_if(|(host, attachment)| Some(precedence(attachment.counter, *host)) < detached);
         }
         for fact in &facts {
             view.read_workload_fact(fact, cluster);
             view.edge.read_fact(fact);
         }
-        let may_have = |endpoint: &_, network: &_| claims::may_have(&view, endpoint, network);
-        let held = claims::held(domain, &facts, &may_have, verify);
+        let may_have = |endpoint: &_, network: &_| claims::is_in_network(&view, endpoint, network);
+        let held = claims::winning_claims(domain, &facts, &may_have, verify);
         claims::assign(&mut view, held);
         Some(view)
     }
@@ -194,17 +195,17 @@ impl View {
             unreadable: BTreeMap::new(),
             functions: BTreeMap::new(),
             chains: BTreeMap::new(),
-            edge: SeenEdge {
+            edge: EdgeView {
                 node_addresses: cluster.addresses.clone(),
-                ..SeenEdge::default()
+                ..EdgeView::default()
             },
         }
     }
 
     /// Reads the Domain's shown version. The default policy becomes deny unless all versions allow.
-    fn domain(&mut self, versions: &[&Intent]) -> Option<DomainSpec> {
+    fn read_domain(&mut self, versions: &[&Intent]) -> Option<DomainSpec> {
         let shown = versions.first()?;
-        match self.read(Kind::Domain, &self.domain.clone(), shown)? {
+        match self.decode_version(Kind::Domain, &self.domain.clone(), shown)? {
             Spec::Domain(mut spec) => {
                 self.stamp = shown.stamp;
                 if versions.iter().any(|version| denies(version)) {
@@ -217,16 +218,16 @@ impl View {
     }
 
     /// Adds an object of a kind that uses only its shown version.
-    fn see(&mut self, kind: Kind, name: Label, versions: &[&Intent], cluster: &Cluster) {
+    fn add_object(&mut self, kind: Kind, name: Label, versions: &[&Intent], cluster: &Cluster) {
         let Some(shown) = versions.first() else { return };
-        let stamp = since(shown);
-        match self.read(kind, &name, shown) {
+        let stamp = acquired_at(shown);
+        match self.decode_version(kind, &name, shown) {
             Some(Spec::Network(spec)) => {
                 let vni_taken_by = spec.vni.and_then(|vni| {
-                    let owner = cluster.vnis.other(vni, &self.domain, &name)?;
+                    let owner = cluster.vnis.other_owner(vni, &self.domain, &name)?;
                     Some((owner.domain.clone(), owner.network.clone(), vni))
                 });
-                let seen = SeenNetwork {
+                let seen = NetworkView {
                     spec,
                     stamp,
                     vni_taken_by,
@@ -234,7 +235,7 @@ impl View {
                 self.networks.insert(name, seen);
             }
             Some(Spec::Endpoint(spec)) => {
-                let seen = SeenEndpoint {
+                let seen = EndpointView {
                     spec,
                     stamp,
                     claimed: Vec::new(),
@@ -248,7 +249,7 @@ impl View {
             }
             Some(Spec::Router(spec)) => {
                 let versions = versions.len();
-                self.routers.insert(name, SeenRouter { spec, stamp, versions });
+                self.routers.insert(name, RouterView { spec, stamp, versions });
             }
             Some(Spec::Gateway(spec)) => {
                 let id = |name| {
@@ -265,7 +266,7 @@ impl View {
                     .cloned();
                 self.edge
                     .gateways
-                    .insert((stamp, name), SeenGateway { spec, nodes, conflict });
+                    .insert((stamp, name), GatewayView { spec, nodes, conflict });
             }
             Some(Spec::FloatingIP(spec)) => drop(self.edge.floating_ips.insert((stamp, name), spec)),
             Some(Spec::LoadBalancer(spec)) => drop(self.edge.balancers.insert((stamp, name), spec.into())),
@@ -276,8 +277,9 @@ impl View {
     }
 
     /// Adds a policy with all its versions, unless all are deletions.
-    fn policy(&mut self, name: PolicyName, versions: &[&Intent]) {
-        let version = |intent: &&Intent| match (&intent.body, self.read(Kind::SecurityPolicy, &name, intent)) {
+    fn add_policy(&mut self, name: PolicyName, versions: &[&Intent]) {
+        let version = |intent: &&Intent| match (&intent.body, self.decode_version(Kind::SecurityPolicy, &name, intent))
+        {
             (None, _) => PolicyVersion::Deleted,
             (Some(_), Some(Spec::SecurityPolicy(spec))) => PolicyVersion::Says(spec),
             (Some(_), _) => PolicyVersion::Unreadable,
@@ -289,7 +291,7 @@ impl View {
     }
 
     /// Decodes a version, recording any error in `unreadable`. Returns `None` for an error or a deletion.
-    fn read(&mut self, kind: Kind, name: &Label, version: &Intent) -> Option<Spec> {
+    fn decode_version(&mut self, kind: Kind, name: &Label, version: &Intent) -> Option<Spec> {
         match Spec::decode(kind, version.body.as_ref()?) {
             Ok(spec) => Some(spec),
             Err(error) => {
@@ -299,7 +301,7 @@ impl View {
         }
     }
 
-    fn place(&mut self, fact: &Fact, cluster: &Cluster) {
+    fn read_attachment(&mut self, fact: &Fact, cluster: &Cluster) {
         if !FactKind::Attachment.matches(&fact.key) {
             return;
         }
@@ -309,13 +311,15 @@ impl View {
         };
         let Some(body) = &fact.body else { return };
         let may_have = endpoint.spec.allowed_hosts.allow(cluster.names.get(&fact.origin));
-        if let Ok(said) = Detachment::decode(body) {
+        if let Ok(detachment) = Detachment::decode(body) {
             if may_have {
-                endpoint.detached = endpoint.detached.max(Some(precedence(said.counter, fact.origin)));
+                endpoint.detached = endpoint.detached.max(Some(precedence(detachment.counter, fact.origin)));
             }
             return;
         }
-        let Ok(said) = Attachment::decode(body) else { return };
+        let Ok(detachment) = Attachment::decode(body) else {
+            return;
+        };
         if !may_have {
             endpoint.refused.insert(fact.origin);
             return;
@@ -324,9 +328,9 @@ impl View {
         let stronger = endpoint
             .attachment
             .as_ref()
-            .is_none_or(|(node, other)| rank(&fact.origin, &said) > rank(node, other));
+            .is_none_or(|(node, other)| rank(&fact.origin, &detachment) > rank(node, other));
         if stronger {
-            endpoint.attachment = Some((fact.origin, said));
+            endpoint.attachment = Some((fact.origin, detachment));
         }
     }
 
@@ -348,7 +352,7 @@ impl View {
     /// The IPv4 subnets in which an endpoint has neither a static nor a claimed address. The attaching host must claim
     /// one in each.
     #[must_use]
-    pub fn unaddressed(&self, endpoint: &EndpointName) -> Vec<Ipv4Net> {
+    pub fn subnets_without_address(&self, endpoint: &EndpointName) -> Vec<Ipv4Net> {
         let Some(seen) = self.endpoints.get(endpoint) else {
             return Vec::new();
         };
@@ -420,12 +424,14 @@ impl View {
             .filter_map(|it| it.address);
         let services = self.edge.balancers.values().flat_map(|it| it.addresses.iter().copied());
         let taken: BTreeSet<IpAddr> = others
-            .flat_map(SeenEndpoint::addresses)
+            .flat_map(EndpointView::addresses)
             .chain(learned)
             .chain(services)
             .collect();
         let again = |had: &IpAddr| match had {
-            IpAddr::V4(address) if address::admitted(*had, subnet.into()) && !taken.contains(had) => Some(*address),
+            IpAddr::V4(address) if address::is_assignable(*had, subnet.into()) && !taken.contains(had) => {
+                Some(*address)
+            }
             _ => None,
         };
         let again: Vec<Ipv4Addr> = had.iter().filter_map(again).collect();
@@ -436,7 +442,7 @@ impl View {
     }
 }
 
-impl SeenEndpoint {
+impl EndpointView {
     /// The endpoint's static and claimed addresses.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.spec.addresses.iter().chain(&self.claimed).copied()

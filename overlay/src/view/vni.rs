@@ -49,7 +49,7 @@ impl Owners {
 
     /// The owner of a VNI, unless it is the given network.
     #[must_use]
-    pub fn other(&self, vni: Vni, domain: &Label, network: &Label) -> Option<&Owner> {
+    pub fn other_owner(&self, vni: Vni, domain: &Label, network: &Label) -> Option<&Owner> {
         self.get(vni)
             .filter(|owner| (&owner.domain, &owner.network) != (domain, network))
     }
@@ -58,7 +58,7 @@ impl Owners {
     #[must_use]
     pub fn choose(&self, domain: &Label, network: &Label) -> Option<Vni> {
         let count = u64::from(Vni::MAX - Vni::MIN) + 1;
-        let start = Hash::of("vni", &[domain.as_str(), network.as_str()]).number() % count;
+        let start = Hash::of("vni", &[domain.as_str(), network.as_str()]).to_u64() % count;
         let probes = (0..count).map(|n| u64::from(Vni::MIN) + (start + n) % count);
         probes
             .filter_map(|n| Vni::try_from(n).ok())
@@ -100,8 +100,8 @@ mod tests {
         ]);
         assert_eq!(one, two);
         assert_eq!((one.get(vni(7)), one.get(vni(8))), (Some(&old), Some(&b)));
-        assert_eq!(one.other(vni(8), &b.domain, &b.network), None);
-        assert_eq!(one.other(vni(7), &b.domain, &b.network), Some(&old));
+        assert_eq!(one.other_owner(vni(8), &b.domain, &b.network), None);
+        assert_eq!(one.other_owner(vni(7), &b.domain, &b.network), Some(&old));
     }
 
     #[test]

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 
 use overlay::forwarding::Zone;
 use overlay::forwarding::chain::{Chains, PortChains, Step, StepAction};
-use overlay::forwarding::edge::{Edge, Member};
+use overlay::forwarding::edge::{Edge, EdgeEndpoint};
 use overlay::name::EndpointName;
 use serde_norway::Value;
 
-use super::{full, host_name, list, map, show_place, text};
+use super::{host_name, list, map, map_without_empty, show_place, text};
 
 pub(super) fn show_names(names: &BTreeMap<EndpointName, Box<[IpAddr]>>, zone: &Zone) -> Value {
     let endpoints = names
@@ -20,7 +20,7 @@ pub(super) fn show_names(names: &BTreeMap<EndpointName, Box<[IpAddr]>>, zone: &Z
         .iter()
         .map(|(name, aliases)| (name.to_string(), list(aliases)));
     let records = zone.records.iter().map(|it| format!("{} {:?}", it.name(), it.data()));
-    full([
+    map_without_empty([
         ("endpoints", map(endpoints)),
         ("aliases", map(aliases)),
         ("records", list(records)),
@@ -35,7 +35,7 @@ pub(super) fn show_edge(edge: &Edge) -> Value {
             .map(|node| node.map_or("unknown".to_owned(), show_place));
         (
             name.to_string(),
-            full([("nodes", list(nodes)), ("networks", list(&gateway.networks))]),
+            map_without_empty([("nodes", list(nodes)), ("networks", list(&gateway.networks))]),
         )
     });
     let balancers = edge.balancers.iter().map(|(name, balancer)| {
@@ -49,7 +49,7 @@ pub(super) fn show_edge(edge: &Edge) -> Value {
         .members
         .iter()
         .map(|(name, member)| (name.to_string(), show_member(member)));
-    full([
+    map_without_empty([
         ("gateways", map(gateways)),
         ("balancers", map(balancers)),
         ("members", map(members)),
@@ -57,7 +57,7 @@ pub(super) fn show_edge(edge: &Edge) -> Value {
     ])
 }
 
-fn show_member(member: &Member) -> Value {
+fn show_member(member: &EdgeEndpoint) -> Value {
     let (vni, mac) = member.station;
     let floating = member
         .floating
@@ -71,7 +71,7 @@ fn show_member(member: &Member) -> Value {
         .serves
         .iter()
         .map(|(balancer, address, mac)| format!("{balancer} at {address}, {mac}"));
-    full([
+    map_without_empty([
         (
             "at",
             text(format!(
@@ -121,7 +121,7 @@ pub(super) fn show_port_chains(chains: &PortChains) -> Value {
     let [ingress, egress] = &chains.selected_by;
     let roles = [(chains.appliance, "appliance"), (chains.mirror, "mirror target")];
     let roles = roles.into_iter().filter_map(|(has, role)| has.then_some(role));
-    full([
+    map_without_empty([
         ("ingress", list(ingress)),
         ("egress", list(egress)),
         ("roles", list(roles)),

@@ -10,7 +10,7 @@ use membership::record::{Dot, Fact, Intent, Key, VersionVector};
 use overlay::address::claim_key;
 use overlay::fact::{AddressClaim, Attachment, Binding, Content, Detachment, Vtep};
 use overlay::manifest;
-use overlay::object::age::follow;
+use overlay::object::age::carry_age_forward;
 use overlay::view::edge::{PortBlock, PortBlocks};
 use serde::Deserialize;
 
@@ -37,13 +37,13 @@ pub(crate) struct Input {
 pub(crate) struct HostInput {
     pub(crate) ipv4: Option<Ipv4Addr>,
     pub(crate) ipv6: Option<Ipv6Addr>,
-    #[serde(default = "usual")]
+    #[serde(default = "default_underlay_mtu")]
     pub(crate) underlay_mtu: u16,
     #[serde(default)]
     pub(crate) stamp: u64,
 }
 
-fn usual() -> u16 {
+fn default_underlay_mtu() -> u16 {
     1500
 }
 
@@ -158,7 +158,7 @@ fn intent(manifest: &serde_norway::Mapping) -> Intent {
     let Some(edited) = edited else { return first };
     Intent {
         stamp: stamp(edited),
-        body: Some(follow([&first], object.kind(), object.spec.encode())),
+        body: Some(carry_age_forward([&first], object.kind(), object.spec.encode())),
         ..first
     }
 }
@@ -187,30 +187,30 @@ fn vtep(name: &str, host: &HostInput) -> Option<Fact> {
     Some(fact(node(name), Scope::System, Vtep::key(), host.stamp, &vtep))
 }
 
-fn attachment(domain: &Label, said: &AttachmentInput) -> Fact {
-    let (origin, scope) = (node(&said.host), Scope::Domain(domain.clone()));
-    let key = Attachment::key(&said.endpoint.parse().expect("a label"));
-    if said.detached {
-        let content = Detachment { counter: said.counter };
+fn attachment(domain: &Label, input: &AttachmentInput) -> Fact {
+    let (origin, scope) = (node(&input.host), Scope::Domain(domain.clone()));
+    let key = Attachment::key(&input.endpoint.parse().expect("a label"));
+    if input.detached {
+        let content = Detachment { counter: input.counter };
         return fact(origin, scope, key, 0, &content);
     }
-    let binding = match (&said.interface, &said.namespace) {
+    let binding = match (&input.interface, &input.namespace) {
         (Some(name), None) => Binding::Interface { name: name.clone() },
         (None, Some(path)) => Binding::Namespace {
             path: path.into(),
             interface: "eth0".to_owned(),
         },
-        _ => panic!("{said:?}: needs either an interface or a namespace"),
+        _ => panic!("{input:?}: needs either an interface or a namespace"),
     };
     let content = Attachment {
-        counter: said.counter,
+        counter: input.counter,
         moves: Vec::new(),
         binding,
     };
     fact(origin, scope, key, 0, &content)
 }
 
-fn claim(domain: &Label, said: &ClaimInput) -> Fact {
+fn claim(domain: &Label, input: &ClaimInput) -> Fact {
     let witness = Acknowledgement {
         anchor: node("anchor"),
         list: 1,
@@ -219,20 +219,20 @@ fn claim(domain: &Label, said: &ClaimInput) -> Fact {
     let scope = Scope::Domain(domain.clone());
     let claim = Claim {
         scope: scope.clone(),
-        key: said
+        key: input
             .key
             .clone()
-            .unwrap_or_else(|| claim_key(&said.network, said.address))
+            .unwrap_or_else(|| claim_key(&input.network, input.address))
             .into(),
-        holder: node(said.holder.as_ref().unwrap_or(&said.host)),
-        witnesses: if said.unwitnessed { vec![] } else { vec![witness] },
+        holder: node(input.holder.as_ref().unwrap_or(&input.host)),
+        witnesses: if input.unwitnessed { vec![] } else { vec![witness] },
     };
-    let (network, endpoint) = (said.network.to_string(), said.endpoint.to_string());
+    let (network, endpoint) = (input.network.to_string(), input.endpoint.to_string());
     let content = AddressClaim {
         network,
         endpoint,
-        address: said.address,
+        address: input.address,
         claim,
     };
-    fact(node(&said.host), scope, content.key(), said.stamp, &content)
+    fact(node(&input.host), scope, content.key(), input.stamp, &content)
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use overlay::fact::{Binding, Vtep};
-use overlay::forwarding::{Forwarding, Group, Place, Port, Route, Router, Rule, Segment, Station};
+use overlay::forwarding::{FdbEntry, Forwarding, Group, Location, Port, Route, Router, Rule, Segment};
 use overlay::model::{Host, Ingress, Model, Verdict};
 use overlay::name::{Mac, Vni};
 use overlay::object::domain::{DefaultPolicy, Encapsulation};
@@ -30,7 +30,7 @@ pub(crate) const LAN: u64 = 7;
 pub(crate) const DMZ: u64 = 8;
 
 /// An endpoint: name, VNI, last part of its addresses, host, groups, and the prefixes behind it.
-type Who = (
+type EndpointRow = (
     &'static str,
     u64,
     u8,
@@ -39,7 +39,7 @@ type Who = (
     &'static [&'static str],
 );
 
-const ALL: [Who; 5] = [
+const ALL: [EndpointRow; 5] = [
     ("web", LAN, 5, "alpha", &[0], &[]),
     ("db", LAN, 6, "beta", &[1], &[]),
     ("app", DMZ, 5, "alpha", &[1], &[]),
@@ -62,12 +62,12 @@ pub(crate) fn campus(change: Change<'_>) -> Model {
         };
         (node(host), host_of)
     }));
-    alter(&mut model, change);
+    modify(&mut model, change);
     model
 }
 
 /// Applies a modification on both hosts.
-pub(crate) fn alter(model: &mut Model, change: Change<'_>) {
+pub(crate) fn modify(model: &mut Model, change: Change<'_>) {
     for host in ["alpha", "beta"] {
         let host = model.host_mut(node(host)).unwrap();
         change(host.domains.get_mut(&label("red")).unwrap());
@@ -75,7 +75,7 @@ pub(crate) fn alter(model: &mut Model, change: Change<'_>) {
 }
 
 /// Sets default deny with these rules.
-pub(crate) fn only(rules: &[Rule]) -> impl Fn(&mut Forwarding) + use<> {
+pub(crate) fn default_deny_with(rules: &[Rule]) -> impl Fn(&mut Forwarding) + use<> {
     let rules = rules.to_vec();
     move |domain| {
         domain.default_policy = DefaultPolicy::Deny;
@@ -155,14 +155,14 @@ fn forwarding(here: &str) -> Forwarding {
     forwarding
 }
 
-fn place(forwarding: &mut Forwarding, here: &str, (name, number, last, host, groups, prefixes): Who) {
+fn place(forwarding: &mut Forwarding, here: &str, (name, number, last, host, groups, prefixes): EndpointRow) {
     let (mac, vni, addresses) = (mac_of(name), vni(number), addresses(number, last));
-    let station = Station {
+    let station = FdbEntry {
         endpoint: label(name),
         place: if host == here {
-            Place::Here
+            Location::Here
         } else {
-            Place::Host(node(host))
+            Location::Host(node(host))
         },
         addresses: addresses.into_iter().chain([mac.link_local().into()]).collect(),
         prefixes: prefixes.iter().map(|prefix| prefix.parse().unwrap()).collect(),
@@ -238,8 +238,8 @@ pub(crate) fn outcome(verdict: &Verdict) -> String {
         }
         Verdict::Reply(_) => "reply".to_owned(),
         Verdict::Drop { reason, error } => {
-            let told = if error.is_some() { " and told" } else { "" };
-            format!("{}{told}", reason.name())
+            let suffix = if error.is_some() { " and told" } else { "" };
+            format!("{}{suffix}", reason.name())
         }
     }
 }

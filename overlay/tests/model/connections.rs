@@ -2,9 +2,9 @@
 
 use overlay::forwarding::{Action, Rule};
 
-use crate::campus::{at, campus, only, outcome, port};
-use crate::policy::{into, out};
-use crate::talk::{ACK, FIN, HIGH, RST, SYN, Talk, WEB};
+use crate::campus::{at, campus, default_deny_with, outcome, port};
+use crate::policy::{egress, ingress};
+use crate::talk::{ACK, CLIENT_PORT, FIN, Packets, RST, SERVER_PORT, SYN};
 
 /// Allows only web to open connections to app.
 fn one_way() -> Vec<Rule> {
@@ -12,22 +12,22 @@ fn one_way() -> Vec<Rule> {
         subject: Some(group),
         ..rule
     };
-    vec![subject(0, out(Action::Allow)), subject(1, into(Action::Allow))]
+    vec![subject(0, egress(Action::Allow)), subject(1, ingress(Action::Allow))]
 }
 
-fn forth() -> Talk {
-    Talk::routed("web", "10.0.0.5", "10.0.1.5")
+fn forward() -> Packets {
+    Packets::routed("web", "10.0.0.5", "10.0.1.5")
 }
 
-fn back() -> Talk {
-    Talk::routed("app", "10.0.1.5", "10.0.0.5")
+fn reverse() -> Packets {
+    Packets::routed("app", "10.0.1.5", "10.0.0.5")
 }
 
 type Step = (u64, &'static str, Vec<u8>, &'static str);
 
 #[track_caller]
-fn play(name: &str, rules: &[Rule], steps: Vec<Step>) {
-    let mut model = campus(&only(rules));
+fn run_sequence(name: &str, rules: &[Rule], steps: Vec<Step>) {
+    let mut model = campus(&default_deny_with(rules));
     for (number, (when, who, frame, expected)) in steps.into_iter().enumerate() {
         let verdict = model.from_endpoint(&port(who), &frame, at(when));
         assert_eq!(
@@ -40,9 +40,9 @@ fn play(name: &str, rules: &[Rule], steps: Vec<Step>) {
 
 #[test]
 fn tcp_connections_follow_flags_and_timeouts() {
-    let there = |flags| forth().tcp(HIGH, WEB, flags);
-    let here = |flags| back().tcp(WEB, HIGH, flags);
-    play(
+    let there = |flags| forward().tcp(CLIENT_PORT, SERVER_PORT, flags);
+    let here = |flags| reverse().tcp(SERVER_PORT, CLIENT_PORT, flags);
+    run_sequence(
         "a full connection",
         &one_way(),
         vec![
@@ -59,12 +59,12 @@ fn tcp_connections_follow_flags_and_timeouts() {
             (14_699, "app", here(ACK), "policy"),
         ],
     );
-    play(
+    run_sequence(
         "an unanswered SYN",
         &one_way(),
         vec![(0, "web", there(SYN), "to app"), (60, "app", here(SYN | ACK), "policy")],
     );
-    play(
+    run_sequence(
         "a connection picked up midstream",
         &one_way(),
         vec![
@@ -74,7 +74,7 @@ fn tcp_connections_follow_flags_and_timeouts() {
             (7_439, "app", here(ACK), "to web"),
         ],
     );
-    play(
+    run_sequence(
         "the initiator alone cannot establish a connection",
         &one_way(),
         vec![
@@ -84,7 +84,7 @@ fn tcp_connections_follow_flags_and_timeouts() {
             (62, "app", here(ACK), "policy"),
         ],
     );
-    play(
+    run_sequence(
         "a reset",
         &one_way(),
         vec![
@@ -96,7 +96,7 @@ fn tcp_connections_follow_flags_and_timeouts() {
             (19, "app", here(RST), "unrelated"),
         ],
     );
-    play(
+    run_sequence(
         "port reuse",
         &one_way(),
         vec![
@@ -114,8 +114,11 @@ fn tcp_connections_follow_flags_and_timeouts() {
 
 #[test]
 fn datagram_replies_need_a_live_matching_flow() {
-    let (there, here) = (forth().udp(HIGH, WEB, 8), back().udp(WEB, HIGH, 8));
-    play(
+    let (there, here) = (
+        forward().udp(CLIENT_PORT, SERVER_PORT, 8),
+        reverse().udp(SERVER_PORT, CLIENT_PORT, 8),
+    );
+    run_sequence(
         "a request and its replies",
         &one_way(),
         vec![
@@ -128,54 +131,55 @@ fn datagram_replies_need_a_live_matching_flow() {
             (838, "app", here, "policy"),
         ],
     );
-    play(
+    run_sequence(
         "another port",
         &one_way(),
         vec![
             (0, "web", there, "to app"),
-            (0, "app", back().udp(WEB + 1, HIGH, 8), "policy"),
-            (0, "web", forth().protocol(47), "to app"),
-            (0, "app", back().protocol(47), "to web"),
-            (0, "app", back().protocol(48), "policy"),
+            (0, "app", reverse().udp(SERVER_PORT + 1, CLIENT_PORT, 8), "policy"),
+            (0, "web", forward().protocol(47), "to app"),
+            (0, "app", reverse().protocol(47), "to web"),
+            (0, "app", reverse().protocol(48), "policy"),
         ],
     );
 }
 
 #[test]
 fn echo_replies_need_a_matching_request() {
-    play(
+    run_sequence(
         "ping",
         &one_way(),
         vec![
-            (0, "web", forth().echo(1, false), "to app"),
-            (0, "app", back().echo(2, true), "unrelated"),
-            (0, "app", back().echo(1, true), "to web"),
-            (0, "app", back().echo(1, false), "policy"),
-            (59, "app", back().echo(1, true), "to web"),
-            (118, "app", back().echo(1, true), "to web"),
-            (178, "app", back().echo(1, true), "unrelated"),
+            (0, "web", forward().echo(1, false), "to app"),
+            (0, "app", reverse().echo(2, true), "unrelated"),
+            (0, "app", reverse().echo(1, true), "to web"),
+            (0, "app", reverse().echo(1, false), "policy"),
+            (59, "app", reverse().echo(1, true), "to web"),
+            (118, "app", reverse().echo(1, true), "to web"),
+            (178, "app", reverse().echo(1, true), "unrelated"),
         ],
     );
-    let other = |talk: Talk| talk.icmp(13, 0, [0; 4], &[0; 12]);
-    play(
+    let other = |talk: Packets| talk.icmp(13, 0, [0; 4], &[0; 12]);
+    run_sequence(
         "ICMP other than echo is not tracked",
         &one_way(),
         vec![
-            (0, "web", other(forth()), "to app"),
-            (0, "app", other(back()), "policy"),
+            (0, "web", other(forward()), "to app"),
+            (0, "app", other(reverse()), "policy"),
         ],
     );
 }
 
 #[test]
 fn each_host_tracks_the_connection_itself() {
-    let mut model = campus(&only(&one_way()));
-    let frame = Talk::routed("web", "10.0.0.5", "10.0.1.6").tcp(HIGH, WEB, SYN);
-    let (_, verdict) = model.journey(&port("web"), &frame, at(0));
+    let mut model = campus(&default_deny_with(&one_way()));
+    let frame = Packets::routed("web", "10.0.0.5", "10.0.1.6").tcp(CLIENT_PORT, SERVER_PORT, SYN);
+    let (_, verdict) = model.forward_end_to_end(&port("web"), &frame, at(0));
     assert_eq!(outcome(&verdict), "to store");
-    let answer = Talk::routed("store", "10.0.1.6", "10.0.0.5");
-    let (_, verdict) = model.journey(&port("store"), &answer.tcp(WEB, HIGH, SYN | ACK), at(1));
+    let answer = Packets::routed("store", "10.0.1.6", "10.0.0.5");
+    let (_, verdict) =
+        model.forward_end_to_end(&port("store"), &answer.tcp(SERVER_PORT, CLIENT_PORT, SYN | ACK), at(1));
     assert_eq!(outcome(&verdict), "to web");
-    let (_, verdict) = model.journey(&port("store"), &answer.tcp(WEB, HIGH + 1, SYN), at(1));
+    let (_, verdict) = model.forward_end_to_end(&port("store"), &answer.tcp(SERVER_PORT, CLIENT_PORT + 1, SYN), at(1));
     assert_eq!(outcome(&verdict), "policy");
 }

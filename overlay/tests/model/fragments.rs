@@ -3,34 +3,34 @@
 use overlay::forwarding::{Action, Protocol, Rule};
 use overlay::model::Model;
 
-use crate::campus::{at, campus, only, outcome, port};
-use crate::policy::{into, out};
-use crate::talk::{HIGH, Talk, WEB};
+use crate::campus::{at, campus, default_deny_with, outcome, port};
+use crate::policy::{egress, ingress};
+use crate::talk::{CLIENT_PORT, Packets, SERVER_PORT};
 
 const UDP: u8 = 17;
 const TCP: u8 = 6;
 
-fn talk(v6: bool) -> Talk {
+fn talk(v6: bool) -> Packets {
     let (from, to) = if v6 {
         ("fd00::5", "fd01::5")
     } else {
         ("10.0.0.5", "10.0.1.5")
     };
-    Talk::routed("web", from, to)
+    Packets::routed("web", from, to)
 }
 
 /// The first bytes of a datagram to a port.
 fn udp(port: u16) -> Vec<u8> {
-    [&HIGH.to_be_bytes()[..], &port.to_be_bytes(), &[0; 12]].concat()
+    [&CLIENT_PORT.to_be_bytes()[..], &port.to_be_bytes(), &[0; 12]].concat()
 }
 
 fn web_only() -> Vec<Rule> {
     vec![
         Rule {
-            protocol: Protocol::Udp(WEB..=WEB),
-            ..out(Action::Allow)
+            protocol: Protocol::Udp(SERVER_PORT..=SERVER_PORT),
+            ..egress(Action::Allow)
         },
-        into(Action::Allow),
+        ingress(Action::Allow),
     ]
 }
 
@@ -43,10 +43,10 @@ fn later_fragments_need_an_allowed_first_fragment() {
     for v6 in [false, true] {
         let talk = talk(v6);
         let (first, later) = (
-            talk.fragment(UDP, 1, 0, true, &udp(WEB)),
+            talk.fragment(UDP, 1, 0, true, &udp(SERVER_PORT)),
             talk.fragment(UDP, 1, 2, false, &[0; 9]),
         );
-        let mut model = campus(&only(&web_only()));
+        let mut model = campus(&default_deny_with(&web_only()));
         assert_eq!(send(&mut model, 0, &later), "fragment_state", "before the first");
         assert_eq!(send(&mut model, 0, &first), "to app");
         assert_eq!(send(&mut model, 29, &later), "to app");
@@ -56,7 +56,7 @@ fn later_fragments_need_an_allowed_first_fragment() {
             "a fragment of another datagram"
         );
         assert_eq!(send(&mut model, 30, &later), "fragment_state", "too late");
-        let denied = talk.fragment(UDP, 3, 0, true, &udp(WEB + 1));
+        let denied = talk.fragment(UDP, 3, 0, true, &udp(SERVER_PORT + 1));
         assert_eq!(send(&mut model, 40, &denied), "policy");
         let later = talk.fragment(UDP, 3, 2, false, &[0; 9]);
         assert_eq!(
@@ -71,7 +71,11 @@ fn later_fragments_need_an_allowed_first_fragment() {
 fn later_fragments_cannot_overwrite_the_transport_header() {
     let mut syn = [0; 24];
     syn[13] = 2;
-    let table = [(TCP, syn.to_vec(), 3), (132, vec![0; 16], 2), (UDP, udp(WEB), 1)];
+    let table = [
+        (TCP, syn.to_vec(), 3),
+        (132, vec![0; 16], 2),
+        (UDP, udp(SERVER_PORT), 1),
+    ];
     for v6 in [false, true] {
         for (protocol, first, end) in &table {
             let mut model = campus(&|_| ());
@@ -105,12 +109,12 @@ fn first_fragment_must_hold_the_whole_transport_header() {
     }
     let frame = talk(true).fragment(icmp6, 1, 0, true, &[128, 0, 0, 0]);
     assert_eq!(send(&mut campus(&|_| ()), 0, &frame), "tiny_fragment");
-    let whole = talk(true).fragment(UDP, 1, 0, false, &udp(WEB)[..7]);
+    let whole = talk(true).fragment(UDP, 1, 0, false, &udp(SERVER_PORT)[..7]);
     assert_eq!(
         send(&mut campus(&|_| ()), 0, &whole),
         "truncated",
         "an atomic fragment is treated as a whole packet"
     );
-    let whole = talk(true).fragment(UDP, 1, 0, false, &udp(WEB));
-    assert_eq!(send(&mut campus(&only(&web_only())), 0, &whole), "to app");
+    let whole = talk(true).fragment(UDP, 1, 0, false, &udp(SERVER_PORT));
+    assert_eq!(send(&mut campus(&default_deny_with(&web_only())), 0, &whole), "to app");
 }

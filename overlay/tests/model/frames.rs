@@ -18,7 +18,7 @@ fn last_of(mac: [u8; 6]) -> u8 {
 /// A UDP packet over IPv4 to the workload that owns the MAC address `to`, or else to db.
 pub(crate) fn udp4(to: [u8; 6], from: &str, source: [u8; 4], port: u16, payload: usize) -> Vec<u8> {
     let mut targets = [last_of(to), 6, 5].into_iter();
-    let target = four(targets.find(|last| *last != source[3]).unwrap());
+    let target = lan_ipv4(targets.find(|last| *last != source[3]).unwrap());
     let builder = PacketBuilder::ethernet2(mac(from).octets(), to)
         .ipv4(source, target, 64)
         .udp(1000, port);
@@ -90,7 +90,7 @@ pub(crate) fn arp(to: [u8; 6], operation: u16, sender: (&str, [u8; 4]), target: 
 }
 
 /// The frame with some bytes changed.
-pub(crate) fn with(frame: &[u8], changes: &[(usize, u8)]) -> Vec<u8> {
+pub(crate) fn patched(frame: &[u8], changes: &[(usize, u8)]) -> Vec<u8> {
     let mut frame = frame.to_vec();
     for (at, byte) in changes {
         frame[*at] = *byte;
@@ -99,28 +99,28 @@ pub(crate) fn with(frame: &[u8], changes: &[(usize, u8)]) -> Vec<u8> {
 }
 
 /// Recomputes the frame's IPv4 header checksum.
-pub(crate) fn summed(mut frame: Vec<u8>) -> Vec<u8> {
+pub(crate) fn fix_checksum(mut frame: Vec<u8>) -> Vec<u8> {
     let header = Ipv4HeaderSlice::from_slice(&frame[14..]).unwrap().to_header();
     frame[24..26].copy_from_slice(&header.calc_header_checksum().to_be_bytes());
     frame
 }
 
 /// Inserts `count` IPv6 extension headers of one type before the upper-layer header.
-pub(crate) fn extended(frame: &[u8], kind: u8, count: usize) -> Vec<u8> {
+pub(crate) fn with_extension_headers(frame: &[u8], kind: u8, count: usize) -> Vec<u8> {
     let (mut extensions, upper) = (Vec::new(), frame[20]);
     for n in 0..count {
         let next = if n + 1 == count { upper } else { kind };
         extensions.extend([next, 0, 1, 4, 0, 0, 0, 0]);
     }
     let length = u16::from_be_bytes([frame[18], frame[19]]) + extensions.len() as u16;
-    let head = with(
+    let head = patched(
         &frame[..54],
         &[(18, (length >> 8) as u8), (19, length as u8), (20, kind)],
     );
     [&head, &extensions, &frame[54..]].concat()
 }
 
-pub(crate) fn four(last: u8) -> [u8; 4] {
+pub(crate) fn lan_ipv4(last: u8) -> [u8; 4] {
     [10, 0, 0, last]
 }
 

@@ -6,15 +6,15 @@ use std::collections::BTreeSet;
 use overlay::forwarding::{Action, Forwarding, Peer, Route, Rule};
 use overlay::model::Model;
 
-use crate::campus::{DMZ, alter, at, campus, mac_of, net, outcome, port};
+use crate::campus::{DMZ, at, campus, mac_of, modify, net, outcome, port};
 use crate::fabric::{label, received, sent};
 use crate::frames::{BROADCAST, tunnelled};
 use crate::lab::node;
-use crate::policy::{into, out};
-use crate::talk::{ACK, HIGH, SYN, Talk, WEB};
+use crate::policy::{egress, ingress};
+use crate::talk::{ACK, CLIENT_PORT, Packets, SERVER_PORT, SYN};
 
 /// Sets these rules, and keeps default allow.
-fn but(rules: &[Rule]) -> impl Fn(&mut Forwarding) + use<> {
+fn default_allow_with(rules: &[Rule]) -> impl Fn(&mut Forwarding) + use<> {
     let rules = rules.to_vec();
     move |domain| domain.rules = rules.clone()
 }
@@ -22,7 +22,7 @@ fn but(rules: &[Rule]) -> impl Fn(&mut Forwarding) + use<> {
 fn to_group(group: u16) -> Rule {
     Rule {
         peer: Peer::Group(group),
-        ..out(Action::Deny)
+        ..egress(Action::Deny)
     }
 }
 
@@ -50,7 +50,7 @@ fn destination_address_of_another_endpoint_is_dropped() {
     ];
     for (row, to, expected) in table {
         let from = if to.contains(':') { "fd01::5" } else { "10.0.1.5" };
-        let frame = Talk::direct("app", from, "store", to).udp(HIGH, WEB, 8);
+        let frame = Packets::direct("app", from, "store", to).udp(CLIENT_PORT, SERVER_PORT, 8);
         assert_eq!(outcome(&sent(&model, &port("app"), &frame)), expected, "{row}");
         let frame = [&BROADCAST[..], &frame[6..]].concat();
         let all = if expected == anothers || row == "its own" {
@@ -79,13 +79,13 @@ fn receiving_host_also_checks_the_destination_address() {
         ("10.9.1.1", "to app"),
         ("fe80::99", "to app"),
     ] {
-        let frame = Talk::direct("store", from(to), "app", to).udp(HIGH, WEB, 8);
+        let frame = Packets::direct("store", from(to), "app", to).udp(CLIENT_PORT, SERVER_PORT, 8);
         assert_eq!(arrives(&model, &frame), expected, "{to}");
     }
-    let everybody = Talk::direct("store", "10.0.1.6", "app", "10.0.1.5").udp(HIGH, WEB, 8);
-    let everybody = [&BROADCAST[..], &everybody[6..]].concat();
-    assert_eq!(arrives(&model, &everybody), "destination_address");
-    let routed = |to| Talk::from_router("app", "10.0.0.6", to).udp(HIGH, WEB, 8);
+    let broadcast = Packets::direct("store", "10.0.1.6", "app", "10.0.1.5").udp(CLIENT_PORT, SERVER_PORT, 8);
+    let broadcast = [&BROADCAST[..], &broadcast[6..]].concat();
+    assert_eq!(arrives(&model, &broadcast), "destination_address");
+    let routed = |to| Packets::from_router("app", "10.0.0.6", to).udp(CLIENT_PORT, SERVER_PORT, 8);
     assert_eq!(arrives(&model, &routed("10.0.1.5")), "to app");
     assert_eq!(arrives(&model, &routed("10.0.1.7")), "destination_address");
 }
@@ -96,21 +96,21 @@ fn receiving_host_also_checks_the_destination_address() {
 fn reply_to_another_endpoints_address_is_dropped() {
     let only_out = Rule {
         peer: Peer::Group(1),
-        ..into(Action::Deny)
+        ..ingress(Action::Deny)
     };
-    let mut model = campus(&but(&[only_out]));
+    let mut model = campus(&default_allow_with(&[only_out]));
     let from_beta = |frame: &[u8]| tunnelled("192.0.2.2", "192.0.2.1", 8, DMZ as u32, frame);
-    let opens = Talk::direct("app", "10.0.1.5", "store", "10.0.1.6").tcp(HIGH, WEB, SYN);
+    let opens = Packets::direct("app", "10.0.1.5", "store", "10.0.1.6").tcp(CLIENT_PORT, SERVER_PORT, SYN);
     assert_eq!(
         outcome(&model.from_endpoint(&port("app"), &opens, at(0))),
         "by beta in 8"
     );
-    let answer = Talk::direct("store", "10.0.1.6", "app", "10.0.1.5").tcp(WEB, HIGH, SYN | ACK);
+    let answer = Packets::direct("store", "10.0.1.6", "app", "10.0.1.5").tcp(SERVER_PORT, CLIENT_PORT, SYN | ACK);
     assert_eq!(
         outcome(&model.from_underlay(node("alpha"), &from_beta(&answer), at(0))),
         "to app"
     );
-    let to_another = Talk::direct("store", "10.0.1.6", "app", "10.0.1.7").tcp(WEB, HIGH, ACK);
+    let to_another = Packets::direct("store", "10.0.1.6", "app", "10.0.1.7").tcp(SERVER_PORT, CLIENT_PORT, ACK);
     assert_eq!(
         outcome(&model.from_underlay(node("alpha"), &from_beta(&to_another), at(0))),
         "destination_address"
@@ -121,15 +121,15 @@ fn reply_to_another_endpoints_address_is_dropped() {
 fn rules_match_the_groups_of_the_actual_sender_and_receiver() {
     let of = |group| Rule {
         subject: Some(group),
-        ..out(Action::Deny)
+        ..egress(Action::Deny)
     };
     let of_receiver = |group| Rule {
         subject: Some(group),
-        ..into(Action::Deny)
+        ..ingress(Action::Deny)
     };
     let app = |to: &str, address: &str| {
         let from = if address.contains(':') { "fe80::77" } else { "10.0.1.5" };
-        Talk::direct("app", from, to, address).udp(HIGH, WEB, 8)
+        Packets::direct("app", from, to, address).udp(CLIENT_PORT, SERVER_PORT, 8)
     };
     let on = "by beta in 8";
     let table = [
@@ -163,16 +163,16 @@ fn rules_match_the_groups_of_the_actual_sender_and_receiver() {
     ];
     for (row, rule, frame, expected) in table {
         assert_eq!(
-            outcome(&sent(&campus(&but(&[rule])), &port("app"), &frame)),
+            outcome(&sent(&campus(&default_allow_with(&[rule])), &port("app"), &frame)),
             expected,
             "{row}"
         );
     }
-    let from = Talk::direct("store", "fe80::66", "app", "fe80::55").udp(HIGH, WEB, 8);
-    let behind = Talk::direct("gate", "10.9.1.1", "app", "10.0.1.99").udp(HIGH, WEB, 8);
+    let from = Packets::direct("store", "fe80::66", "app", "fe80::55").udp(CLIENT_PORT, SERVER_PORT, 8);
+    let behind = Packets::direct("gate", "10.9.1.1", "app", "10.0.1.99").udp(CLIENT_PORT, SERVER_PORT, 8);
     let from_group = |group| Rule {
         peer: Peer::Group(group),
-        ..into(Action::Deny)
+        ..ingress(Action::Deny)
     };
     let table = [
         ("the receiver's group", of_receiver(1), &from, "policy"),
@@ -182,7 +182,7 @@ fn rules_match_the_groups_of_the_actual_sender_and_receiver() {
         ("not the sender's group", from_group(1), &behind, "to app"),
     ];
     for (row, rule, frame, expected) in table {
-        assert_eq!(arrives(&campus(&but(&[rule])), frame), expected, "{row}");
+        assert_eq!(arrives(&campus(&default_allow_with(&[rule])), frame), expected, "{row}");
     }
 }
 
@@ -195,9 +195,9 @@ fn route_may_send_an_endpoints_address_to_another_next_hop() {
         router.routes.insert(net("10.0.1.6/32"), Route::Via(hops));
     };
     let mut model = campus(&before_store);
-    let routed = Talk::routed("web", "10.0.0.5", "10.0.1.6").udp(HIGH, WEB, 8);
+    let routed = Packets::routed("web", "10.0.0.5", "10.0.1.6").udp(CLIENT_PORT, SERVER_PORT, 8);
     assert_eq!(outcome(&sent(&model, &port("web"), &routed)), "to app");
-    let from_beta = Talk::from_router("app", "10.0.0.6", "10.0.1.6").udp(HIGH, WEB, 8);
+    let from_beta = Packets::from_router("app", "10.0.0.6", "10.0.1.6").udp(CLIENT_PORT, SERVER_PORT, 8);
     assert_eq!(arrives(&model, &from_beta), "to app");
     let lies = [&mac_of("app").octets()[..], &mac_of("store").octets(), &from_beta[12..]].concat();
     assert_eq!(
@@ -205,7 +205,7 @@ fn route_may_send_an_endpoints_address_to_another_next_hop() {
         "wrong_vtep",
         "only frames from the router's MAC count as routed"
     );
-    alter(&mut model, &but(&[to_group(1)]));
+    modify(&mut model, &default_allow_with(&[to_group(1)]));
     assert_eq!(
         outcome(&sent(&model, &port("web"), &routed)),
         "policy",

@@ -5,74 +5,74 @@ use std::net::Ipv6Addr;
 use overlay::model::{Ingress, Reason, Verdict};
 
 use crate::fabric::{DB, HOST_SIDE, LINK_LOCAL, WEB, drop, fabric, mac, sent, web};
-use crate::frames::{BROADCAST, advertisement, arp, extended, four, solicitation, with};
+use crate::frames::{BROADCAST, advertisement, arp, lan_ipv4, patched, solicitation, with_extension_headers};
 
 #[test]
 fn workload_arp_is_validated_and_answered() {
-    let request = arp(BROADCAST, 1, (WEB, four(5)), four(6));
+    let request = arp(BROADCAST, 1, (WEB, lan_ipv4(5)), lan_ipv4(6));
     let table = [
         ("A1", request[..41].to_vec(), drop(Reason::Truncated)),
-        ("A2 hardware", with(&request, &[(15, 6)]), drop(Reason::Malformed)),
-        ("A2 protocol", with(&request, &[(16, 0x86)]), drop(Reason::Malformed)),
+        ("A2 hardware", patched(&request, &[(15, 6)]), drop(Reason::Malformed)),
+        ("A2 protocol", patched(&request, &[(16, 0x86)]), drop(Reason::Malformed)),
         (
             "A2 hardware length",
-            with(&request, &[(18, 255)]),
+            patched(&request, &[(18, 255)]),
             drop(Reason::Malformed),
         ),
         (
             "A2 protocol length",
-            with(&request, &[(19, 2)]),
+            patched(&request, &[(19, 2)]),
             drop(Reason::Malformed),
         ),
-        ("A2 operation", with(&request, &[(21, 3)]), drop(Reason::Malformed)),
+        ("A2 operation", patched(&request, &[(21, 3)]), drop(Reason::Malformed)),
         (
             "A3",
-            arp(BROADCAST, 1, (DB, four(5)), four(6)),
+            arp(BROADCAST, 1, (DB, lan_ipv4(5)), lan_ipv4(6)),
             drop(Reason::NeighbourSpoof),
         ),
         (
             "A4",
-            arp(BROADCAST, 1, (WEB, four(6)), four(7)),
+            arp(BROADCAST, 1, (WEB, lan_ipv4(6)), lan_ipv4(7)),
             drop(Reason::NeighbourSpoof),
         ),
         (
             "A4 answer",
-            arp(mac(DB).octets(), 2, (WEB, four(7)), four(6)),
+            arp(mac(DB).octets(), 2, (WEB, lan_ipv4(7)), lan_ipv4(6)),
             drop(Reason::NeighbourSpoof),
         ),
         (
             "A4 answer for nobody",
-            arp(BROADCAST, 2, (WEB, [0; 4]), four(6)),
+            arp(BROADCAST, 2, (WEB, [0; 4]), lan_ipv4(6)),
             drop(Reason::NeighbourSpoof),
         ),
         (
             "A5 answer",
-            arp(BROADCAST, 2, (WEB, four(5)), four(6)),
+            arp(BROADCAST, 2, (WEB, lan_ipv4(5)), lan_ipv4(6)),
             drop(Reason::Gratuitous),
         ),
         (
             "A5 announcement",
-            arp(BROADCAST, 1, (WEB, four(5)), four(5)),
+            arp(BROADCAST, 1, (WEB, lan_ipv4(5)), lan_ipv4(5)),
             drop(Reason::Gratuitous),
         ),
         (
             "A6 probe",
-            arp(BROADCAST, 1, (WEB, [0; 4]), four(5)),
+            arp(BROADCAST, 1, (WEB, [0; 4]), lan_ipv4(5)),
             drop(Reason::DadProbe),
         ),
         (
             "A7 nobody",
-            arp(BROADCAST, 1, (WEB, four(5)), four(77)),
+            arp(BROADCAST, 1, (WEB, lan_ipv4(5)), lan_ipv4(77)),
             drop(Reason::UnknownNeighbour),
         ),
         (
             "A7 the gateway",
-            arp(BROADCAST, 1, (WEB, four(5)), four(1)),
+            arp(BROADCAST, 1, (WEB, lan_ipv4(5)), lan_ipv4(1)),
             drop(Reason::UnknownNeighbour),
         ),
         (
             "P4 to the host",
-            arp(mac(HOST_SIDE).octets(), 1, (WEB, four(5)), four(6)),
+            arp(mac(HOST_SIDE).octets(), 1, (WEB, lan_ipv4(5)), lan_ipv4(6)),
             drop(Reason::HostLink),
         ),
     ];
@@ -80,10 +80,14 @@ fn workload_arp_is_validated_and_answered() {
     for (row, frame, expected) in table {
         assert_eq!(sent(&model, &web("red"), &frame), expected, "{row}");
     }
-    for (asker, to) in [(four(5), BROADCAST), ([0; 4], BROADCAST), (four(5), mac(DB).octets())] {
-        let frame = arp(to, 1, (WEB, asker), four(6));
+    for (requester, to) in [
+        (lan_ipv4(5), BROADCAST),
+        ([0; 4], BROADCAST),
+        (lan_ipv4(5), mac(DB).octets()),
+    ] {
+        let frame = arp(to, 1, (WEB, requester), lan_ipv4(6));
         let Verdict::Reply(reply) = sent(&model, &web("red"), &frame) else {
-            panic!("{asker:?}")
+            panic!("{requester:?}")
         };
         let seen = etherparse::SlicedPacket::from_ethernet(&reply).unwrap();
         let Some(etherparse::NetSlice::Arp(seen)) = seen.net else {
@@ -96,11 +100,11 @@ fn workload_arp_is_validated_and_answered() {
         assert_eq!(seen.operation(), etherparse::ArpOperation::REPLY);
         assert_eq!(
             (seen.sender_hw_addr(), seen.sender_protocol_addr()),
-            (&mac(DB).octets()[..], &four(6)[..])
+            (&mac(DB).octets()[..], &lan_ipv4(6)[..])
         );
         assert_eq!(
             (seen.target_hw_addr(), seen.target_protocol_addr()),
-            (&mac(WEB).octets()[..], &asker[..])
+            (&mac(WEB).octets()[..], &requester[..])
         );
         assert_eq!(reply.len(), 42);
     }
@@ -111,15 +115,19 @@ fn workload_neighbour_discovery_is_validated() {
     let good = solicitation("fd00::5", "fd00::6");
     let host = mac(HOST_SIDE).link_local().to_string();
     let table = [
-        ("N1 hop limit", with(&good, &[(21, 254)]), drop(Reason::Malformed)),
-        ("N1 code", with(&good, &[(55, 1)]), drop(Reason::Malformed)),
-        ("N1 behind options", extended(&good, 60, 1), drop(Reason::Malformed)),
+        ("N1 hop limit", patched(&good, &[(21, 254)]), drop(Reason::Malformed)),
+        ("N1 code", patched(&good, &[(55, 1)]), drop(Reason::Malformed)),
         (
-            "N1 in a fragment",
-            with(&extended(&good, 44, 1), &[(56, 0), (57, 1)]),
+            "N1 behind options",
+            with_extension_headers(&good, 60, 1),
             drop(Reason::Malformed),
         ),
-        ("N2", with(&good, &[(19, 23)]), drop(Reason::Truncated)),
+        (
+            "N1 in a fragment",
+            patched(&with_extension_headers(&good, 44, 1), &[(56, 0), (57, 1)]),
+            drop(Reason::Malformed),
+        ),
+        ("N2", patched(&good, &[(19, 23)]), drop(Reason::Truncated)),
         ("N3", solicitation("fd00::5", "ff02::1"), drop(Reason::Malformed)),
         ("N4", advertisement("fd00::5", "fd00::5"), drop(Reason::Gratuitous)),
         (
@@ -162,16 +170,16 @@ fn workload_neighbour_discovery_is_validated() {
 fn generated_neighbour_advertisements_are_correct() {
     let model = fabric();
     let all_nodes = ([0x33, 0x33, 0, 0, 0, 1], "ff02::1".parse::<Ipv6Addr>().unwrap(), 0x20);
-    let to_asker = |address: &str| (mac(WEB).octets(), address.parse::<Ipv6Addr>().unwrap(), 0x60);
+    let to_requester = |address: &str| (mac(WEB).octets(), address.parse::<Ipv6Addr>().unwrap(), 0x60);
     let table = [
-        ("fd00::5", "fd00::6", to_asker("fd00::5")),
-        (LINK_LOCAL, "fe80::ff:fe00:6", to_asker(LINK_LOCAL)),
+        ("fd00::5", "fd00::6", to_requester("fd00::5")),
+        (LINK_LOCAL, "fe80::ff:fe00:6", to_requester(LINK_LOCAL)),
         ("::", "fd00::6", all_nodes),
     ];
-    for (asker, target, (to_mac, to, flags)) in table {
-        let verdict = sent(&model, &web("red"), &solicitation(asker, target));
+    for (requester, target, (to_mac, to, flags)) in table {
+        let verdict = sent(&model, &web("red"), &solicitation(requester, target));
         let Verdict::Reply(reply) = verdict else {
-            panic!("{asker} {target}: {verdict:?}")
+            panic!("{requester} {target}: {verdict:?}")
         };
         let seen = etherparse::SlicedPacket::from_ethernet(&reply).unwrap();
         let (Some(etherparse::NetSlice::Ipv6(ip)), Some(etherparse::TransportSlice::Icmpv6(icmp))) =

@@ -3,9 +3,9 @@
 use overlay::forwarding::{Action, Direction, Peer, Protocol, Rule};
 use overlay::model::Model;
 
-use crate::campus::{alter, at, campus, net, only, outcome, port};
+use crate::campus::{at, campus, default_deny_with, modify, net, outcome, port};
 use crate::fabric::{label, sent};
-use crate::talk::{ACK, HIGH, SYN, Talk, WEB};
+use crate::talk::{ACK, CLIENT_PORT, Packets, SERVER_PORT, SYN};
 
 pub(crate) fn rule(direction: Direction, action: Action) -> Rule {
     Rule {
@@ -21,17 +21,17 @@ pub(crate) fn rule(direction: Direction, action: Action) -> Rule {
     }
 }
 
-pub(crate) fn out(action: Action) -> Rule {
+pub(crate) fn egress(action: Action) -> Rule {
     rule(Direction::Egress, action)
 }
 
-pub(crate) fn into(action: Action) -> Rule {
+pub(crate) fn ingress(action: Action) -> Rule {
     rule(Direction::Ingress, action)
 }
 
 /// Sends UDP from web (group 0) to app (group 1) on the same host, so both egress and ingress rules are evaluated.
 fn web_to_app(model: &Model) -> String {
-    let frame = Talk::routed("web", "10.0.0.5", "10.0.1.5").udp(HIGH, WEB, 8);
+    let frame = Packets::routed("web", "10.0.0.5", "10.0.1.5").udp(CLIENT_PORT, SERVER_PORT, 8);
     outcome(&sent(model, &port("web"), &frame))
 }
 
@@ -44,7 +44,7 @@ fn packet_needs_both_egress_and_ingress_to_allow_it() {
     };
     let peer = |peer, rule: Rule| Rule { peer, ..rule };
     let speaks = |protocol, rule: Rule| Rule { protocol, ..rule };
-    let (any_out, any_in) = (out(Allow), into(Allow));
+    let (any_out, any_in) = (egress(Allow), ingress(Allow));
     let prefix = |text: &str| Peer::Prefix(net(text));
     let table: Vec<(&str, Vec<Rule>, bool)> = vec![
         ("none", vec![], false),
@@ -112,7 +112,10 @@ fn packet_needs_both_egress_and_ingress_to_allow_it() {
         ),
         (
             "the source port",
-            vec![speaks(Protocol::Udp(HIGH..=HIGH), any_out.clone()), any_in.clone()],
+            vec![
+                speaks(Protocol::Udp(CLIENT_PORT..=CLIENT_PORT), any_out.clone()),
+                any_in.clone(),
+            ],
             false,
         ),
         (
@@ -132,27 +135,31 @@ fn packet_needs_both_egress_and_ingress_to_allow_it() {
         ),
         (
             "an earlier deny",
-            vec![out(Deny), any_out.clone(), any_in.clone()],
+            vec![egress(Deny), any_out.clone(), any_in.clone()],
             false,
         ),
-        ("a later deny", vec![any_out.clone(), any_in.clone(), out(Deny)], true),
+        (
+            "a later deny",
+            vec![any_out.clone(), any_in.clone(), egress(Deny)],
+            true,
+        ),
         (
             "an earlier deny for another group",
-            vec![subject(1, out(Deny)), any_out.clone(), any_in.clone()],
+            vec![subject(1, egress(Deny)), any_out.clone(), any_in.clone()],
             true,
         ),
         (
             "audit decides nothing",
-            vec![out(Audit), any_out.clone(), into(Audit), any_in.clone()],
+            vec![egress(Audit), any_out.clone(), ingress(Audit), any_in.clone()],
             true,
         ),
-        ("audit alone", vec![out(Audit), into(Audit)], false),
+        ("audit alone", vec![egress(Audit), ingress(Audit)], false),
     ];
     for (row, rules, allowed) in table {
         let expected = if allowed { "to app" } else { "policy" };
-        assert_eq!(web_to_app(&campus(&only(&rules))), expected, "{row}");
+        assert_eq!(web_to_app(&campus(&default_deny_with(&rules))), expected, "{row}");
     }
-    let denied = campus(&|domain| domain.rules = vec![out(Deny)]);
+    let denied = campus(&|domain| domain.rules = vec![egress(Deny)]);
     assert_eq!(web_to_app(&denied), "policy", "the default allows, a rule denies");
 }
 
@@ -162,11 +169,11 @@ fn concurrent_policy_versions_allow_only_if_all_allow() {
     let of = |version, action| Rule {
         version,
         versions: 2,
-        ..out(action)
+        ..egress(action)
     };
     let next = |action| Rule {
         policy: label("q"),
-        ..out(action)
+        ..egress(action)
     };
     let tcp = |rule: Rule| Rule {
         protocol: Protocol::Tcp(1..=1),
@@ -218,9 +225,9 @@ fn concurrent_policy_versions_allow_only_if_all_allow() {
         ),
     ];
     for (row, rules, allowed) in table {
-        let rules = [rules, vec![into(Allow)]].concat();
+        let rules = [rules, vec![ingress(Allow)]].concat();
         let expected = if allowed { "to app" } else { "policy" };
-        assert_eq!(web_to_app(&campus(&only(&rules))), expected, "{row}");
+        assert_eq!(web_to_app(&campus(&default_deny_with(&rules))), expected, "{row}");
     }
 }
 
@@ -228,15 +235,16 @@ fn concurrent_policy_versions_allow_only_if_all_allow() {
 fn icmp_rules_match_type_and_code() {
     let only_icmp = |kind, code| {
         let protocol = Protocol::Icmp(kind, code);
-        campus(&only(&[
+        campus(&default_deny_with(&[
             Rule {
                 protocol: protocol.clone(),
-                ..out(Action::Allow)
+                ..egress(Action::Allow)
             },
-            into(Action::Allow),
+            ingress(Action::Allow),
         ]))
     };
-    let [v4, v6] = [("10.0.0.5", "10.0.1.5"), ("fd00::5", "fd01::5")].map(|(from, to)| Talk::routed("web", from, to));
+    let [v4, v6] =
+        [("10.0.0.5", "10.0.1.5"), ("fd00::5", "fd01::5")].map(|(from, to)| Packets::routed("web", from, to));
     let table = [
         ("all", None, None, v4.echo(1, false), "to app"),
         ("all, IPv6", None, None, v6.echo(1, false), "to app"),
@@ -273,16 +281,16 @@ fn icmp_rules_match_type_and_code() {
 fn prefixes_behind_an_endpoint_share_its_groups() {
     let to_gate = |group| Rule {
         peer: Peer::Group(group),
-        ..out(Action::Allow)
+        ..egress(Action::Allow)
     };
     let of_gate = |group| Rule {
         subject: Some(group),
-        ..out(Action::Allow)
+        ..egress(Action::Allow)
     };
-    let to = Talk::routed("web", "10.0.0.5", "10.9.1.1").udp(HIGH, WEB, 8);
-    let from = Talk::routed("gate", "10.9.1.1", "10.0.0.5").udp(HIGH, WEB, 8);
+    let to = Packets::routed("web", "10.0.0.5", "10.9.1.1").udp(CLIENT_PORT, SERVER_PORT, 8);
+    let from = Packets::routed("gate", "10.9.1.1", "10.0.0.5").udp(CLIENT_PORT, SERVER_PORT, 8);
     for (group, ours) in [(2, true), (1, false)] {
-        let outcome_of = |rule, name, frame| outcome(&sent(&campus(&only(&[rule])), &port(name), frame));
+        let outcome_of = |rule, name, frame| outcome(&sent(&campus(&default_deny_with(&[rule])), &port(name), frame));
         assert_eq!(outcome_of(to_gate(group), "web", &to) == "by beta in 8", ours);
         assert_eq!(outcome_of(of_gate(group), "gate", &from) == "by alpha in 7", ours);
     }
@@ -291,31 +299,43 @@ fn prefixes_behind_an_endpoint_share_its_groups() {
 #[test]
 fn policy_change_applies_to_established_connections() {
     let mut model = campus(&|_| ());
-    let forth = Talk::routed("web", "10.0.0.5", "10.0.1.5");
-    let back = Talk::routed("app", "10.0.1.5", "10.0.0.5");
+    let forth = Packets::routed("web", "10.0.0.5", "10.0.1.5");
+    let back = Packets::routed("app", "10.0.1.5", "10.0.0.5");
     let step =
         |model: &mut Model, name: &str, frame: Vec<u8>| outcome(&model.from_endpoint(&port(name), &frame, at(1)));
-    let allow = only(&[out(Action::Allow), into(Action::Allow)]);
-    let deny = only(&[
+    let allow = default_deny_with(&[egress(Action::Allow), ingress(Action::Allow)]);
+    let deny = default_deny_with(&[
         Rule {
             subject: Some(0),
-            ..out(Action::Deny)
+            ..egress(Action::Deny)
         },
-        out(Action::Allow),
-        into(Action::Allow),
+        egress(Action::Allow),
+        ingress(Action::Allow),
     ]);
-    alter(&mut model, &allow);
-    assert_eq!(step(&mut model, "web", forth.tcp(HIGH, WEB, SYN)), "to app");
-    assert_eq!(step(&mut model, "app", back.tcp(WEB, HIGH, SYN | ACK)), "to web");
-    alter(&mut model, &deny);
+    modify(&mut model, &allow);
+    assert_eq!(
+        step(&mut model, "web", forth.tcp(CLIENT_PORT, SERVER_PORT, SYN)),
+        "to app"
+    );
+    assert_eq!(
+        step(&mut model, "app", back.tcp(SERVER_PORT, CLIENT_PORT, SYN | ACK)),
+        "to web"
+    );
+    modify(&mut model, &deny);
     for _ in 0..2 {
-        assert_eq!(step(&mut model, "web", forth.tcp(HIGH, WEB, ACK)), "policy");
         assert_eq!(
-            step(&mut model, "app", back.tcp(WEB, HIGH, ACK)),
+            step(&mut model, "web", forth.tcp(CLIENT_PORT, SERVER_PORT, ACK)),
+            "policy"
+        );
+        assert_eq!(
+            step(&mut model, "app", back.tcp(SERVER_PORT, CLIENT_PORT, ACK)),
             "policy",
             "a reply must not open a connection of its own"
         );
     }
-    alter(&mut model, &allow);
-    assert_eq!(step(&mut model, "web", forth.tcp(HIGH, WEB, ACK)), "to app");
+    modify(&mut model, &allow);
+    assert_eq!(
+        step(&mut model, "web", forth.tcp(CLIENT_PORT, SERVER_PORT, ACK)),
+        "to app"
+    );
 }

@@ -9,27 +9,27 @@ use overlay::model::Verdict;
 
 use crate::campus::{LAN, ROUTER, campus, mac_of, net, outcome, port};
 use crate::fabric::{label, mac, received, sent};
-use crate::frames::{tunnelled, with};
+use crate::frames::{patched, tunnelled};
 use crate::lab::node;
-use crate::talk::{HIGH, SYN, Talk, WEB};
+use crate::talk::{CLIENT_PORT, Packets, SERVER_PORT, SYN};
 
-fn web(destination: &str) -> Talk {
+fn web(destination: &str) -> Packets {
     let source = if destination.contains(':') {
         "fd00::5"
     } else {
         "10.0.0.5"
     };
-    Talk::routed("web", source, destination)
+    Packets::routed("web", source, destination)
 }
 
 fn udp(destination: &str) -> Vec<u8> {
-    web(destination).udp(HIGH, WEB, 8)
+    web(destination).udp(CLIENT_PORT, SERVER_PORT, 8)
 }
 
 #[test]
 fn router_answers_forwards_or_drops_frames() {
     let echo = web("10.0.0.1").echo(1, false);
-    let mut options = with(&echo, &[(14, 0x46), (17, echo[17] + 4)]);
+    let mut options = patched(&echo, &[(14, 0x46), (17, echo[17] + 4)]);
     options.splice(34..34, [1, 1, 1, 0]);
     let link_local = mac(ROUTER).link_local().to_string();
     let own = mac_of("web").link_local().to_string();
@@ -39,25 +39,29 @@ fn router_answers_forwards_or_drops_frames() {
         ("R1 IPv6", web("fd00::1").echo(1, false), "reply"),
         (
             "R1 link-local",
-            Talk::routed("web", &own, &link_local).echo(1, false),
+            Packets::routed("web", &own, &link_local).echo(1, false),
             "reply",
         ),
         ("R1 TTL 1", web("10.0.0.1").hops(1).echo(1, false), "reply"),
         ("R1 no request", web("10.0.0.1").echo(1, true), "router_port"),
         ("R1 UDP", udp("10.0.0.1"), "router_port"),
         ("R1 options", options, "router_port"),
-        ("R1 a fragment", with(&echo, &[(20, 0x20)]), "router_port"),
+        ("R1 a fragment", patched(&echo, &[(20, 0x20)]), "router_port"),
         ("R2 destination", udp("169.254.1.1"), "unroutable"),
         ("R2 destination, IPv6", udp("fe80::1234"), "unroutable"),
         (
             "R2 source",
-            Talk::routed("web", &own, "fd01::5").udp(HIGH, WEB, 8),
+            Packets::routed("web", &own, "fd01::5").udp(CLIENT_PORT, SERVER_PORT, 8),
             "unroutable",
         ),
-        ("R3", web("10.0.1.5").hops(1).udp(HIGH, WEB, 8), "ttl_exceeded and told"),
+        (
+            "R3",
+            web("10.0.1.5").hops(1).udp(CLIENT_PORT, SERVER_PORT, 8),
+            "ttl_exceeded and told",
+        ),
         (
             "R3 IPv6",
-            web("fd01::5").hops(1).udp(HIGH, WEB, 8),
+            web("fd01::5").hops(1).udp(CLIENT_PORT, SERVER_PORT, 8),
             "ttl_exceeded and told",
         ),
         ("R4 none", udp("10.5.0.1"), "unroutable and told"),
@@ -80,8 +84,12 @@ fn router_answers_forwards_or_drops_frames() {
         ("M1 broadcast", udp("255.255.255.255"), "martian"),
         ("M1 mapped", udp("::ffff:10.0.1.5"), "martian"),
         ("M1 ::1", udp("::1"), "martian"),
-        ("G1", web("10.0.1.5").tcp(HIGH, WEB, SYN | 1), "tcp_flags"),
-        ("G1 none", web("10.0.1.5").tcp(HIGH, WEB, 0), "tcp_flags"),
+        (
+            "G1",
+            web("10.0.1.5").tcp(CLIENT_PORT, SERVER_PORT, SYN | 1),
+            "tcp_flags",
+        ),
+        ("G1 none", web("10.0.1.5").tcp(CLIENT_PORT, SERVER_PORT, 0), "tcp_flags"),
     ];
     let model = campus(&|_| ());
     for (row, frame, expected) in table {
@@ -160,7 +168,7 @@ fn ecmp_spreads_flows_and_keeps_each_on_one_hop() {
     let mut taken = BTreeSet::new();
     for flow in 0..64 {
         let way = |payload| {
-            let frame = web("10.4.0.1").udp(HIGH + flow, WEB, payload);
+            let frame = web("10.4.0.1").udp(CLIENT_PORT + flow, SERVER_PORT, payload);
             match sent(&model, &port("web"), &frame) {
                 Verdict::Deliver { frame, .. } | Verdict::Encapsulate { frame, .. } => frame[..6].to_vec(),
                 other => panic!("{other:?}"),
@@ -188,7 +196,7 @@ fn ecmp_spreads_flows_and_keeps_each_on_one_hop() {
 
 #[test]
 fn routed_frame_must_come_from_the_host_of_its_source() {
-    let to_web = |source: &str| Talk::from_router("web", source, "10.0.0.5").udp(WEB, HIGH, 8);
+    let to_web = |source: &str| Packets::from_router("web", source, "10.0.0.5").udp(SERVER_PORT, CLIENT_PORT, 8);
     let table = [
         ("Q1 of store", to_web("10.0.1.6"), "to web"),
         ("Q1 of db, in the same network", to_web("10.0.0.6"), "to web"),
@@ -204,7 +212,7 @@ fn routed_frame_must_come_from_the_host_of_its_source() {
         ),
         ("Q3 blackhole", to_web("10.8.0.1"), "wrong_vtep"),
         ("Q3 no route", to_web("10.5.0.1"), "wrong_vtep"),
-        ("T15", with(&to_web("10.0.1.6"), &[(4, 0), (5, 1)]), "not_here"),
+        ("T15", patched(&to_web("10.0.1.6"), &[(4, 0), (5, 1)]), "not_here"),
     ];
     let model = campus(&|_| ());
     for (row, inner, expected) in table {
@@ -216,15 +224,15 @@ fn routed_frame_must_come_from_the_host_of_its_source() {
 #[test]
 fn workload_cannot_spoof_the_router_or_foreign_prefixes() {
     let model = campus(&|_| ());
-    let spoofed = Talk::direct("web", "10.0.0.1", "db", "10.0.0.6").udp(HIGH, WEB, 8);
+    let spoofed = Packets::direct("web", "10.0.0.1", "db", "10.0.0.6").udp(CLIENT_PORT, SERVER_PORT, 8);
     assert_eq!(outcome(&sent(&model, &port("web"), &spoofed)), "source_address");
-    let link_local = Talk::direct("web", "fe80::abcd", "db", "fd00::6").udp(HIGH, WEB, 8);
+    let link_local = Packets::direct("web", "fe80::abcd", "db", "fd00::6").udp(CLIENT_PORT, SERVER_PORT, 8);
     assert_eq!(outcome(&sent(&model, &port("web"), &link_local)), "by beta in 7");
     let routers = mac(ROUTER).link_local().to_string();
-    let link_local = Talk::direct("web", &routers, "db", "fd00::6").udp(HIGH, WEB, 8);
+    let link_local = Packets::direct("web", &routers, "db", "fd00::6").udp(CLIENT_PORT, SERVER_PORT, 8);
     assert_eq!(outcome(&sent(&model, &port("web"), &link_local)), "source_address");
-    let behind = Talk::direct("gate", "10.9.1.1", "store", "10.0.1.6").udp(HIGH, WEB, 8);
+    let behind = Packets::direct("gate", "10.9.1.1", "store", "10.0.1.6").udp(CLIENT_PORT, SERVER_PORT, 8);
     assert_eq!(outcome(&sent(&model, &port("gate"), &behind)), "to store");
-    let behind = Talk::direct("gate", "10.10.1.1", "store", "10.0.1.6").udp(HIGH, WEB, 8);
+    let behind = Packets::direct("gate", "10.10.1.1", "store", "10.0.1.6").udp(CLIENT_PORT, SERVER_PORT, 8);
     assert_eq!(outcome(&sent(&model, &port("gate"), &behind)), "source_address");
 }

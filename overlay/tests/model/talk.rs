@@ -12,19 +12,19 @@ pub(crate) const SYN: u8 = 0x02;
 pub(crate) const RST: u8 = 0x04;
 pub(crate) const ACK: u8 = 0x10;
 /// An ephemeral client port, and a server port.
-pub(crate) const HIGH: u16 = 40_000;
-pub(crate) const WEB: u16 = 80;
+pub(crate) const CLIENT_PORT: u16 = 40_000;
+pub(crate) const SERVER_PORT: u16 = 80;
 
 /// A packet builder for a source and destination, addressed either to the router or directly to an endpoint.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Talk {
+pub(crate) struct Packets {
     macs: ([u8; 6], [u8; 6]),
     source: IpAddr,
     destination: IpAddr,
     hops: u8,
 }
 
-impl Talk {
+impl Packets {
     pub(crate) fn routed(from: &str, source: &str, destination: &str) -> Self {
         Self {
             macs: (mac_of(from).octets(), mac(ROUTER).octets()),

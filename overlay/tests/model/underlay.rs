@@ -3,7 +3,7 @@
 use overlay::model::{Reason, Verdict};
 
 use crate::fabric::{CACHE, DB, NOBODY, WEB, deliver, drop, fabric, mac, received};
-use crate::frames::{BROADCAST, advertisement, arp, four, icmp6, summed, tunnelled, udp4, udp6, with};
+use crate::frames::{BROADCAST, advertisement, arp, fix_checksum, icmp6, lan_ipv4, patched, tunnelled, udp4, udp6};
 use crate::lab;
 
 const BETA: &str = "192.0.2.2";
@@ -12,28 +12,28 @@ const ALPHA: &str = "192.0.2.1";
 #[test]
 fn vxlan_packets_from_the_underlay_are_validated() {
     let to_web = mac(WEB).octets();
-    let inner = udp4(to_web, DB, four(6), 2000, 8);
+    let inner = udp4(to_web, DB, lan_ipv4(6), 2000, 8);
     let from_beta = |inner: &[u8]| tunnelled(BETA, ALPHA, 8, 7, inner);
     let good = from_beta(&inner);
     let good6 = tunnelled("2001:db8::3", "2001:db8::1", 8, 7, &inner);
-    let inner_of_cache = udp4(to_web, CACHE, four(7), 2000, 8);
-    let ra = with(&icmp6(to_web, "fd00::6", 134, &[0; 8]), &[(11, 6)]);
-    let na = with(
+    let inner_of_cache = udp4(to_web, CACHE, lan_ipv4(7), 2000, 8);
+    let ra = patched(&icmp6(to_web, "fd00::6", 134, &[0; 8]), &[(11, 6)]);
+    let na = patched(
         &advertisement("fd00::6", "fd00::6"),
         &[(0, 2), (1, 0), (2, 0), (5, 5), (11, 6)],
     );
-    let spoof = with(
+    let spoof = patched(
         &advertisement("fd00::6", "fd00::7"),
         &[(0, 2), (1, 0), (2, 0), (5, 5), (11, 6)],
     );
-    let own_choice = with(
+    let own_choice = patched(
         &advertisement("fd00::6", "fe80::77"),
         &[(0, 2), (1, 0), (2, 0), (5, 5), (11, 6)],
     );
     let inner6 = udp6(to_web, DB, "fd00::6", 2000, 8);
-    let capable = with(&inner, &[(15, 2), (25, inner[25] - 2)]);
-    let marked = with(&capable, &[(15, 3), (25, inner[25] - 3)]);
-    let mut arp_inner = arp(to_web, 2, (DB, four(6)), four(5));
+    let capable = patched(&inner, &[(15, 2), (25, inner[25] - 2)]);
+    let marked = patched(&capable, &[(15, 3), (25, inner[25] - 3)]);
+    let mut arp_inner = arp(to_web, 2, (DB, lan_ipv4(6)), lan_ipv4(5));
     arp_inner[11] = 6;
     let table = [
         (
@@ -51,10 +51,10 @@ fn vxlan_packets_from_the_underlay_are_validated() {
             tunnelled(ALPHA, ALPHA, 8, 7, &inner),
             drop(Reason::UnknownVtep),
         ),
-        ("T2", with(&good, &[(20, 0x20)]), drop(Reason::OuterFragment)),
-        ("T2a", summed(with(&good, &[(22, 0)])), drop(Reason::OuterTtl)),
-        ("T2a over IPv6", with(&good6, &[(21, 0)]), drop(Reason::OuterTtl)),
-        ("T2b", with(&good, &[(24, !good[24])]), drop(Reason::OuterChecksum)),
+        ("T2", patched(&good, &[(20, 0x20)]), drop(Reason::OuterFragment)),
+        ("T2a", fix_checksum(patched(&good, &[(22, 0)])), drop(Reason::OuterTtl)),
+        ("T2a over IPv6", patched(&good6, &[(21, 0)]), drop(Reason::OuterTtl)),
+        ("T2b", patched(&good, &[(24, !good[24])]), drop(Reason::OuterChecksum)),
         (
             "T3 a partial VXLAN header",
             good[..14 + 20 + 8 + 7].to_vec(),
@@ -62,7 +62,7 @@ fn vxlan_packets_from_the_underlay_are_validated() {
         ),
         (
             "T3 UDP length",
-            with(&good, &[(38, 0), (39, 15)]),
+            patched(&good, &[(38, 0), (39, 15)]),
             drop(Reason::Truncated),
         ),
         ("T3 cut short", good[..good.len() - 1].to_vec(), drop(Reason::Truncated)),
@@ -73,22 +73,22 @@ fn vxlan_packets_from_the_underlay_are_validated() {
         ),
         (
             "T3a UDP is shorter",
-            with(&good, &[(39, good[39] - 1)]),
+            patched(&good, &[(39, good[39] - 1)]),
             drop(Reason::OuterLength),
         ),
         (
             "T3a UDP is longer",
-            with(&good, &[(39, good[39] + 1)]),
+            patched(&good, &[(39, good[39] + 1)]),
             drop(Reason::OuterLength),
         ),
         (
             "T3a IPv4 is shorter",
-            summed(with(&good, &[(17, good[17] - 1)])),
+            fix_checksum(patched(&good, &[(17, good[17] - 1)])),
             drop(Reason::OuterLength),
         ),
         (
             "T3a IPv6 is shorter",
-            with(&good6, &[(19, good6[19] - 1)]),
+            patched(&good6, &[(19, good6[19] - 1)]),
             drop(Reason::OuterLength),
         ),
         (
@@ -120,17 +120,17 @@ fn vxlan_packets_from_the_underlay_are_validated() {
         ("T6", from_beta(&inner[..13]), drop(Reason::Truncated)),
         (
             "T7 nobody",
-            from_beta(&udp4(to_web, NOBODY, four(6), 2000, 8)),
+            from_beta(&udp4(to_web, NOBODY, lan_ipv4(6), 2000, 8)),
             drop(Reason::WrongVtep),
         ),
         (
             "T7 lives elsewhere",
-            from_beta(&udp4(to_web, CACHE, four(7), 2000, 8)),
+            from_beta(&udp4(to_web, CACHE, lan_ipv4(7), 2000, 8)),
             drop(Reason::WrongVtep),
         ),
         (
             "T7 lives here",
-            from_beta(&udp4(to_web, WEB, four(5), 2000, 8)),
+            from_beta(&udp4(to_web, WEB, lan_ipv4(5), 2000, 8)),
             drop(Reason::WrongVtep),
         ),
         (
@@ -145,18 +145,18 @@ fn vxlan_packets_from_the_underlay_are_validated() {
         ),
         (
             "T7a VLAN",
-            from_beta(&with(&inner, &[(12, 0x81), (13, 0)])),
+            from_beta(&patched(&inner, &[(12, 0x81), (13, 0)])),
             drop(Reason::EtherType),
         ),
         ("T9", from_beta(&inner[..14 + 19]), drop(Reason::Truncated)),
         (
             "T9 version",
-            from_beta(&with(&inner, &[(14, 0x55)])),
+            from_beta(&patched(&inner, &[(14, 0x55)])),
             drop(Reason::Malformed),
         ),
         (
             "T10",
-            from_beta(&udp4(to_web, DB, four(7), 2000, 8)),
+            from_beta(&udp4(to_web, DB, lan_ipv4(7), 2000, 8)),
             drop(Reason::WrongVtep),
         ),
         (
@@ -167,7 +167,7 @@ fn vxlan_packets_from_the_underlay_are_validated() {
         ("T11 RA", from_beta(&ra), drop(Reason::RogueServer)),
         (
             "T11 DHCP",
-            from_beta(&udp4(to_web, DB, four(6), 68, 8)),
+            from_beta(&udp4(to_web, DB, lan_ipv4(6), 68, 8)),
             drop(Reason::RogueServer),
         ),
         (
@@ -183,19 +183,19 @@ fn vxlan_packets_from_the_underlay_are_validated() {
         ),
         (
             "T16",
-            from_beta(&udp4(mac(NOBODY).octets(), DB, four(6), 2000, 8)),
+            from_beta(&udp4(mac(NOBODY).octets(), DB, lan_ipv4(6), 2000, 8)),
             drop(Reason::UnknownDestination),
         ),
         (
             "T17",
-            from_beta(&udp4(mac(CACHE).octets(), DB, four(6), 2000, 8)),
+            from_beta(&udp4(mac(CACHE).octets(), DB, lan_ipv4(6), 2000, 8)),
             drop(Reason::NotHere),
         ),
         ("T19", tunnelled(BETA, ALPHA, 8, 9, &inner), drop(Reason::Policy)),
-        ("T20", summed(with(&good, &[(15, 3)])), drop(Reason::Ecn)),
+        ("T20", fix_checksum(patched(&good, &[(15, 3)])), drop(Reason::Ecn)),
         (
             "T20 capable",
-            summed(with(&from_beta(&capable), &[(15, 3)])),
+            fix_checksum(patched(&from_beta(&capable), &[(15, 3)])),
             deliver("red", "web", &marked),
         ),
         ("T21", good.clone(), deliver("red", "web", &inner)),
@@ -211,16 +211,16 @@ fn vxlan_packets_from_the_underlay_are_validated() {
             deliver("red", "web", &inner_of_cache),
         ),
         ("not to us", tunnelled(BETA, "192.0.2.3", 8, 7, &inner), Verdict::Pass),
-        ("another port", with(&good, &[(37, 0)]), Verdict::Pass),
-        ("not UDP", with(&good, &[(23, 6)]), Verdict::Pass),
-        ("a later fragment", with(&good, &[(21, 1)]), Verdict::Pass),
+        ("another port", patched(&good, &[(37, 0)]), Verdict::Pass),
+        ("not UDP", patched(&good, &[(23, 6)]), Verdict::Pass),
+        ("a later fragment", patched(&good, &[(21, 1)]), Verdict::Pass),
         (
             "a VLAN",
             [&good[..12], &[0x81, 0, 0, 5], &good[12..]].concat(),
             Verdict::Pass,
         ),
         ("no UDP header", good[..14 + 20 + 7].to_vec(), Verdict::Pass),
-        ("ARP", arp(BROADCAST, 1, (WEB, four(5)), four(6)), Verdict::Pass),
+        ("ARP", arp(BROADCAST, 1, (WEB, lan_ipv4(5)), lan_ipv4(6)), Verdict::Pass),
     ];
     let model = fabric();
     for (row, packet, expected) in table {
@@ -231,7 +231,7 @@ fn vxlan_packets_from_the_underlay_are_validated() {
 
 #[test]
 fn strict_host_drops_reserved_vxlan_bits() {
-    let inner = udp4(mac(WEB).octets(), DB, four(6), 2000, 8);
+    let inner = udp4(mac(WEB).octets(), DB, lan_ipv4(6), 2000, 8);
     let good = tunnelled(BETA, ALPHA, 8, 7, &inner);
     let header = 14 + 20 + 8;
     for strict in [false, true] {
@@ -248,7 +248,7 @@ fn strict_host_drops_reserved_vxlan_bits() {
             } else {
                 deliver("red", "web", &inner)
             };
-            let packet = with(&good, &[(header + at, byte)]);
+            let packet = patched(&good, &[(header + at, byte)]);
             assert_eq!(received(&model, lab::node("alpha"), &packet), expected, "byte {at}");
         }
     }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use membership::id::NodeId;
 use overlay::fact::Binding;
-use overlay::forwarding::{self, Action, Direction, Forwarding, Place, Protocol};
+use overlay::forwarding::{self, Action, Direction, Forwarding, Location, Protocol};
 use overlay::name::{EndpointName, Mac, Vni};
 use overlay::object::domain::{DefaultPolicy, Encapsulation};
 use proptest::prelude::*;
@@ -158,12 +158,12 @@ fn add_station(
     let mut addresses: BTreeSet<IpAddr> = [IpAddr::from([10, 0, 0, number])].into();
     addresses.extend(shared.map(|shared| IpAddr::from([10, 0, 1, shared])));
     let prefix = format!("10.50.{number}.0/24").parse().expect("a prefix");
-    let station = forwarding::Station {
+    let station = forwarding::FdbEntry {
         endpoint: endpoint.clone(),
         place: if here {
-            Place::Here
+            Location::Here
         } else {
-            Place::Host(NodeId::of_key(&[7; 32]))
+            Location::Host(NodeId::of_key(&[7; 32]))
         },
         addresses,
         prefixes: has_prefix.then_some(prefix).into_iter().collect(),

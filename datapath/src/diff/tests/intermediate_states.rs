@@ -7,7 +7,7 @@ use datapath_common::{
 };
 use membership::id::NodeId;
 use overlay::forwarding as model;
-use overlay::forwarding::{Forwarding, Place};
+use overlay::forwarding::{Forwarding, Location};
 use overlay::name::{DomainName, EndpointName};
 use proptest::prelude::*;
 
@@ -47,7 +47,7 @@ impl Machine {
         let here = before
             .stations
             .iter()
-            .filter(|(_, station)| station.place == Place::Here);
+            .filter(|(_, station)| station.place == Location::Here);
         let here = here.map(|(key, station)| (*key, station.clone())).collect();
         let change = change_between(before, after);
         let wanted = incremental::with_stations(&change, here);

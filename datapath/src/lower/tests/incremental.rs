@@ -1,6 +1,6 @@
 //! Tests of lowering on top of installed tables.
 
-use overlay::forwarding::{Direction, Peer, Place, Route};
+use overlay::forwarding::{Direction, Location, Peer, Route};
 use overlay::object::domain::DefaultPolicy;
 
 use crate::lower::sim::{
@@ -53,7 +53,7 @@ fn new_endpoint_changes_only_its_own_entries() {
     group(&mut more, "web", [2]);
     group(&mut more, "db", [4]);
     let mut app = more.stations[&(vni(100), mac(HERE_MAC))].clone();
-    app.place = Place::Host(there());
+    app.place = Location::Host(there());
     app.addresses = [ip("10.0.0.3")].into();
     app.groups = [2, 4].into();
     more.stations.insert((vni(100), mac([2, 0, 0, 0, 0, 3])), app);

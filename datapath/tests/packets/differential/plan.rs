@@ -19,7 +19,7 @@ use overlay::object::{DomainSpec, EndpointSpec, NetworkSpec, RouterSpec};
 use overlay::prefix::Prefix;
 use overlay::subnet::Subnet;
 use overlay::view::workload::Learned;
-use overlay::view::{PolicyVersion, SeenEndpoint, SeenNetwork, SeenRouter, View};
+use overlay::view::{EndpointView, NetworkView, PolicyVersion, RouterView, View};
 
 use super::dice::Dice;
 use super::hosts::{B, C, D, HERE, node};
@@ -134,7 +134,7 @@ impl Plan {
         let networks = self.networks.iter().enumerate();
         let endpoints = self.endpoints.iter();
         let joined: Vec<NetworkName> = self.joined().map(name).collect();
-        let router = (!joined.is_empty()).then(|| SeenRouter {
+        let router = (!joined.is_empty()).then(|| RouterView {
             spec: RouterSpec {
                 description: Default::default(),
                 networks: joined.try_into().unwrap(),
@@ -169,7 +169,7 @@ impl Plan {
     }
 
     /// Disables flooding in domains with functions, because they drop a flooded frame before each copy's policy check.
-    fn seen(&self, net: &Net, number: usize) -> SeenNetwork {
+    fn seen(&self, net: &Net, number: usize) -> NetworkView {
         net.seen(number, net.flood && !self.functions)
     }
 
@@ -184,9 +184,9 @@ impl Plan {
 }
 
 impl Net {
-    fn seen(&self, number: usize, flood: bool) -> SeenNetwork {
+    fn seen(&self, number: usize, flood: bool) -> NetworkView {
         let subnets: Vec<Subnet> = subnets(number).map(|net| net.try_into().unwrap()).into();
-        SeenNetwork {
+        NetworkView {
             spec: NetworkSpec {
                 description: Default::default(),
                 subnets: subnets.try_into().unwrap(),
@@ -226,7 +226,7 @@ impl Endpoint {
         }
     }
 
-    fn seen(&self, gone: bool) -> SeenEndpoint {
+    fn seen(&self, gone: bool) -> EndpointView {
         let addresses: Vec<IpAddr> = addresses(self.network, self.last).into();
         let behind = behind(self.network, self.number).into_iter().filter(|_| self.leads);
         let shared = ["10.0.0.96/28", "fd00::60/124"]
@@ -251,7 +251,7 @@ impl Endpoint {
                 name: format!("tap{}", self.number),
             },
         };
-        SeenEndpoint {
+        EndpointView {
             spec: EndpointSpec {
                 description: Default::default(),
                 network: name(self.network),

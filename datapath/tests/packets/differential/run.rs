@@ -110,7 +110,7 @@ impl<'a> Play<'a> {
         self.story.push(format!(" {}", changed.what));
         *self.model.host_mut(node(HERE)).unwrap() = self.world.host();
         if changed.release {
-            self.model.forget_absent(node(HERE));
+            self.model.prune_state(node(HERE));
         }
         self.programs.change(&self.world, &changed)
     }
@@ -130,7 +130,7 @@ impl<'a> Play<'a> {
     /// Runs a packet through the model and the implementation, and compares them.
     pub(crate) fn send(&mut self, sent: &Sent) -> Result<Done, String> {
         let errors_left = |play: &Self| match sent.entrance {
-            Entrance::Port(domain, endpoint) => play.model.errors_left(&play.world.ingress(domain, endpoint), play.now),
+            Entrance::Port(domain, endpoint) => play.model.icmp_tokens(&play.world.ingress(domain, endpoint), play.now),
             Entrance::Exhausted(..) | Entrance::Stack(..) | Entrance::Underlay => Duration::ZERO,
         };
         let before = errors_left(self);

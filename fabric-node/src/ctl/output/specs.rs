@@ -93,9 +93,9 @@ fn traffic(traffic: &Traffic) -> String {
         Traffic::Udp(ports) => ("udp", ports),
         Traffic::Sctp(ports) => ("sctp", ports),
     };
-    match ports.written().len() {
+    match ports.listed().len() {
         0 => name.to_owned(),
-        _ => format!("{name} {}", joined(ports.written())),
+        _ => format!("{name} {}", joined(ports.listed())),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Admission of gateways, floating IPs and load balancers.
 
-use super::{Catalogue, apply, red, shown};
+use super::{Catalogue, apply, red, summarize};
 
 const NAT: &str = "router: core, mode: nat, nodes: [a], interface: ext0, nextHops: [203.0.113.1]";
 const WEB: &str = "ports: [{port: 80}], backends: {selector: {}}";
@@ -14,7 +14,7 @@ fn try_apply(catalogue: &mut Catalogue, objects: &[&str]) -> String {
         };
         format!("kind: {kind}\ndomain: {domain}\nname: {name}\nspec: {{{fields}}}\n")
     });
-    shown(&apply(catalogue, 2, &Vec::from_iter(documents).join("---\n"))).join("; ")
+    summarize(&apply(catalogue, 2, &Vec::from_iter(documents).join("---\n"))).join("; ")
 }
 
 fn base() -> Catalogue {

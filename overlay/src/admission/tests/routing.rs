@@ -1,5 +1,5 @@
 //! Tests the admission of routers and policies.
-use super::{apply, contents, objects, red, shown};
+use super::{apply, contents, objects, red, summarize};
 use crate::admission::*;
 use crate::object::Kind;
 use crate::types::address::router_mac;
@@ -17,7 +17,7 @@ const ROUTED: &str = "
 fn routed() -> Catalogue {
     let mut catalogue = red();
     let verdicts = apply(&mut catalogue, 2, ROUTED);
-    assert_eq!(shown(&verdicts), ["0 created", "1 created", "2 created"]);
+    assert_eq!(summarize(&verdicts), ["0 created", "1 created", "2 created"]);
     catalogue
 }
 
@@ -60,7 +60,7 @@ fn conflicting_routers_and_allowed_addresses_are_refused() {
     ];
     for (text, expected) in table {
         let catalogue = routed();
-        assert_eq!(shown(&admit(&catalogue, &objects(text))), *expected, "{text}");
+        assert_eq!(summarize(&admit(&catalogue, &objects(text))), *expected, "{text}");
     }
 }
 
@@ -71,9 +71,9 @@ fn router_whose_derived_mac_is_taken_is_refused() {
     let thief = format!(
         "{{kind: Endpoint, domain: red, name: thief, spec: {{network: lan, mac: '{mac}', addresses: [10.0.0.6]}}}}"
     );
-    assert_eq!(shown(&apply(&mut catalogue, 2, &thief)), ["0 created"]);
+    assert_eq!(summarize(&apply(&mut catalogue, 2, &thief)), ["0 created"]);
     let router = "{kind: Router, domain: red, name: core, spec: {networks: [lan]}}";
-    let refused = shown(&admit(&catalogue, &objects(router)));
+    let refused = summarize(&admit(&catalogue, &objects(router)));
     let expected = format!(
         "0 name: the MAC address derived from it, {mac}, is already assigned to endpoint thief; choose another name, or change that endpoint"
     );
@@ -85,7 +85,7 @@ fn renumbering_a_network_requires_updating_its_routes() {
     let catalogue = routed();
     let moved = "{kind: Network, domain: red, name: lan, spec: {subnets: [10.7.0.0/24, 'fd00::/64']}}\n---\n{kind: Endpoint, domain: red, name: web, spec: {network: lan, addresses: [10.7.0.5]}}";
     assert_eq!(
-        shown(&admit(&catalogue, &objects(moved))),
+        summarize(&admit(&catalogue, &objects(moved))),
         [
             "0 spec.subnets: router core would become invalid: 10.0.0.5, a next hop to 0.0.0.0/0, is in no subnet of the router's networks; change that in the same apply"
         ]
@@ -94,7 +94,7 @@ fn renumbering_a_network_requires_updating_its_routes() {
         "{moved}\n---\n{{kind: Router, domain: red, name: core, spec: {{networks: [lan, dmz], routes: [{{prefix: 0.0.0.0/0, via: [10.7.0.5]}}]}}}}"
     );
     assert_eq!(
-        shown(&admit(&catalogue, &objects(&with_router))),
+        summarize(&admit(&catalogue, &objects(&with_router))),
         ["0 configured", "1 configured", "2 configured"]
     );
 }
@@ -111,8 +111,8 @@ fn policy(name: &str, ported: usize, selecting: std::ops::Range<usize>) -> Strin
 fn policies_over_the_rule_or_selector_limit_are_refused() {
     let mut catalogue = red();
     let most = [policy("a", 64, 0..0), policy("b", 63, 0..8)].join("\n---\n");
-    assert_eq!(shown(&apply(&mut catalogue, 2, &most)), ["0 created", "1 created"]);
-    let refused = shown(&admit(
+    assert_eq!(summarize(&apply(&mut catalogue, 2, &most)), ["0 created", "1 created"]);
+    let refused = summarize(&admit(
         &catalogue,
         &objects(&format!("{{kind: Domain, name: red}}\n---\n{}", policy("c", 0, 0..1))),
     ));
@@ -124,7 +124,7 @@ fn policies_over_the_rule_or_selector_limit_are_refused() {
         )]
     );
     let swapped = [policy("a", 0, 0..0), policy("c", 0, 0..200), policy("d", 0, 200..257)].join("\n---\n");
-    let refused = shown(&admit(&catalogue, &objects(&swapped)));
+    let refused = summarize(&admit(&catalogue, &objects(&swapped)));
     assert_eq!(
         refused,
         [format!(
@@ -135,11 +135,11 @@ fn policies_over_the_rule_or_selector_limit_are_refused() {
     let one_more = objects(&policy("c", 0, 0..8)).remove(0);
     catalogue.insert(one_more, Stamp { millis: 3, logical: 0 });
     assert_eq!(
-        shown(&admit(&catalogue, &objects(&policy("c", 0, 0..4)))),
+        summarize(&admit(&catalogue, &objects(&policy("c", 0, 0..4)))),
         ["0 configured"]
     );
     assert_eq!(
-        shown(&admit(
+        summarize(&admit(
             &catalogue,
             &objects("{kind: Domain, name: red, spec: {description: x}}")
         )),
@@ -157,7 +157,7 @@ fn object_larger_than_a_record_is_refused() {
         vec![rule; 11].join(", ")
     );
     assert_eq!(
-        shown(&admit(&catalogue, &objects(&large))),
+        summarize(&admit(&catalogue, &objects(&large))),
         ["0 spec: its 12744 bytes exceed the limit of 12288 per object; split it into several objects"]
     );
 }
@@ -207,7 +207,7 @@ fn sharing_an_address_needs_cluster_version_4() {
     let mut catalogue = routed();
     assert!(admit(&catalogue, &sharer).values().all(Result::is_ok));
     catalogue.exclusive_sources = true;
-    assert!(shown(&admit(&catalogue, &sharer))[0].contains("needs cluster version 4"));
+    assert!(summarize(&admit(&catalogue, &sharer))[0].contains("needs cluster version 4"));
 }
 
 #[test]
@@ -222,6 +222,9 @@ fn unusable_dns_settings_are_refused() {
     for (setting, expected) in cases {
         let spec = format!("{{subnets: [10.9.0.0/24], dns: {{enabled: true, {setting}}}}}");
         let network = objects(&format!("{{kind: Network, domain: red, name: n, spec: {spec}}}"));
-        assert!(shown(&admit(&routed(), &network))[0].contains(expected), "{setting}");
+        assert!(
+            summarize(&admit(&routed(), &network))[0].contains(expected),
+            "{setting}"
+        );
     }
 }

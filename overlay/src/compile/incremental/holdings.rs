@@ -17,18 +17,18 @@ use crate::view::workload::Learned;
 
 /// The hash of an exclusive resource in a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Thing(u64);
+pub(super) struct Resource(u64);
 
 #[derive(Hash)]
-enum What {
+enum ResourceKind {
     Mac([u8; 6]),
     Address(IpAddr),
     /// Prefixes nest, so all endpoints of a network that may share addresses are compiled together.
     Shared,
 }
 
-impl Thing {
-    fn of(network: &str, what: What) -> Self {
+impl Resource {
+    fn of(network: &str, what: ResourceKind) -> Self {
         let mut hasher = DefaultHasher::new();
         (network, what).hash(&mut hasher);
         Self(hasher.finish())
@@ -36,25 +36,25 @@ impl Thing {
 
     /// An address of a network.
     pub(super) fn address(network: &NetworkName, address: IpAddr) -> Self {
-        Self::of(network.as_str(), What::Address(address))
+        Self::of(network.as_str(), ResourceKind::Address(address))
     }
 }
 
 /// The resources that an endpoint holds or requests, according to its object and facts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Holds {
-    pub(super) things: BTreeSet<Thing>,
+pub(super) struct EndpointResources {
+    pub(super) resources: BTreeSet<Resource>,
     /// The keys of the address claims that hosts published for the endpoint.
     pub(super) claims: BTreeSet<Key>,
 }
 
-impl Holds {
+impl EndpointResources {
     /// Adds the resources of one version of the endpoint, and its learned addresses.
-    pub(super) fn object(&mut self, name: &EndpointName, version: &Intent, records: &dyn Records) {
+    pub(super) fn add_version(&mut self, name: &EndpointName, version: &Intent, records: &dyn Records) {
         let body = version.body.as_ref();
         if let Some(Ok(Spec::Endpoint(spec))) = body.map(|body| Spec::decode(Kind::Endpoint, body)) {
-            self.things.extend(things(&spec));
-            if !spec.shares() {
+            self.resources.extend(spec_resources(&spec));
+            if !spec.may_share_addresses() {
                 return;
             }
             let key = Learned::key(name);
@@ -62,47 +62,50 @@ impl Holds {
                 .said(&key)
                 .filter_map(|fact| Learned::decode(fact.body.as_ref()?).ok());
             for announced in facts.flat_map(|learned| learned.0) {
-                self.things
-                    .insert(Thing::of(spec.network.as_str(), What::Mac(announced.mac)));
-                self.things
-                    .extend(announced.address.map(|address| Thing::address(&spec.network, address)));
+                self.resources
+                    .insert(Resource::of(spec.network.as_str(), ResourceKind::Mac(announced.mac)));
+                self.resources.extend(
+                    announced
+                        .address
+                        .map(|address| Resource::address(&spec.network, address)),
+                );
             }
         }
     }
 
     /// Adds an address claim for the endpoint.
-    pub(super) fn claim(&mut self, key: &Key) {
-        self.things.extend(claimed(key));
+    pub(super) fn add_claim(&mut self, key: &Key) {
+        self.resources.extend(claimed_resource(key));
         self.claims.insert(key.clone());
     }
 
     fn is_empty(&self) -> bool {
-        self.things.is_empty() && self.claims.is_empty()
+        self.resources.is_empty() && self.claims.is_empty()
     }
 }
 
 /// The address that a claim's key names.
-pub(super) fn claimed(key: &Key) -> Option<Thing> {
+pub(super) fn claimed_resource(key: &Key) -> Option<Resource> {
     let (network, address) = key.name.split_once('/')?;
-    Some(Thing::of(network, What::Address(address.parse().ok()?)))
+    Some(Resource::of(network, ResourceKind::Address(address.parse().ok()?)))
 }
 
-fn things(spec: &EndpointSpec) -> Vec<Thing> {
-    let of = |what| Thing::of(spec.network.as_str(), what);
+fn spec_resources(spec: &EndpointSpec) -> Vec<Resource> {
+    let of = |what| Resource::of(spec.network.as_str(), what);
     let macs = spec
         .mac
         .iter()
         .chain(spec.allowed_macs.iter())
-        .map(|mac| of(What::Mac(mac.octets())));
-    let allowed = spec.allowed_addresses.iter().filter_map(|prefix| prefix.single());
+        .map(|mac| of(ResourceKind::Mac(mac.octets())));
+    let allowed = spec.allowed_addresses.iter().filter_map(|prefix| prefix.host_address());
     let addresses = spec
         .addresses
         .iter()
         .copied()
         .chain(allowed)
-        .map(|address| of(What::Address(address)));
+        .map(|address| of(ResourceKind::Address(address)));
     macs.chain(addresses)
-        .chain(spec.shares().then(|| of(What::Shared)))
+        .chain(spec.may_share_addresses().then(|| of(ResourceKind::Shared)))
         .collect()
 }
 
@@ -110,17 +113,17 @@ fn things(spec: &EndpointSpec) -> Vec<Thing> {
 #[derive(Debug, Default)]
 pub struct Holdings {
     /// Pairs of a resource and the ID of an endpoint that holds or requests it.
-    by_thing: BTreeSet<(Thing, u32)>,
+    by_resource: BTreeSet<(Resource, u32)>,
     names: BTreeMap<u32, EndpointName>,
-    held: BTreeMap<EndpointName, Held>,
+    by_endpoint: BTreeMap<EndpointName, IndexEntry>,
     next: u32,
 }
 
 /// One endpoint's ID and resources, stored compactly.
 #[derive(Debug)]
-struct Held {
-    number: u32,
-    things: Box<[Thing]>,
+struct IndexEntry {
+    id: u32,
+    resources: Box<[Resource]>,
     claims: Box<[Key]>,
 }
 
@@ -128,15 +131,17 @@ impl Holdings {
     /// Builds the index from a domain's records.
     #[must_use]
     pub fn of(records: &dyn Records) -> Self {
-        let mut all: BTreeMap<EndpointName, Holds> = BTreeMap::new();
+        let mut all: BTreeMap<EndpointName, EndpointResources> = BTreeMap::new();
         for version in records.objects(Kind::Endpoint.as_str()) {
             if let Some((Kind::Endpoint, name)) = Kind::of_key(&version.key) {
-                all.entry(name.clone()).or_default().object(&name, version, records);
+                all.entry(name.clone())
+                    .or_default()
+                    .add_version(&name, version, records);
             }
         }
         for fact in records.facts() {
             if let Some(name) = claims::claimant(fact) {
-                all.entry(name).or_default().claim(&fact.key);
+                all.entry(name).or_default().add_claim(&fact.key);
             }
         }
         let mut holdings = Self::default();
@@ -145,47 +150,48 @@ impl Holdings {
     }
 
     /// Replaces the resources of these endpoints.
-    pub(super) fn replace(&mut self, holds: BTreeMap<EndpointName, Holds>) {
+    pub(super) fn replace(&mut self, holds: BTreeMap<EndpointName, EndpointResources>) {
         for (name, holds) in holds {
-            self.forget(&name);
+            self.remove(&name);
             if holds.is_empty() {
                 continue;
             }
             let number = self.next;
             self.next = self.next.wrapping_add(1);
-            self.by_thing.extend(holds.things.iter().map(|thing| (*thing, number)));
+            self.by_resource
+                .extend(holds.resources.iter().map(|thing| (*thing, number)));
             self.names.insert(number, name.clone());
-            let held = Held {
-                number,
-                things: holds.things.into_iter().collect(),
+            let held = IndexEntry {
+                id: number,
+                resources: holds.resources.into_iter().collect(),
                 claims: holds.claims.into_iter().collect(),
             };
-            self.held.insert(name, held);
+            self.by_endpoint.insert(name, held);
         }
     }
 
-    fn forget(&mut self, name: &EndpointName) {
-        if let Some(held) = self.held.remove(name) {
-            self.names.remove(&held.number);
-            for thing in held.things {
-                self.by_thing.remove(&(thing, held.number));
+    fn remove(&mut self, name: &EndpointName) {
+        if let Some(held) = self.by_endpoint.remove(name) {
+            self.names.remove(&held.id);
+            for thing in held.resources {
+                self.by_resource.remove(&(thing, held.id));
             }
         }
     }
 
     /// The endpoints that hold or request a resource.
-    pub(super) fn holders(&self, thing: Thing) -> impl Iterator<Item = &EndpointName> {
-        let found = self.by_thing.range((thing, 0)..=(thing, u32::MAX));
+    pub(super) fn holders(&self, thing: Resource) -> impl Iterator<Item = &EndpointName> {
+        let found = self.by_resource.range((thing, 0)..=(thing, u32::MAX));
         found.filter_map(|(_, number)| self.names.get(number))
     }
 
     /// The resources that an endpoint holds or requests.
-    pub(super) fn things(&self, name: &EndpointName) -> &[Thing] {
-        self.held.get(name).map_or(&[], |held| &held.things)
+    pub(super) fn resources(&self, name: &EndpointName) -> &[Resource] {
+        self.by_endpoint.get(name).map_or(&[], |held| &held.resources)
     }
 
     /// The keys of the claims for an endpoint.
     pub(super) fn claims(&self, name: &EndpointName) -> &[Key] {
-        self.held.get(name).map_or(&[], |held| &held.claims)
+        self.by_endpoint.get(name).map_or(&[], |held| &held.claims)
     }
 }

@@ -6,7 +6,7 @@
 //! endpoint: a MAC address, IP address, prefix or claim (`holdings`). Next hops of routes are always included. A policy
 //! change affects no endpoint if the selectors stay the same.
 //!
-//! Any other change (a network, router, selector or tunnel endpoint) requires a full compile, and [`Followed::gather`]
+//! Any other change (a network, router, selector or tunnel endpoint) requires a full compile, and [`IncrementalState::affected_part`]
 //! returns `None`. A full compile can rebuild all state kept here.
 
 mod holdings;
@@ -19,26 +19,27 @@ use membership::id::NodeId;
 
 use super::ruleset::Ruleset;
 use super::{compile, compile_part};
-use crate::forwarding::{Change, Forwarding, Place, Station};
+use crate::forwarding::{Change, FdbEntry, Forwarding, Location};
 use crate::object::policy::Selector;
 use crate::types::name::{DomainName, EndpointName, Mac, NetworkName, Vni};
 use crate::view::View;
 
+pub use crate::compat::compile_incremental::*;
 pub use holdings::Holdings;
 pub use part::Part;
 pub use records::Records;
 
 /// The incremental compiler's state for one domain on one host.
 #[derive(Debug)]
-pub struct Followed {
+pub struct IncrementalState {
     here: NodeId,
     /// The current forwarding state, without FDB entries and conditions.
     forwarding: Forwarding,
     /// The FDB entry for each endpoint's own MAC address.
-    placed: BTreeMap<EndpointName, Placed>,
+    primary: BTreeMap<EndpointName, PrimaryEntry>,
     /// The FDB keys of each endpoint's additional MAC addresses.
     secondary: BTreeMap<EndpointName, Vec<(Vni, Mac)>>,
-    /// The number of endpoints in `placed`, per VNI and remote host.
+    /// The number of endpoints in `primary`, per VNI and remote host.
     counts: BTreeMap<(Vni, NodeId), u32>,
     holdings: Holdings,
     /// The selector of each group.
@@ -47,13 +48,13 @@ pub struct Followed {
 
 /// The key and location of an FDB entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Placed {
+struct PrimaryEntry {
     vni: Vni,
     mac: Mac,
-    place: Place,
+    place: Location,
 }
 
-impl Followed {
+impl IncrementalState {
     /// Compiles a domain in full, as the base for incremental updates. `holdings` must come from the same records as
     /// `view`.
     #[must_use]
@@ -77,14 +78,14 @@ impl Followed {
                 edge: forwarding.edge.clone(),
                 chains: forwarding.chains.clone(),
             },
-            placed: BTreeMap::new(),
+            primary: BTreeMap::new(),
             secondary: BTreeMap::new(),
             counts: BTreeMap::new(),
             holdings,
             selectors: Ruleset::selectors(&view.policies),
         };
         for (at, station) in &forwarding.stations {
-            followed.place(*at, station);
+            followed.insert_entry(*at, station);
         }
         (followed, forwarding)
     }
@@ -102,17 +103,17 @@ impl Followed {
 
     /// Recompiles the affected endpoints. Returns `None` if other endpoints are affected too; the caller must then run
     /// a full compile.
-    pub fn advance(&mut self, part: Part) -> Option<Change> {
-        let elsewhere = self.elsewhere(&part.names);
+    pub fn recompile(&mut self, part: Part) -> Option<Change> {
+        let elsewhere = self.other_local_networks(&part.names);
         let compiled = compile_part(&part.view, self.here, &elsewhere);
-        if !self.same_ground(&compiled) {
+        if !self.has_same_networks(&compiled) {
             return None;
         }
         let previous_rules = (compiled.rules != self.forwarding.rules)
             .then(|| std::mem::replace(&mut self.forwarding.rules, compiled.rules));
         let mut stations = BTreeMap::new();
         for name in &part.names {
-            if let Some(gone) = self.displace(name) {
+            if let Some(gone) = self.remove_entry(name) {
                 stations.insert((gone.vni, gone.mac), None);
             }
             stations.extend(self.secondary.remove(name).into_iter().flatten().map(|at| (at, None)));
@@ -124,11 +125,11 @@ impl Followed {
         self.forwarding.routers = compiled.routers;
         self.forwarding.chains = compiled.chains;
         for (at, station) in compiled.stations {
-            self.place(at, &station);
+            self.insert_entry(at, &station);
             stations.insert(at, Some(station));
         }
-        self.holdings.replace(part.holds);
-        self.count(&part.view);
+        self.holdings.replace(part.resources);
+        self.update_remote_hosts(&part.view);
         let forwarding = Forwarding {
             conditions: compiled.conditions,
             names: compiled.names,
@@ -145,37 +146,37 @@ impl Followed {
     }
 
     /// The networks with a local port of any endpoint that is not in `names`.
-    fn elsewhere(&self, names: &BTreeSet<EndpointName>) -> BTreeSet<NetworkName> {
+    fn other_local_networks(&self, names: &BTreeSet<EndpointName>) -> BTreeSet<NetworkName> {
         let ports = self.forwarding.ports.iter();
         let others = ports.filter(|(name, _)| !names.contains(*name));
         others.map(|(_, port)| port.network.clone()).collect()
     }
 
     /// Whether the networks, VNIs, MTUs and routers are unchanged, so that the other endpoints' FDB entries stay valid.
-    fn same_ground(&self, compiled: &Forwarding) -> bool {
+    fn has_same_networks(&self, compiled: &Forwarding) -> bool {
         let numbers = |forwarding: &Forwarding| {
             let networks = forwarding.networks.iter();
-            let ground =
+            let fields =
                 networks.map(|(name, segment)| (name.clone(), segment.vni, segment.mtu, segment.router.clone()));
-            ground.collect::<Vec<_>>()
+            fields.collect::<Vec<_>>()
         };
         numbers(compiled) == numbers(&self.forwarding)
     }
 
-    fn place(&mut self, (vni, mac): (Vni, Mac), station: &Station) {
+    fn insert_entry(&mut self, (vni, mac): (Vni, Mac), station: &FdbEntry) {
         let (endpoint, place) = (station.endpoint.clone(), station.place);
         if station.sharing.as_ref().is_some_and(|sharing| sharing.secondary) {
             return self.secondary.entry(endpoint).or_default().push((vni, mac));
         }
-        if let Place::Host(host) = place {
+        if let Location::Host(host) = place {
             *self.counts.entry((vni, host)).or_default() += 1;
         }
-        self.placed.insert(endpoint, Placed { vni, mac, place });
+        self.primary.insert(endpoint, PrimaryEntry { vni, mac, place });
     }
 
-    fn displace(&mut self, endpoint: &EndpointName) -> Option<Placed> {
-        let gone = self.placed.remove(endpoint)?;
-        if let Place::Host(host) = gone.place
+    fn remove_entry(&mut self, endpoint: &EndpointName) -> Option<PrimaryEntry> {
+        let gone = self.primary.remove(endpoint)?;
+        if let Location::Host(host) = gone.place
             && let Some(count) = self.counts.get_mut(&(gone.vni, host))
         {
             *count -= 1;
@@ -187,7 +188,7 @@ impl Followed {
     }
 
     /// Recomputes the remote hosts of each segment and of the domain.
-    fn count(&mut self, view: &View) {
+    fn update_remote_hosts(&mut self, view: &View) {
         for segment in self.forwarding.networks.values_mut() {
             let vni = segment.vni;
             let members = self.counts.keys().filter(|(of, _)| *of == vni);

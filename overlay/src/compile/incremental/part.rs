@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use membership::claim::Claim;
 use membership::record::{Intent, Key};
 
-use super::holdings::{Holdings, Holds, Thing, claimed};
-use super::{Followed, Records};
+use super::holdings::{EndpointResources, Holdings, Resource, claimed_resource};
+use super::{IncrementalState, Records};
 use crate::compile::ruleset::Ruleset;
 use crate::object::kinds::router::Target;
 use crate::object::{Kind, Spec};
@@ -26,7 +26,7 @@ const PART_MAX: usize = 16_384;
 pub struct Part {
     pub(super) names: BTreeSet<EndpointName>,
     pub(super) view: View,
-    pub(super) holds: BTreeMap<EndpointName, Holds>,
+    pub(super) resources: BTreeMap<EndpointName, EndpointResources>,
 }
 
 impl Part {
@@ -43,24 +43,24 @@ impl Part {
     }
 }
 
-impl Followed {
+impl IncrementalState {
     /// Collects the endpoints to recompile after the `touched` keys changed. `cluster` must be the one used for the
     /// last full compile. `verify` checks a claim's signatures.
     ///
     /// Returns `None` if a full compile is needed: something other than endpoints or rules changed, both changed, or
     /// the domain was deleted.
-    pub fn gather(
+    pub fn affected_part(
         &self,
         touched: &BTreeSet<Key>,
         records: &dyn Records,
         cluster: &Cluster,
         verify: &dyn Fn(&Claim) -> Option<u64>,
     ) -> Option<Part> {
-        let mut reach = Reach {
+        let mut reach = AffectedSearch {
             holdings: &self.holdings,
             records,
-            holds: BTreeMap::new(),
-            waiting: Vec::new(),
+            visited: BTreeMap::new(),
+            worklist: Vec::new(),
             claims: touched
                 .iter()
                 .filter(|key| FactKind::AddressClaim.matches(key))
@@ -72,22 +72,22 @@ impl Followed {
         }
         let only_policies = touched.iter().all(|key| &*key.kind == Kind::SecurityPolicy.as_str());
         for key in touched.iter().filter(|_| !only_policies) {
-            reach.touch(key)?;
+            reach.add_changed_key(key)?;
         }
         let others = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Endpoint);
-        let ground: Vec<&Intent> = others.flat_map(|kind| records.objects(kind.as_str())).collect();
-        reach.routes(&ground);
-        reach.chains();
-        reach.close()?;
-        let about = reach.facts();
+        let inputs: Vec<&Intent> = others.flat_map(|kind| records.objects(kind.as_str())).collect();
+        reach.add_next_hops(&inputs);
+        reach.add_chain_targets();
+        reach.compute_closure()?;
+        let about = reach.fact_keys();
         let endpoints = reach
-            .holds
+            .visited
             .keys()
             .flat_map(|name| records.object(&Kind::Endpoint.key(name)));
         let facts = about.iter().flat_map(|key| records.said(key));
         let view = View::of(
             self.domain(),
-            ground.into_iter().chain(endpoints),
+            inputs.into_iter().chain(endpoints),
             facts,
             cluster,
             verify,
@@ -95,38 +95,39 @@ impl Followed {
         if only_policies && Ruleset::selectors(&view.policies) != self.selectors {
             return None;
         }
-        let names = reach.holds.keys().cloned().collect();
+        let names = reach.visited.keys().cloned().collect();
         Some(Part {
             names,
             view,
-            holds: reach.holds,
+            resources: reach.visited,
         })
     }
 }
 
 /// A worklist search for the endpoints that a change affects.
-struct Reach<'a> {
+struct AffectedSearch<'a> {
     holdings: &'a Holdings,
     records: &'a dyn Records,
     /// The endpoints visited so far, with their current resources.
-    holds: BTreeMap<EndpointName, Holds>,
+    visited: BTreeMap<EndpointName, EndpointResources>,
     /// Affected endpoints that are not yet visited.
-    waiting: Vec<EndpointName>,
+    worklist: Vec<EndpointName>,
     /// Claims that were made, changed or withdrawn.
     claims: Vec<&'a Key>,
 }
 
-impl Reach<'_> {
-    fn touch(&mut self, key: &Key) -> Option<()> {
+impl AffectedSearch<'_> {
+    fn add_changed_key(&mut self, key: &Key) -> Option<()> {
         match FactKind::of(key).map(FactKind::subject) {
-            Some(Subject::Endpoint) => self.waiting.extend(key.name.parse::<EndpointName>()),
+            Some(Subject::Endpoint) => self.worklist.extend(key.name.parse::<EndpointName>()),
             Some(Subject::Address) => {
-                self.waiting.extend(self.records.said(key).filter_map(claims::claimant));
-                self.everybody(claimed(key));
+                self.worklist
+                    .extend(self.records.said(key).filter_map(claims::claimant));
+                self.add_holders(claimed_resource(key));
             }
             Some(Subject::Host | Subject::LoadBalancer) => {}
             None => match Kind::of_key(key) {
-                Some((Kind::Endpoint, name)) => self.waiting.push(name),
+                Some((Kind::Endpoint, name)) => self.worklist.push(name),
                 Some(_) => return None,
                 // Keys of unknown kinds do not affect the view.
                 None => {}
@@ -135,15 +136,15 @@ impl Reach<'_> {
         Some(())
     }
 
-    fn everybody(&mut self, things: impl IntoIterator<Item = Thing>) {
+    fn add_holders(&mut self, things: impl IntoIterator<Item = Resource>) {
         for thing in things {
-            self.waiting.extend(self.holdings.holders(thing).cloned());
+            self.worklist.extend(self.holdings.holders(thing).cloned());
         }
     }
 
     /// Adds all next hop endpoints, because routes are recompiled on every change.
-    fn routes(&mut self, ground: &[&Intent]) {
-        for version in ground {
+    fn add_next_hops(&mut self, inputs: &[&Intent]) {
+        for version in inputs {
             let body = version.body.as_ref().map(|body| Spec::decode(Kind::Router, body));
             let (Some((Kind::Router, _)), Some(Ok(Spec::Router(router)))) = (Kind::of_key(&version.key), body) else {
                 continue;
@@ -151,60 +152,60 @@ impl Reach<'_> {
             for target in router.routes.values() {
                 let Target::Via(hops) = target else { continue };
                 for network in router.networks.iter() {
-                    self.everybody(hops.iter().map(|hop| Thing::address(network, *hop)));
+                    self.add_holders(hops.iter().map(|hop| Resource::address(network, *hop)));
                 }
             }
         }
     }
 
     /// Adds all appliance ports and mirror targets, because chains are recompiled on every change.
-    fn chains(&mut self) {
+    fn add_chain_targets(&mut self) {
         for body in self
             .records
             .objects(Kind::Chain.as_str())
             .filter_map(|it| it.body.as_ref())
         {
             if let Ok(Spec::Chain(chain)) = Spec::decode(Kind::Chain, body) {
-                self.waiting.extend(chain.targets().cloned());
+                self.worklist.extend(chain.targets().cloned());
             }
         }
     }
 
     /// Computes the transitive closure: adds every endpoint that shares an old or new resource with an affected one.
-    fn close(&mut self) -> Option<()> {
-        while let Some(name) = self.waiting.pop() {
-            if self.holds.contains_key(&name) {
+    fn compute_closure(&mut self) -> Option<()> {
+        while let Some(name) = self.worklist.pop() {
+            if self.visited.contains_key(&name) {
                 continue;
             }
-            if self.holds.len() == PART_MAX {
+            if self.visited.len() == PART_MAX {
                 return None;
             }
-            let holds = self.look(&name);
-            self.everybody(self.holdings.things(&name).iter().copied());
-            self.everybody(holds.things.iter().copied());
-            self.holds.insert(name, holds);
+            let holds = self.read_resources(&name);
+            self.add_holders(self.holdings.resources(&name).iter().copied());
+            self.add_holders(holds.resources.iter().copied());
+            self.visited.insert(name, holds);
         }
         Some(())
     }
 
     /// Reads an endpoint's current resources from the records.
-    fn look(&self, name: &EndpointName) -> Holds {
-        let mut holds = Holds::default();
+    fn read_resources(&self, name: &EndpointName) -> EndpointResources {
+        let mut holds = EndpointResources::default();
         for version in self.records.object(&Kind::Endpoint.key(name)) {
-            holds.object(name, version, self.records);
+            holds.add_version(name, version, self.records);
         }
         for key in self.holdings.claims(name).iter().chain(self.claims.iter().copied()) {
             let mut claimants = self.records.said(key).filter_map(claims::claimant);
             if claimants.any(|claimant| claimant == *name) {
-                holds.claim(key);
+                holds.add_claim(key);
             }
         }
         holds
     }
 
     /// The keys of the facts about the affected endpoints.
-    fn facts(&self) -> BTreeSet<Key> {
-        let attachments = self.holds.keys().flat_map(|name| {
+    fn fact_keys(&self) -> BTreeSet<Key> {
+        let attachments = self.visited.keys().flat_map(|name| {
             [
                 Attachment::key(name),
                 Standby::key(name),
@@ -212,7 +213,7 @@ impl Reach<'_> {
                 PortBlocks::key(name),
             ]
         });
-        let claims = self.holds.values().flat_map(|holds| holds.claims.iter().cloned());
+        let claims = self.visited.values().flat_map(|holds| holds.claims.iter().cloned());
         attachments.chain(claims).collect()
     }
 }

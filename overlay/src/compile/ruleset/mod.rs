@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::forwarding::{Direction, GROUPS_MAX, Group, Peer, Protocol, RULES_MAX, Rule};
 use crate::object::SecurityPolicySpec;
 use crate::object::kinds::endpoint::Labels;
-use crate::object::kinds::policy::{Action, Peer as Said, Rule as Written, Selector, Traffic};
+use crate::object::kinds::policy::{Action, Peer as PeerSpec, Rule as RuleSpec, Selector, Traffic};
 use crate::types::name::PolicyName;
 use crate::view::PolicyVersion;
 
@@ -100,23 +100,23 @@ struct Run<'a> {
 /// One policy version's contribution to a run.
 struct Part<'a> {
     version: u16,
-    what: What<'a>,
+    contribution: Contribution<'a>,
 }
 
-enum What<'a> {
+enum Contribution<'a> {
     /// All rules.
     All(&'a SecurityPolicySpec),
     /// All but the audit rules, which count only at the priority where all versions are evaluated together.
-    Decisions(&'a SecurityPolicySpec),
+    WithoutAudits(&'a SecurityPolicySpec),
     /// Deny everything.
-    Nothing,
+    DenyAll,
 }
 
 impl<'a> Part<'a> {
     fn spec(&self) -> Option<&'a SecurityPolicySpec> {
-        match self.what {
-            What::All(spec) | What::Decisions(spec) => Some(spec),
-            What::Nothing => None,
+        match self.contribution {
+            Contribution::All(spec) | Contribution::WithoutAudits(spec) => Some(spec),
+            Contribution::DenyAll => None,
         }
     }
 }
@@ -141,14 +141,17 @@ fn runs_of<'a>(policy: &'a PolicyName, versions: &'a [PolicyVersion]) -> Vec<Run
     let lowest = priorities.first().copied();
     let run = |at: u16| {
         let all = Some(at) == lowest;
-        let part = |(version, said): (u16, &'a PolicyVersion)| {
-            let what = match said {
-                PolicyVersion::Says(spec) if all => What::All(spec),
-                PolicyVersion::Says(spec) if spec.priority == at => What::Decisions(spec),
-                PolicyVersion::Unreadable if at == u16::MAX => What::Nothing,
+        let part = |(version, policy_version): (u16, &'a PolicyVersion)| {
+            let what = match policy_version {
+                PolicyVersion::Says(spec) if all => Contribution::All(spec),
+                PolicyVersion::Says(spec) if spec.priority == at => Contribution::WithoutAudits(spec),
+                PolicyVersion::Unreadable if at == u16::MAX => Contribution::DenyAll,
                 PolicyVersion::Says(_) | PolicyVersion::Unreadable | PolicyVersion::Deleted => return None,
             };
-            Some(Part { version, what })
+            Some(Part {
+                version,
+                contribution: what,
+            })
         };
         Run {
             priority: at,
@@ -169,10 +172,10 @@ struct Builder<'a> {
 impl<'a> Builder<'a> {
     fn run(&mut self, run: &Run<'a>) {
         for part in &run.parts {
-            let (spec, audits) = match part.what {
-                What::All(spec) => (spec, true),
-                What::Decisions(spec) => (spec, false),
-                What::Nothing => {
+            let (spec, audits) = match part.contribution {
+                Contribution::All(spec) => (spec, true),
+                Contribution::WithoutAudits(spec) => (spec, false),
+                Contribution::DenyAll => {
                     self.set.rules.extend(denials(run, part.version));
                     continue;
                 }
@@ -183,10 +186,10 @@ impl<'a> Builder<'a> {
                 (Direction::Egress, spec.rules.egress()),
             ];
             for (direction, written) in directions {
-                let said = (0..)
+                let numbered = (0..)
                     .zip(written)
                     .filter(|(_, rule)| audits || rule.action != Action::Audit);
-                for (number, rule) in said {
+                for (number, rule) in numbered {
                     let mut resolved = Rule {
                         number,
                         subject,
@@ -207,11 +210,11 @@ impl<'a> Builder<'a> {
         }
     }
 
-    fn peers(&mut self, rule: &'a Written) -> Vec<Peer> {
+    fn peers(&mut self, rule: &'a RuleSpec) -> Vec<Peer> {
         match &rule.peer {
             None => vec![Peer::Any],
-            Some(Said::Selector(selector)) => vec![Peer::Group(self.group(selector))],
-            Some(Said::Cidrs(cidrs)) => cidrs.iter().map(|prefix| Peer::Prefix(prefix.net())).collect(),
+            Some(PeerSpec::Selector(selector)) => vec![Peer::Group(self.group(selector))],
+            Some(PeerSpec::Cidrs(cidrs)) => cidrs.iter().map(|prefix| Peer::Prefix(prefix.net())).collect(),
         }
     }
 
@@ -264,25 +267,25 @@ fn protocols(traffic: &Traffic) -> Vec<Protocol> {
 /// The selectors that become groups.
 fn selectors_of(spec: &SecurityPolicySpec) -> impl Iterator<Item = &Selector> {
     let subject = Some(&spec.applies_to).filter(|selector| !selector.is_empty());
-    let peers = written(spec).filter_map(|rule| match &rule.peer {
-        Some(Said::Selector(selector)) => Some(selector),
-        Some(Said::Cidrs(_)) | None => None,
+    let peers = spec_rules(spec).filter_map(|rule| match &rule.peer {
+        Some(PeerSpec::Selector(selector)) => Some(selector),
+        Some(PeerSpec::Cidrs(_)) | None => None,
     });
     subject.into_iter().chain(peers)
 }
 
 /// The number of compiled rules that a policy expands to.
 fn count(spec: &SecurityPolicySpec) -> usize {
-    let peers = |rule: &Written| match &rule.peer {
-        Some(Said::Cidrs(cidrs)) => cidrs.len(),
-        Some(Said::Selector(_)) | None => 1,
+    let peers = |rule: &RuleSpec| match &rule.peer {
+        Some(PeerSpec::Cidrs(cidrs)) => cidrs.len(),
+        Some(PeerSpec::Selector(_)) | None => 1,
     };
-    written(spec)
+    spec_rules(spec)
         .map(|rule| peers(rule) * protocols(&rule.traffic).len())
         .sum()
 }
 
-fn written(spec: &SecurityPolicySpec) -> impl Iterator<Item = &Written> {
+fn spec_rules(spec: &SecurityPolicySpec) -> impl Iterator<Item = &RuleSpec> {
     spec.rules.ingress().iter().chain(spec.rules.egress())
 }
 

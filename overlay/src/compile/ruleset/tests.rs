@@ -10,7 +10,7 @@ fn policy(spec: &str) -> SecurityPolicySpec {
     }
 }
 
-fn says(spec: &str) -> PolicyVersion {
+fn valid_version(spec: &str) -> PolicyVersion {
     PolicyVersion::Says(policy(spec))
 }
 
@@ -22,7 +22,7 @@ fn policies(named: &[(&str, &[PolicyVersion])]) -> BTreeMap<PolicyName, Vec<Poli
 }
 
 /// Formats each compiled rule as `policy i/n action direction`, where `i` indexes the policy's `n` concurrent versions.
-fn shown(policies: &BTreeMap<PolicyName, Vec<PolicyVersion>>) -> Vec<String> {
+fn summarize(policies: &BTreeMap<PolicyName, Vec<PolicyVersion>>) -> Vec<String> {
     let rules = Ruleset::of(policies).unwrap().rules;
     let line = |rule: &Rule| {
         let Rule {
@@ -42,37 +42,41 @@ const ALLOW: &str = "{appliesTo: {}, ingress: [{action: allow}]}";
 
 #[test]
 fn unreadable_version_denies_all_at_top_priority() {
-    let alone = policies(&[("p", &[PolicyVersion::Unreadable]), ("a", &[says(ALLOW)])]);
+    let alone = policies(&[("p", &[PolicyVersion::Unreadable]), ("a", &[valid_version(ALLOW)])]);
     assert_eq!(
-        shown(&alone),
+        summarize(&alone),
         ["p 0/1 Deny Ingress", "p 0/1 Deny Egress", "a 0/1 Allow Ingress"]
     );
-    let beside = policies(&[("p", &[says(ALLOW), PolicyVersion::Unreadable])]);
+    let beside = policies(&[("p", &[valid_version(ALLOW), PolicyVersion::Unreadable])]);
     assert_eq!(
-        shown(&beside),
+        summarize(&beside),
         ["p 1/2 Deny Ingress", "p 1/2 Deny Egress", "p 0/2 Allow Ingress"]
     );
     let top = ALLOW.replace("appliesTo", "priority: 65535, appliesTo");
-    let same = policies(&[("p", &[says(&top), PolicyVersion::Unreadable])]);
+    let same = policies(&[("p", &[valid_version(&top), PolicyVersion::Unreadable])]);
     assert_eq!(
-        shown(&same),
+        summarize(&same),
         ["p 0/2 Allow Ingress", "p 1/2 Deny Ingress", "p 1/2 Deny Egress"]
     );
 }
 
 #[test]
 fn edit_concurrent_with_deletion_allows_nothing() {
-    let deleted = policies(&[("p", &[PolicyVersion::Deleted, says(ALLOW)])]);
-    assert_eq!(shown(&deleted), ["p 1/2 Allow Ingress"]);
+    let deleted = policies(&[("p", &[PolicyVersion::Deleted, valid_version(ALLOW)])]);
+    assert_eq!(summarize(&deleted), ["p 1/2 Allow Ingress"]);
 }
 
 #[test]
 fn too_many_rules_are_rejected() {
     let rules = |count: usize| vec!["{action: allow, protocol: tcp, ports: [1, 3, 5, 7]}"; count].join(", ");
-    let policy = |count: usize| says(&format!("{{appliesTo: {{}}, ingress: [{}]}}", rules(count)));
+    let policy = |count: usize| valid_version(&format!("{{appliesTo: {{}}, ingress: [{}]}}", rules(count)));
     let most = policies(&[("a", &[policy(128)]), ("b", &[policy(128)])]);
     assert_eq!(Ruleset::of(&most).unwrap().rules.len(), RULES_MAX);
-    let more = policies(&[("a", &[policy(128)]), ("b", &[policy(128)]), ("c", &[says(ALLOW)])]);
+    let more = policies(&[
+        ("a", &[policy(128)]),
+        ("b", &[policy(128)]),
+        ("c", &[valid_version(ALLOW)]),
+    ]);
     assert_eq!(Ruleset::of(&more).unwrap_err(), Size { groups: 0, rules: 1025 });
     let unreadable = policies(&[
         ("a", &[policy(128)]),
@@ -86,7 +90,7 @@ fn too_many_rules_are_rejected() {
 fn equal_selectors_are_one_group() {
     let selecting = |from: usize, to: usize| {
         let rules = (from..to).map(|n| format!("{{action: allow, from: {{selector: {{matchLabels: {{n: '{n}'}}}}}}}}"));
-        says(&format!(
+        valid_version(&format!(
             "{{appliesTo: {{}}, ingress: [{}]}}",
             rules.collect::<Vec<_>>().join(", ")
         ))
@@ -113,7 +117,7 @@ fn computed_size_matches_compiled_rules() {
         "{appliesTo: {matchLabels: {a: b}}, ingress: [{action: deny, from: {cidrs: []}}], egress: [{action: deny, to: {cidrs: [10.0.0.0/8, 'fd00::/8']}, protocol: tcp, ports: [1, 3-9]}]}",
         "{appliesTo: {}, ingress: [{action: audit, from: {selector: {}}, protocol: icmp}, {action: audit, from: {selector: {}}, protocol: 47}]}",
     ] {
-        let one = policies(&[("p", &[says(spec)])]);
+        let one = policies(&[("p", &[valid_version(spec)])]);
         let ruleset = Ruleset::of(&one).unwrap();
         let size = Size {
             groups: ruleset.selectors.len(),

@@ -14,7 +14,7 @@ use crate::types::name::{Mac, Vni};
 const LENGTH: usize = 28;
 
 /// A parsed ARP packet.
-struct Said {
+struct ArpPacket {
     request: bool,
     mac: [u8; 6],
     sender: Ipv4Addr,
@@ -22,7 +22,7 @@ struct Said {
 }
 
 /// Parses and validates an ARP packet (A1, A2).
-fn read(packet: &[u8]) -> Result<Said, Reason> {
+fn read(packet: &[u8]) -> Result<ArpPacket, Reason> {
     let packet = packet.get(..LENGTH).ok_or(Reason::Truncated)?;
     // The slice fits Ethernet and IPv4 addresses, so a length error means that it declares other address sizes.
     let arp = ArpPacketSlice::from_slice(packet).map_err(|_| Reason::Malformed)?;
@@ -34,7 +34,7 @@ fn read(packet: &[u8]) -> Result<Said, Reason> {
     if !ours {
         return Err(Reason::Malformed);
     }
-    Ok(Said {
+    Ok(ArpPacket {
         request,
         mac: arp.sender_hw_addr().try_into().map_err(|_| Reason::Malformed)?,
         sender: ipv4(arp.sender_protocol_addr())?,
@@ -49,43 +49,43 @@ pub(crate) fn answer(
     destination: [u8; 6],
     packet: &[u8],
 ) -> Result<Option<Verdict>, Reason> {
-    let said = read(packet)?;
-    let probe = said.request && said.sender.is_unspecified();
-    if said.mac != sender.mac.octets() || !(probe || sender.may_use(IpAddr::V4(said.sender))) {
+    let arp = read(packet)?;
+    let probe = arp.request && arp.sender.is_unspecified();
+    if arp.mac != sender.mac.octets() || !(probe || sender.may_use(IpAddr::V4(arp.sender))) {
         return Err(Reason::NeighbourSpoof);
     }
-    if !said.request || said.target == said.sender {
-        let unknown = sender.owner(IpAddr::V4(said.sender)).is_none();
-        let asked = !said.request && sender.is_elsewhere(destination);
-        return if asked || (unknown && (floods || sender.is_allowed(said.sender.into()))) {
+    if !arp.request || arp.target == arp.sender {
+        let unknown = sender.owner(IpAddr::V4(arp.sender)).is_none();
+        let asked = !arp.request && sender.is_remote_mac(destination);
+        return if asked || (unknown && (floods || sender.is_in_allowed_prefix(arp.sender.into()))) {
             Ok(None)
         } else {
             Err(Reason::Gratuitous)
         };
     }
-    if sender.has(IpAddr::V4(said.target)) {
+    if sender.owns_exactly(IpAddr::V4(arp.target)) {
         return Err(Reason::DadProbe);
     }
-    match sender.owner(IpAddr::V4(said.target)) {
+    match sender.owner(IpAddr::V4(arp.target)) {
         Some(owner) => {
-            let reply = reply(owner.mac(), said.target, sender.mac, said.sender);
+            let reply = reply(owner.mac(), arp.target, sender.mac, arp.sender);
             Ok(Some(Verdict::Reply(reply)))
         }
-        None if floods || sender.is_allowed(said.target.into()) => Ok(None),
+        None if floods || sender.is_in_allowed_prefix(arp.target.into()) => Ok(None),
         None => Err(Reason::UnknownNeighbour),
     }
 }
 
 /// Validates an ARP packet from a tunnel against its source MAC address (TA).
 pub(crate) fn check(domain: &Forwarding, vni: Vni, mac: Mac, packet: &[u8]) -> Result<(), Reason> {
-    let said = read(packet)?;
-    let address = IpAddr::V4(said.sender);
-    let probe = said.request && said.sender.is_unspecified();
-    if said.mac != mac.octets() || !(probe || owner::may_use(domain, vni, mac, address)) {
+    let arp = read(packet)?;
+    let address = IpAddr::V4(arp.sender);
+    let probe = arp.request && arp.sender.is_unspecified();
+    if arp.mac != mac.octets() || !(probe || owner::may_use(domain, vni, mac, address)) {
         return Err(Reason::WrongVtep);
     }
-    let told = !said.request || said.sender == said.target;
-    if told && Owner::exact(domain, vni, address).is_some() {
+    let is_announcement = !arp.request || arp.sender == arp.target;
+    if is_announcement && Owner::exact(domain, vni, address).is_some() {
         return Err(Reason::Gratuitous);
     }
     Ok(())

@@ -9,17 +9,17 @@ use etherparse::{Ethernet2HeaderSlice, PacketBuilder};
 use crate::model::parse::ip::{Fragment, Ip};
 use crate::model::parse::transport::Content;
 use crate::model::port::Sender;
-use crate::model::stage::owner::{self, gateways};
+use crate::model::stage::owner::{self, router_addresses};
 use crate::model::{Reason, Verdict};
 use crate::types::name::{DomainName, EndpointName};
 
 /// The TTL or hop limit of generated packets.
-const HOPS: u8 = 64;
+const HOP_LIMIT: u8 = 64;
 /// Bytes of the upper layer that are quoted.
 const UPPER: usize = 8;
 /// The token bucket's capacity, and the time to refill one token.
 const BURST: u32 = 100;
-const TOKEN: Duration = Duration::from_millis(10);
+const TOKEN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The kind of ICMP error to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,20 +34,20 @@ pub(crate) enum IcmpError {
 
 /// A drop reason, with an optional ICMP error for the sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Stop {
+pub(crate) struct Rejection {
     pub(crate) reason: Reason,
     pub(crate) error: Option<IcmpError>,
 }
 
-impl From<Reason> for Stop {
+impl From<Reason> for Rejection {
     fn from(reason: Reason) -> Self {
         Self { reason, error: None }
     }
 }
 
-impl Stop {
+impl Rejection {
     /// A drop that sends an ICMP error.
-    pub(crate) const fn telling(reason: Reason, error: IcmpError) -> Self {
+    pub(crate) const fn with_error(reason: Reason, error: IcmpError) -> Self {
         let error = Some(error);
         Self { reason, error }
     }
@@ -67,29 +67,29 @@ impl IcmpError {
     fn frame(self, sender: &Sender<'_>, frame: &[u8]) -> Option<Vec<u8>> {
         let ethernet = Ethernet2HeaderSlice::from_slice(frame).ok()?;
         let ip = Ip::of(ethernet.ether_type().0, &frame[crate::model::ETHERNET..]).ok()??;
-        if !may_be_told(&ip) {
+        if !may_send_error(&ip) {
             return None;
         }
         let (own, host) = (source(sender, &ip), ip.source);
         let builder = PacketBuilder::ethernet2(ethernet.destination(), ethernet.source());
-        let mut told = Vec::new();
+        let mut out = Vec::new();
         let written = match (own, host) {
             (IpAddr::V4(own), IpAddr::V4(host)) => {
                 let (kind, code, rest) = self.v4();
                 let header = ip.packet.len() - ip.upper.len();
                 let quote = &ip.packet[..ip.packet.len().min(header + UPPER)];
-                let builder = builder.ipv4(own.octets(), host.octets(), HOPS);
-                builder.icmpv4_raw(kind, code, rest).write(&mut told, quote)
+                let builder = builder.ipv4(own.octets(), host.octets(), HOP_LIMIT);
+                builder.icmpv4_raw(kind, code, rest).write(&mut out, quote)
             }
             (IpAddr::V6(own), IpAddr::V6(host)) => {
                 let (kind, code, rest) = self.v6();
                 let quote = &ip.packet[..ip.packet.len().min(40 + UPPER)];
-                let builder = builder.ipv6(own.octets(), host.octets(), HOPS);
-                builder.icmpv6_raw(kind, code, rest).write(&mut told, quote)
+                let builder = builder.ipv6(own.octets(), host.octets(), HOP_LIMIT);
+                builder.icmpv6_raw(kind, code, rest).write(&mut out, quote)
             }
             (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => return None,
         };
-        written.ok().map(|()| told)
+        written.ok().map(|()| out)
     }
 
     /// The ICMP type, code and the four bytes after the checksum (RFC 792, RFC 1191).
@@ -113,21 +113,21 @@ impl IcmpError {
     }
 }
 
-fn may_be_told(ip: &Ip<'_>) -> bool {
+fn may_send_error(ip: &Ip<'_>) -> bool {
     let later = matches!(ip.fragment, Fragment::Later { .. });
     let silent = match ip.transport().map(|transport| transport.content) {
         Some(Content::Icmp { kind, .. }) if ip.source.is_ipv4() => matches!(kind, 3 | 4 | 5 | 11 | 12),
         Some(Content::Icmp { kind, .. }) => kind < 128 || kind == 137,
         Some(Content::Ports { .. } | Content::Opaque | Content::Unknown) | None => false,
     };
-    let nobody = ip.source.is_unspecified() || ip.source.is_multicast();
-    !(later || silent || nobody)
+    let invalid_source = ip.source.is_unspecified() || ip.source.is_multicast();
+    !(later || silent || invalid_source)
 }
 
 /// The error's source address: the sender's router address, or else the packet's destination.
 fn source(sender: &Sender<'_>, ip: &Ip<'_>) -> IpAddr {
     let of_family = |address: &IpAddr| address.is_ipv4() == ip.source.is_ipv4();
-    gateways(sender.domain, sender.port.vni)
+    router_addresses(sender.domain, sender.port.vni)
         .filter(|address| of_family(address) && !owner::is_link_local(*address))
         .min()
         .unwrap_or(ip.destination)
@@ -140,24 +140,30 @@ pub(crate) struct Limits(BTreeMap<(DomainName, EndpointName), Bucket>);
 #[derive(Debug, Clone, Copy)]
 struct Bucket {
     /// The available tokens, as the time that they take to accrue.
-    held: Duration,
-    filled: Duration,
+    tokens: Duration,
+    updated_at: Duration,
 }
 
 impl Limits {
     /// An endpoint's available tokens, as the time that they take to accrue.
-    pub(crate) fn held(&self, owner: &(DomainName, EndpointName), now: Duration) -> Duration {
-        let full = TOKEN * BURST;
-        let held = |bucket: &Bucket| (bucket.held + now.saturating_sub(bucket.filled)).min(full);
+    pub(crate) fn tokens(&self, owner: &(DomainName, EndpointName), now: Duration) -> Duration {
+        let full = TOKEN_INTERVAL * BURST;
+        let held = |bucket: &Bucket| (bucket.tokens + now.saturating_sub(bucket.updated_at)).min(full);
         self.0.get(owner).map_or(full, held)
     }
 
     /// Takes a token, if there is one.
     fn take(&mut self, owner: (DomainName, EndpointName), now: Duration) -> bool {
-        let held = self.held(&owner, now);
-        let left = held.checked_sub(TOKEN);
+        let held = self.tokens(&owner, now);
+        let left = held.checked_sub(TOKEN_INTERVAL);
         let held = left.unwrap_or(held);
-        self.0.insert(owner, Bucket { held, filled: now });
+        self.0.insert(
+            owner,
+            Bucket {
+                tokens: held,
+                updated_at: now,
+            },
+        );
         left.is_some()
     }
 }

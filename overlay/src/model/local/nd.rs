@@ -25,7 +25,7 @@ const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
 
 /// Validates an ND message and returns its target address (N1 to N3).
 fn target(ip: &Ip<'_>, message: &[u8]) -> Result<Ipv6Addr, Reason> {
-    if ip.extended || ip.hop_limit != 255 || message[1] != 0 {
+    if ip.has_extensions || ip.hop_limit != 255 || message[1] != 0 {
         return Err(Reason::Malformed);
     }
     let target: [u8; 16] = message
@@ -49,12 +49,12 @@ pub(crate) fn answer(
 ) -> Result<Option<Verdict>, Reason> {
     let target = target(ip, message)?;
     let address = IpAddr::V6(target);
-    let floods = floods || owner::is_link_local64(address) || sender.is_allowed(address);
-    let own = sender.has(address);
+    let floods = floods || owner::is_link_local64(address) || sender.is_in_allowed_prefix(address);
+    let own = sender.owns_exactly(address);
     let host = sender.ingress.host_mac.is_some_and(|mac| target == mac.link_local());
     let owner = sender.owner(address);
     match (message[0] == SOLICITATION, owner) {
-        (false, _) if own && sender.is_elsewhere(destination) => Ok(None),
+        (false, _) if own && sender.is_remote_mac(destination) => Ok(None),
         (false, _) if own => Err(Reason::Gratuitous),
         (false, None) if floods && sender.may_use(address) => Ok(None),
         (false, _) => Err(Reason::NeighbourSpoof),
@@ -84,9 +84,9 @@ pub(crate) fn check(domain: &Forwarding, vni: Vni, mac: Mac, ip: &Ip<'_>, messag
     }
 }
 
-fn advertisement(owner: Owner<'_>, target: Ipv6Addr, to_mac: Mac, asker: IpAddr) -> Vec<u8> {
-    let (to, to_mac, flags) = match asker {
-        IpAddr::V6(asker) if !asker.is_unspecified() => (asker, to_mac.octets(), SOLICITED | OVERRIDE),
+fn advertisement(owner: Owner<'_>, target: Ipv6Addr, to_mac: Mac, requester: IpAddr) -> Vec<u8> {
+    let (to, to_mac, flags) = match requester {
+        IpAddr::V6(requester) if !requester.is_unspecified() => (requester, to_mac.octets(), SOLICITED | OVERRIDE),
         IpAddr::V6(_) | IpAddr::V4(_) => (ALL_NODES, ALL_NODES_MAC, OVERRIDE),
     };
     let flags = flags | if matches!(owner, Owner::Router(_)) { ROUTER } else { 0 };

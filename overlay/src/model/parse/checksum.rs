@@ -11,7 +11,7 @@ pub(crate) fn updated(checksum: u16, old: u16, new: u16) -> u16 {
 }
 
 /// Updates the checksum at offset `at` after the word at offset `word` changed from `old`.
-pub(crate) fn follow(packet: &mut [u8], at: usize, word: usize, old: u16) {
+pub(crate) fn update_in_place(packet: &mut [u8], at: usize, word: usize, old: u16) {
     let new = read(packet, word);
     let sum = updated(read(packet, at), old, new);
     packet[at..at + 2].copy_from_slice(&sum.to_be_bytes());

@@ -18,7 +18,7 @@ const CRITICAL_OPTION: u8 = 0x80;
 const ETHERNET: [u8; 2] = [0x65, 0x58];
 
 /// Validates the header and options (T4a to T4d). Returns the VNI and the inner frame.
-pub(crate) fn open(header: [u8; 8], behind: &[u8]) -> Result<(u32, &[u8]), Reason> {
+pub(crate) fn decapsulate(header: [u8; 8], behind: &[u8]) -> Result<(u32, &[u8]), Reason> {
     let [version_length, flags, protocol @ .., a, b, c, _] = header;
     if version_length >> 6 != 0 {
         return Err(Reason::GeneveVersion);
@@ -49,7 +49,7 @@ fn are_ignorable(mut options: &[u8]) -> bool {
 }
 
 /// Prepends a Geneve header to a frame.
-pub(crate) fn seal(vni: Vni, frame: &[u8]) -> Vec<u8> {
+pub(crate) fn encapsulate(vni: Vni, frame: &[u8]) -> Vec<u8> {
     let [_, a, b, c] = vni.get().to_be_bytes();
     let [high, low] = ETHERNET;
     [&[0, 0, high, low, a, b, c, 0][..], frame].concat()

@@ -21,12 +21,12 @@ pub(crate) struct Ip<'a> {
     pub(crate) ecn: u8,
     pub(crate) hop_limit: u8,
     /// Whether the packet has IPv6 extension headers.
-    pub(crate) extended: bool,
+    pub(crate) has_extensions: bool,
     /// Whether it has IPv4 options.
     pub(crate) options: bool,
     pub(crate) fragment: Fragment,
     /// The length of the extension headers after the fragment header.
-    pub(crate) behind_fragment: usize,
+    pub(crate) extensions_after_fragment: usize,
     /// The upper-layer protocol. For a later fragment, the value in its IPv4 or fragment header.
     pub(crate) protocol: u8,
     /// The upper layer, or a later fragment's data.
@@ -52,15 +52,15 @@ impl<'a> Ip<'a> {
             0x86dd => Self::v6(packet)?,
             _ => return Ok(None),
         };
-        if ip.fragment == Fragment::None && ip.upper.len() < ip.least_whole() {
+        if ip.fragment == Fragment::None && ip.upper.len() < ip.min_upper_len() {
             return Err(Reason::Truncated);
         }
         Ok(Some(ip))
     }
 
     /// The minimum upper-layer length of an unfragmented packet (H6).
-    fn least_whole(&self) -> usize {
-        match (self.icmpv6_type(), self.least_first()) {
+    fn min_upper_len(&self) -> usize {
+        match (self.icmpv6_type(), self.min_first_fragment_len()) {
             (Some(1..=4 | 128 | 129), least) => least,
             (Some(_), _) => 4,
             (None, least) => least,
@@ -68,7 +68,7 @@ impl<'a> Ip<'a> {
     }
 
     /// The minimum upper-layer length of a first fragment (F0).
-    pub(crate) fn least_first(&self) -> usize {
+    pub(crate) fn min_first_fragment_len(&self) -> usize {
         match self.protocol {
             6 => 20,
             17 => 8,
@@ -97,10 +97,10 @@ impl<'a> Ip<'a> {
             destination: IpAddr::V4(header.destination_addr()),
             ecn: header.ecn().value(),
             hop_limit: header.ttl(),
-            extended: false,
+            has_extensions: false,
             options: start > 20,
             fragment: Fragment::of(offset, header.more_fragments(), identification),
-            behind_fragment: 0,
+            extensions_after_fragment: 0,
             protocol: header.protocol().0,
             upper,
         })
@@ -114,17 +114,17 @@ impl<'a> Ip<'a> {
         let start = header.slice().len();
         let length = start + usize::from(header.payload_length());
         let payload = packet.get(start..length).ok_or(Reason::Truncated)?;
-        let walked = walk(header.next_header(), payload)?;
+        let walked = skip_extensions(header.next_header(), payload)?;
         Ok(Self {
             packet: &packet[..length],
             source: IpAddr::V6(header.source_addr()),
             destination: IpAddr::V6(header.destination_addr()),
             ecn: header.traffic_class() & 0b11,
             hop_limit: header.hop_limit(),
-            extended: walked.extended,
+            has_extensions: walked.has_extensions,
             options: false,
             fragment: walked.fragment,
-            behind_fragment: walked.behind_fragment.unwrap_or(0),
+            extensions_after_fragment: walked.extensions_after_fragment.unwrap_or(0),
             protocol: walked.number.0,
             upper: walked.rest,
         })
@@ -161,21 +161,21 @@ impl Fragment {
 }
 
 /// The result of skipping the IPv6 extension headers.
-struct Walked<'a> {
+struct Extensions<'a> {
     number: IpNumber,
     rest: &'a [u8],
-    extended: bool,
+    has_extensions: bool,
     fragment: Fragment,
-    behind_fragment: Option<usize>,
+    extensions_after_fragment: Option<usize>,
 }
 
-fn walk(first: IpNumber, payload: &[u8]) -> Result<Walked<'_>, Reason> {
-    let mut at = Walked {
+fn skip_extensions(first: IpNumber, payload: &[u8]) -> Result<Extensions<'_>, Reason> {
+    let mut at = Extensions {
         number: first,
         rest: payload,
-        extended: false,
+        has_extensions: false,
         fragment: Fragment::None,
-        behind_fragment: None,
+        extensions_after_fragment: None,
     };
     let mut count = 0;
     while !matches!(at.fragment, Fragment::Later { .. }) && is_extension(at.number) {
@@ -183,13 +183,13 @@ fn walk(first: IpNumber, payload: &[u8]) -> Result<Walked<'_>, Reason> {
             return Err(Reason::Malformed);
         }
         count += 1;
-        at.extended = true;
+        at.has_extensions = true;
         let is_fragment = at.number == IpNumber::IPV6_FRAGMENTATION_HEADER;
         let length = if is_fragment {
             let header = Ipv6FragmentHeaderSlice::from_slice(at.rest).map_err(|_| Reason::Truncated)?;
             let offset = usize::from(header.fragment_offset().byte_offset());
             let fragment = Fragment::of(offset, header.more_fragments(), header.identification());
-            if at.behind_fragment.is_some() {
+            if at.extensions_after_fragment.is_some() {
                 return Err(Reason::Malformed);
             }
             at.fragment = fragment;
@@ -201,7 +201,7 @@ fn walk(first: IpNumber, payload: &[u8]) -> Result<Walked<'_>, Reason> {
             header.slice().len()
         };
         at.rest = at.rest.get(length..).ok_or(Reason::Truncated)?;
-        at.behind_fragment = match at.behind_fragment {
+        at.extensions_after_fragment = match at.extensions_after_fragment {
             Some(behind) => Some(behind + length),
             None => is_fragment.then_some(0),
         };

@@ -36,7 +36,7 @@ pub struct Tunnelled<'a> {
 
 /// Parses the outer headers. Returns `None` unless this is a tunnel packet for `vtep`.
 #[must_use]
-pub fn ours<'a>(vtep: &Vtep, packet: &'a [u8]) -> Option<Tunnelled<'a>> {
+pub fn parse<'a>(vtep: &Vtep, packet: &'a [u8]) -> Option<Tunnelled<'a>> {
     let ethernet = Ethernet2HeaderSlice::from_slice(packet).ok()?;
     let packet = &packet[ETHERNET..];
     let (outer, rest) = match ethernet.ether_type().0 {

@@ -101,7 +101,7 @@ impl Transport {
     }
 
     /// Whether the packet is a router advertisement or a DHCP server's reply (P10, T11).
-    pub(crate) fn is_server(self, v4: bool) -> bool {
+    pub(crate) fn is_ra_or_dhcp_reply(self, v4: bool) -> bool {
         let client = if v4 { 68 } else { 546 };
         match (self.protocol, self.content) {
             (ICMPV6, Content::Icmp { kind, .. }) => kind == 134,
@@ -130,7 +130,7 @@ impl Tuple {
     }
 
     /// The key of a broadcast or multicast request, which any address may answer.
-    pub(crate) fn to_anyone(self) -> Self {
+    pub(crate) fn with_any_destination(self) -> Self {
         Self {
             destination: (Ipv6Addr::UNSPECIFIED.into(), self.destination.1),
             ..self

@@ -11,7 +11,7 @@ use crate::types::name::Vni;
 const FLAG_I: u8 = 0x08;
 
 /// Validates the header (T4). Returns the VNI and the inner frame.
-pub(crate) fn open(header: [u8; 8], behind: &[u8], strict: bool) -> Result<(u32, &[u8]), Reason> {
+pub(crate) fn decapsulate(header: [u8; 8], behind: &[u8], strict: bool) -> Result<(u32, &[u8]), Reason> {
     let [flags, reserved @ .., a, b, c, last] = header;
     if flags & FLAG_I == 0 {
         return Err(Reason::VxlanFlags);
@@ -24,7 +24,7 @@ pub(crate) fn open(header: [u8; 8], behind: &[u8], strict: bool) -> Result<(u32,
 }
 
 /// Prepends a VXLAN header to a frame.
-pub(crate) fn seal(vni: Vni, frame: &[u8]) -> Vec<u8> {
+pub(crate) fn encapsulate(vni: Vni, frame: &[u8]) -> Vec<u8> {
     let [_, a, b, c] = vni.get().to_be_bytes();
     [&[FLAG_I, 0, 0, 0, a, b, c, 0][..], frame].concat()
 }

@@ -33,7 +33,7 @@ pub(crate) enum State {
 
 /// The event that a packet's TCP flags represent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum TcpEvent {
     Reset,
     Finish,
     Synchronize,
@@ -55,7 +55,7 @@ impl State {
     /// The next state after a packet from `side`.
     pub(crate) fn step(self, side: Side, flags: Option<u8>) -> Self {
         use Side::{Initiator, Responder};
-        use Step::{Acknowledge, Finish, Nothing, Reset, Synchronize};
+        use TcpEvent::{Acknowledge, Finish, Nothing, Reset, Synchronize};
 
         let step = match flags {
             Some(flags) if flags & RST != 0 => Reset,
@@ -92,7 +92,7 @@ impl State {
     }
 
     /// Whether the packet is a SYN that replaces a connection in this state (C4).
-    fn ends_with(self, side: Side, flags: Option<u8>) -> bool {
+    fn is_reopened_by(self, side: Side, flags: Option<u8>) -> bool {
         let begins = flags.is_some_and(|flags| flags & (SYN | ACK) == SYN);
         match (self, side) {
             (Self::Closed | Self::Reset, _) | (Self::Closing(_), Side::Initiator) => begins,
@@ -113,7 +113,7 @@ struct Connection {
 
 /// The result of a conntrack lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct Lookup {
     /// The tuple in the initiator's direction.
     pub(crate) initiator: Tuple,
     /// The side that sent the packet.
@@ -121,7 +121,7 @@ pub(crate) struct Standing {
     /// The live connection's state; `None` if the packet opens a new one.
     pub(crate) state: Option<State>,
     /// The state of the connection that the packet replaces if policy allows it.
-    pub(crate) ended: Option<State>,
+    pub(crate) replaced: Option<State>,
 }
 
 impl Connections {
@@ -133,37 +133,37 @@ impl Connections {
     }
 
     /// Looks up a tuple in both directions (C3), and handles a SYN that reuses it (C4).
-    pub(crate) fn standing(&mut self, domain: &DomainName, tuple: Tuple, flags: Option<u8>, now: Duration) -> Standing {
+    pub(crate) fn lookup(&mut self, domain: &DomainName, tuple: Tuple, flags: Option<u8>, now: Duration) -> Lookup {
         let either = [(tuple, Side::Initiator), (tuple.reversed(), Side::Responder)];
         let live = either
             .into_iter()
             .find_map(|(tuple, side)| Some((tuple, side, self.live(domain, tuple, now)?)));
         match live {
-            Some((initiator, side, state)) if !state.ends_with(side, flags) => {
-                Standing::of(initiator, side, Some(state))
+            Some((initiator, side, state)) if !state.is_reopened_by(side, flags) => {
+                Lookup::of(initiator, side, Some(state))
             }
-            Some((initiator, Side::Initiator, state)) => Standing {
-                ended: Some(state),
-                ..Standing::of(initiator, Side::Initiator, None)
+            Some((initiator, Side::Initiator, state)) => Lookup {
+                replaced: Some(state),
+                ..Lookup::of(initiator, Side::Initiator, None)
             },
             Some((initiator, Side::Responder, _)) => {
                 self.remove(domain, initiator);
-                Standing::of(tuple, Side::Initiator, None)
+                Lookup::of(tuple, Side::Initiator, None)
             }
-            None => Standing::of(tuple, Side::Initiator, None),
+            None => Lookup::of(tuple, Side::Initiator, None),
         }
     }
 
     /// Matches a packet without a connection to the broadcast, multicast or TFTP request that it answers (C10).
-    pub(crate) fn expected(&self, domain: &DomainName, tuple: Tuple, now: Duration) -> Option<Standing> {
+    pub(crate) fn expected(&self, domain: &DomainName, tuple: Tuple, now: Duration) -> Option<Lookup> {
         let initiator = tuple.reversed();
         let is_live = |request| self.live(domain, request, now).is_some();
-        let state = match is_live(initiator.to_anyone()) {
+        let state = match is_live(initiator.with_any_destination()) {
             true => None,
             false if tuple.protocol == UDP && is_live(initiator.to_tftp()) => Some(State::Tftp),
             false => return None,
         };
-        Some(Standing::of(initiator, Side::Responder, state))
+        Some(Lookup::of(initiator, Side::Responder, state))
     }
 
     pub(crate) fn set(&mut self, domain: &DomainName, initiator: Tuple, state: State, now: Duration) {
@@ -181,14 +181,14 @@ impl Connections {
     }
 }
 
-impl Standing {
+impl Lookup {
     /// A lookup result that replaces no connection.
     pub(crate) fn of(initiator: Tuple, side: Side, state: Option<State>) -> Self {
         Self {
             initiator,
             side,
             state,
-            ended: None,
+            replaced: None,
         }
     }
 }

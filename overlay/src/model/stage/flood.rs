@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use etherparse::Ethernet2HeaderSlice;
 
-use super::admission::{Memory, Passenger};
+use super::admission::{CheckedPacket, HostState};
 use super::owner::{self, NO_GROUPS};
-use super::policy::{self, End, Spoken};
+use super::policy::{self, End, MatchFields};
 use crate::forwarding::{Direction, Forwarding, Segment};
 use crate::model::account::Account;
-use crate::model::local::icmp_error::Stop;
+use crate::model::local::icmp_error::Rejection;
 use crate::model::parse::transport::Message;
 use crate::model::port::Sender;
-use crate::model::{ETHERNET, Reason, Verdict, is_group};
+use crate::model::{ETHERNET, Reason, Verdict, is_multicast_mac};
 use crate::object::kinds::domain::DefaultPolicy;
 use crate::types::name::{EndpointName, Mac};
 
@@ -22,12 +22,12 @@ pub(crate) fn is_reserved(mac: [u8; 6]) -> bool {
 }
 
 /// Whether the ethertype is a VLAN tag.
-pub(crate) fn is_tag(ether_type: u16) -> bool {
+pub(crate) fn is_vlan_tag(ether_type: u16) -> bool {
     matches!(ether_type, 0x8100 | 0x88a8)
 }
 
 /// Allows non-IP frames only if the default policy is allow (L1).
-pub(crate) fn carries(domain: &Forwarding) -> Result<(), Reason> {
+pub(crate) fn check_non_ip(domain: &Forwarding) -> Result<(), Reason> {
     if domain.default_policy == DefaultPolicy::Allow {
         Ok(())
     } else {
@@ -36,14 +36,14 @@ pub(crate) fn carries(domain: &Forwarding) -> Result<(), Reason> {
 }
 
 /// The sender and protocol fields for the receivers' ingress rules; `None` if the frame bypasses rules.
-pub(crate) type Asked<'a> = Option<(End<'a>, Spoken)>;
+pub(crate) type PolicyInput<'a> = Option<(End<'a>, MatchFields)>;
 
 /// The local endpoints that get a copy, excluding the sender (B4).
 pub(crate) fn receivers(
     domain: &Forwarding,
     segment: &Segment,
     sender: Option<Mac>,
-    asked: Asked<'_>,
+    asked: PolicyInput<'_>,
     account: &mut Account,
 ) -> BTreeSet<EndpointName> {
     let mut receivers = BTreeSet::new();
@@ -52,11 +52,11 @@ pub(crate) fn receivers(
         .iter()
         .filter(|(_, port)| port.vni == segment.vni && !port.options.standby);
     for (endpoint, port) in ports.filter(|(_, port)| Some(port.mac) != sender) {
-        let station = owner::station(domain, port.vni, port.mac.octets());
+        let station = owner::fdb_lookup(domain, port.vni, port.mac.octets());
         let local = |far: End<'_>| End {
             address: far.address,
             groups: station.map_or(&NO_GROUPS, |(_, station)| &station.groups),
-            asked: true,
+            evaluated: true,
         };
         let allowed = asked.is_none_or(|(far, what)| {
             let ends = (local(far), far);
@@ -73,56 +73,61 @@ pub(crate) fn receivers(
 
 impl Sender<'_> {
     /// Floods an IP packet, subject to policy (B1 to B6).
-    pub(crate) fn everybody(
+    pub(crate) fn flood_ip(
         &self,
-        memory: &mut Memory,
-        passenger: &Passenger<'_>,
+        memory: &mut HostState,
+        packet: &CheckedPacket<'_>,
         segment: &Segment,
         frame: &[u8],
-    ) -> Result<Verdict, Stop> {
-        let ip = passenger.ip;
-        if passenger.transport.message() == Some(Message::Error) {
+    ) -> Result<Verdict, Rejection> {
+        let ip = packet.ip;
+        if packet.transport.message() == Some(Message::Error) {
             return Err(Reason::Unrelated.into());
         }
-        if owner::is_anothers(self.domain, self.port.vni, None, ip.destination) {
+        if owner::has_other_owner(self.domain, self.port.vni, None, ip.destination) {
             return Err(Reason::DestinationAddress.into());
         }
         let end = |address, groups| End {
             address,
             groups,
-            asked: true,
+            evaluated: true,
         };
-        let source = end(ip.source, self.speaker().groups(self.domain));
-        let what = passenger.spoken();
+        let source = end(ip.source, self.fdb_key().groups(self.domain));
+        let what = packet.match_fields();
         memory.account.length = ip.packet.len();
         let ends = (source, end(ip.destination, &NO_GROUPS));
         if !policy::allows(self.domain, Direction::Egress, ends, what, &mut memory.account.audits) {
             return Err(Reason::Policy.into());
         }
-        passenger.expect_replies(memory, frame);
-        passenger.remember(memory);
+        packet.expect_replies(memory, frame);
+        packet.record_fragment(memory);
         if ip.packet.len() > usize::from(segment.mtu) {
             return Err(Reason::Mtu.into());
         }
-        Ok(self.spread(segment, frame, Some((source, what)), &mut memory.account)?)
+        Ok(self.replicate(segment, frame, Some((source, what)), &mut memory.account)?)
     }
 
     /// Forwards a frame that bypasses policy rules: non-IP, ARP or ND (L2 to L7).
-    pub(crate) fn plain(&self, memory: &mut Memory, segment: &Segment, frame: &[u8]) -> Result<Verdict, Stop> {
+    pub(crate) fn forward_without_rules(
+        &self,
+        memory: &mut HostState,
+        segment: &Segment,
+        frame: &[u8],
+    ) -> Result<Verdict, Rejection> {
         let ethernet = Ethernet2HeaderSlice::from_slice(frame).map_err(|_| Reason::Truncated)?;
         let destination = ethernet.destination();
         let fits = frame.len() - ETHERNET <= usize::from(segment.mtu);
-        if !is_group(destination) {
-            if self.held(destination).is_some() {
+        if !is_multicast_mac(destination) {
+            if self.own_mac(destination).is_some() {
                 return Err(Reason::UnknownDestination.into());
             }
             let router = owner::router(self.domain, segment.vni);
             if router.is_some_and(|router| router.mac.octets() == destination) {
                 return Err(Reason::RouterPort.into());
             }
-            if let Some((_, station)) = owner::station(self.domain, segment.vni, destination) {
+            if let Some((_, station)) = owner::fdb_lookup(self.domain, segment.vni, destination) {
                 let verdict = if fits {
-                    self.carry(segment, station, frame.to_vec())
+                    self.deliver_or_encapsulate(segment, station, frame.to_vec())
                 } else {
                     Err(Reason::Mtu.into())
                 };
@@ -136,15 +141,15 @@ impl Sender<'_> {
         if !fits {
             return Err(Reason::Mtu.into());
         }
-        Ok(self.spread(segment, frame, None, &mut memory.account)?)
+        Ok(self.replicate(segment, frame, None, &mut memory.account)?)
     }
 
     /// Replicates a frame to local ports and remote hosts (B4 to B6).
-    fn spread(
+    fn replicate(
         &self,
         segment: &Segment,
         frame: &[u8],
-        asked: Asked<'_>,
+        asked: PolicyInput<'_>,
         account: &mut Account,
     ) -> Result<Verdict, Reason> {
         let endpoints = receivers(self.domain, segment, Some(self.port.mac), asked, account);

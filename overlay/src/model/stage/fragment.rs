@@ -17,7 +17,7 @@ const EARLY_OFFSET_MIN: usize = 512;
 
 /// Where a packet entered the host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Entrance {
+pub(crate) enum EntryPoint {
     /// From a workload.
     Port(EndpointName),
     /// Through a tunnel, in this segment.
@@ -27,7 +27,7 @@ pub(crate) enum Entrance {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     domain: DomainName,
-    entrance: Entrance,
+    entrance: EntryPoint,
     source: IpAddr,
     destination: IpAddr,
     identification: u32,
@@ -37,7 +37,7 @@ struct Key {
 
 /// The state recorded from a first fragment.
 #[derive(Debug, Clone, Copy)]
-struct First {
+struct FirstFragment {
     transport: Transport,
     /// The offset at which the upper-layer header ends, within the fragmentable part.
     header_end: usize,
@@ -46,14 +46,14 @@ struct First {
 
 /// A host's fragment table.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Fragments(BTreeMap<Key, First>);
+pub(crate) struct Fragments(BTreeMap<Key, FirstFragment>);
 
 impl Fragments {
     /// The upper-layer header of a packet, or that of its first fragment.
     pub(crate) fn transport(
         &self,
         domain: &DomainName,
-        entrance: &Entrance,
+        entry_point: &EntryPoint,
         ip: &Ip<'_>,
         now: Duration,
     ) -> Result<Transport, Reason> {
@@ -63,7 +63,7 @@ impl Fragments {
         let Fragment::Later { identification, offset } = ip.fragment else {
             return Err(Reason::FragmentState);
         };
-        let first = self.0.get(&key(domain, entrance, ip, identification));
+        let first = self.0.get(&key(domain, entry_point, ip, identification));
         match first.filter(|first| now.saturating_sub(first.seen) < LIFETIME) {
             Some(first) if offset < first.header_end => Err(Reason::TinyFragment),
             Some(first) => Ok(first.transport),
@@ -76,29 +76,29 @@ impl Fragments {
     }
 
     /// Keeps only the entries for which `is_here` is true.
-    pub(crate) fn retain(&mut self, is_here: impl Fn(&DomainName, &Entrance) -> bool) {
+    pub(crate) fn retain(&mut self, is_here: impl Fn(&DomainName, &EntryPoint) -> bool) {
         self.0.retain(|key, _| is_here(&key.domain, &key.entrance));
     }
 
     /// Records a packet if it is a first fragment.
-    pub(crate) fn remember(
+    pub(crate) fn record(
         &mut self,
         domain: &DomainName,
-        entrance: &Entrance,
+        entry_point: &EntryPoint,
         ip: &Ip<'_>,
         transport: Transport,
         now: Duration,
     ) {
         if let Fragment::First(identification) = ip.fragment {
-            let key = key(domain, entrance, ip, identification);
+            let key = key(domain, entry_point, ip, identification);
             let before = self
                 .0
                 .get(&key)
                 .filter(|first| now.saturating_sub(first.seen) < LIFETIME);
             let before = before.map_or(0, |first| first.header_end);
-            let first = First {
+            let first = FirstFragment {
                 transport,
-                header_end: before.max(ip.behind_fragment + ip.least_first()),
+                header_end: before.max(ip.extensions_after_fragment + ip.min_first_fragment_len()),
                 seen: now,
             };
             self.0.insert(key, first);
@@ -106,10 +106,10 @@ impl Fragments {
     }
 }
 
-fn key(domain: &DomainName, entrance: &Entrance, ip: &Ip<'_>, identification: u32) -> Key {
+fn key(domain: &DomainName, entry_point: &EntryPoint, ip: &Ip<'_>, identification: u32) -> Key {
     Key {
         domain: domain.clone(),
-        entrance: entrance.clone(),
+        entrance: entry_point.clone(),
         source: ip.source,
         destination: ip.destination,
         identification,

@@ -2,13 +2,13 @@
 
 use std::net::IpAddr;
 
-use super::admission::Passenger;
+use super::admission::CheckedPacket;
 use super::related;
 use crate::model::parse::ip::Fragment;
 use crate::model::parse::transport::{Content, Transport};
 
 /// Selects a next hop index below `hops`. An ICMP error is hashed like a packet of the connection that it quotes.
-pub(crate) fn hop(passenger: &Passenger<'_>, hops: usize) -> usize {
+pub(crate) fn hop(packet: &CheckedPacket<'_>, hops: usize) -> usize {
     let upper = |transport: Transport, reversed: bool| match transport.content {
         Content::Ports { source, destination } => {
             let (source, destination) = if reversed {
@@ -20,10 +20,10 @@ pub(crate) fn hop(passenger: &Passenger<'_>, hops: usize) -> usize {
         }
         _ => transport.protocol.into(),
     };
-    let ip = passenger.ip;
-    let (source, upper) = match related::quoted(passenger) {
+    let ip = packet.ip;
+    let (source, upper) = match related::quoted(packet) {
         Some((_, peer, transport)) => (peer, upper(transport, true)),
-        None if ip.fragment == Fragment::None => (ip.source, upper(passenger.transport, false)),
+        None if ip.fragment == Fragment::None => (ip.source, upper(packet.transport, false)),
         None => (ip.source, 0),
     };
     let words = match (source, ip.destination) {

@@ -12,7 +12,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::forwarding::{Forwarding, Group, Router, Station, host_bits};
+use crate::forwarding::{FdbEntry, Forwarding, Group, Router, host_bits};
 use crate::types::name::{Mac, Vni};
 
 /// The empty set of policy groups, as for the destination of a flooded frame.
@@ -21,27 +21,27 @@ pub(crate) static NO_GROUPS: BTreeSet<Group> = BTreeSet::new();
 /// The FDB entry or router that owns an IP address.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Owner<'a> {
-    Station(Mac, &'a Station),
+    Station(Mac, &'a FdbEntry),
     Router(Mac),
 }
 
 impl<'a> Owner<'a> {
     /// The router or FDB entry that has this address among its own, not counting prefixes.
     pub(crate) fn exact(domain: &'a Forwarding, vni: Vni, address: IpAddr) -> Option<Self> {
-        let router = router(domain, vni).filter(|_| gateways(domain, vni).any(|gateway| gateway == address));
+        let router = router(domain, vni).filter(|_| router_addresses(domain, vni).any(|gateway| gateway == address));
         if let Some(router) = router {
             return Some(Self::Router(router.mac));
         }
-        stations(domain, vni)
+        fdb_entries(domain, vni)
             .find(|(_, station)| station.addresses.contains(&address))
             .map(|(mac, station)| Self::Station(mac, station))
     }
 
     /// The FDB entry with the longest allowed prefix that contains the address.
     pub(crate) fn by_prefix(domain: &'a Forwarding, vni: Vni, address: IpAddr) -> Option<Self> {
-        let prefixes = stations(domain, vni)
+        let prefixes = fdb_entries(domain, vni)
             .flat_map(|(mac, station)| station.prefixes.iter().map(move |prefix| (prefix, (mac, station))));
-        longest(prefixes, address).map(|(mac, station)| Self::Station(mac, station))
+        longest_match(prefixes, address).map(|(mac, station)| Self::Station(mac, station))
     }
 
     /// The exact owner, or else the owner by prefix.
@@ -55,7 +55,7 @@ impl<'a> Owner<'a> {
         }
     }
 
-    pub(crate) fn station(self) -> Option<(Mac, &'a Station)> {
+    pub(crate) fn station(self) -> Option<(Mac, &'a FdbEntry)> {
         match self {
             Self::Station(mac, station) => Some((mac, station)),
             Self::Router(_) => None,
@@ -65,15 +65,15 @@ impl<'a> Owner<'a> {
 
 /// The FDB key of a packet's sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Speaker {
+pub(crate) struct SenderKey {
     pub(crate) vni: Vni,
     pub(crate) mac: Mac,
 }
 
-impl Speaker {
+impl SenderKey {
     /// Whether the sender is exempt from the rogue DHCP and RA check (P10, T11).
     pub(crate) fn may_serve_dhcp(self, domain: &Forwarding) -> bool {
-        station(domain, self.vni, self.mac.octets()).is_some_and(|(_, it)| domain.may_serve_dhcp(self.vni, it))
+        fdb_lookup(domain, self.vni, self.mac.octets()).is_some_and(|(_, it)| domain.may_serve_dhcp(self.vni, it))
     }
 
     /// Whether the sender may use this source address.
@@ -92,7 +92,7 @@ impl Speaker {
 
 /// Destination anti-spoofing: whether the address has an exact owner other than `station`. With `None`, any exact owner
 /// counts.
-pub(crate) fn is_anothers(domain: &Forwarding, vni: Vni, station: Option<Mac>, address: IpAddr) -> bool {
+pub(crate) fn has_other_owner(domain: &Forwarding, vni: Vni, station: Option<Mac>, address: IpAddr) -> bool {
     Owner::exact(domain, vni, address).is_some_and(|owner| Some(owner.mac()) != station)
 }
 
@@ -111,20 +111,20 @@ pub(crate) fn sharer(
     domain: &Forwarding,
     vni: Vni,
     address: IpAddr,
-    select: impl Fn(Mac, &Station) -> bool,
+    select: impl Fn(Mac, &FdbEntry) -> bool,
 ) -> Option<Mac> {
     let scope = if Owner::exact(domain, vni, address).is_some() {
         0
     } else {
         let (_, owner) = Owner::by_prefix(domain, vni, address)?.station()?;
-        let prefix = longest(owner.prefixes.iter().map(|prefix| (prefix, *prefix)), address)?;
+        let prefix = longest_match(owner.prefixes.iter().map(|prefix| (prefix, *prefix)), address)?;
         owner
             .sharing
             .as_ref()
             .and_then(|sharing| sharing.scope(prefix))
             .unwrap_or(0)
     };
-    stations(domain, vni)
+    fdb_entries(domain, vni)
         .filter(|(mac, station)| select(*mac, station))
         .find_map(|(mac, station)| {
             let mut sources = station.sharing.as_ref()?.sources.iter();
@@ -141,7 +141,7 @@ pub(crate) fn router(domain: &Forwarding, vni: Vni) -> Option<&Router> {
 }
 
 /// The router's addresses in a segment.
-pub(crate) fn gateways(domain: &Forwarding, vni: Vni) -> impl Iterator<Item = IpAddr> {
+pub(crate) fn router_addresses(domain: &Forwarding, vni: Vni) -> impl Iterator<Item = IpAddr> {
     let segments = domain.networks.iter().filter(move |(_, segment)| segment.vni == vni);
     let addresses = segments.filter_map(|(name, segment)| {
         let router = domain.routers.get(segment.router.as_ref()?)?;
@@ -151,12 +151,12 @@ pub(crate) fn gateways(domain: &Forwarding, vni: Vni) -> impl Iterator<Item = Ip
 }
 
 /// Looks up a MAC address in a segment's FDB.
-pub(crate) fn station(domain: &Forwarding, vni: Vni, mac: [u8; 6]) -> Option<(Mac, &Station)> {
+pub(crate) fn fdb_lookup(domain: &Forwarding, vni: Vni, mac: [u8; 6]) -> Option<(Mac, &FdbEntry)> {
     let mac = Mac::try_from(mac).ok()?;
     domain.stations.get(&(vni, mac)).map(|station| (mac, station))
 }
 
-fn stations(domain: &Forwarding, vni: Vni) -> impl Iterator<Item = (Mac, &Station)> {
+fn fdb_entries(domain: &Forwarding, vni: Vni) -> impl Iterator<Item = (Mac, &FdbEntry)> {
     domain
         .stations
         .iter()
@@ -184,18 +184,18 @@ pub(crate) fn is_link_local(address: IpAddr) -> bool {
 
 /// Whether the addresses are invalid in a workload's packet (M1). `everybody` is true for a broadcast or multicast
 /// frame.
-pub(crate) fn is_martian(source: IpAddr, destination: IpAddr, everybody: bool) -> bool {
+pub(crate) fn is_martian(source: IpAddr, destination: IpAddr, is_bum: bool) -> bool {
     let group = match destination {
         IpAddr::V4(v4) => v4.is_multicast() || v4.is_broadcast(),
         IpAddr::V6(v6) => v6.is_multicast(),
     };
-    let wrong_destination = is_nobodys(destination) && !(everybody && group);
-    let wrong_source = is_nobodys(source) && !(everybody && source.is_unspecified());
+    let wrong_destination = is_invalid_unicast(destination) && !(is_bum && group);
+    let wrong_source = is_invalid_unicast(source) && !(is_bum && source.is_unspecified());
     wrong_destination || wrong_source || source == destination
 }
 
 /// Whether the address is not a valid unicast address.
-fn is_nobodys(address: IpAddr) -> bool {
+fn is_invalid_unicast(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => matches!(v4.octets()[0], 0 | 127 | 224..),
         IpAddr::V6(v6) => v6.is_multicast() || v6.is_unspecified() || v6.is_loopback() || is_mapped(address),
@@ -203,7 +203,7 @@ fn is_nobodys(address: IpAddr) -> bool {
 }
 
 /// The entry of the longest prefix that contains an address.
-pub(crate) fn longest<'a, T>(entries: impl IntoIterator<Item = (&'a IpNet, T)>, address: IpAddr) -> Option<T> {
+pub(crate) fn longest_match<'a, T>(entries: impl IntoIterator<Item = (&'a IpNet, T)>, address: IpAddr) -> Option<T> {
     entries
         .into_iter()
         .filter(|(prefix, _)| prefix.contains(&address))

@@ -14,12 +14,12 @@ pub(crate) struct End<'a> {
     pub(crate) address: IpAddr,
     pub(crate) groups: &'a BTreeSet<Group>,
     /// Whether this host evaluates this end's rules.
-    pub(crate) asked: bool,
+    pub(crate) evaluated: bool,
 }
 
 /// The protocol fields of a connection that rules match.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Spoken {
+pub(crate) struct MatchFields {
     protocol: u8,
     /// The responder's port.
     port: u16,
@@ -29,9 +29,9 @@ pub(crate) struct Spoken {
     unknown: bool,
 }
 
-impl Spoken {
+impl MatchFields {
     /// The fields of a connection to this destination. ICMP means an echo request.
-    pub(crate) fn to(protocol: u8, destination: SocketAddr) -> Self {
+    pub(crate) fn for_destination(protocol: u8, destination: SocketAddr) -> Self {
         let icmp = match (protocol, destination.is_ipv4()) {
             (1, true) => Some((8, 0)),
             (58, false) => Some((128, 0)),
@@ -46,7 +46,7 @@ impl Spoken {
     }
 
     /// The fields of a packet's connection. If it is `live`, ICMP counts as an echo request.
-    pub(crate) fn by(initiator: Tuple, live: bool, transport: Transport) -> Self {
+    pub(crate) fn for_packet(initiator: Tuple, live: bool, transport: Transport) -> Self {
         let request = if initiator.source.0.is_ipv4() { 8 } else { 128 };
         let icmp = match transport.content {
             Content::Icmp { .. } if live => Some((request, 0)),
@@ -68,20 +68,21 @@ pub(crate) fn allows(
     domain: &Forwarding,
     direction: Direction,
     ends: (End<'_>, End<'_>),
-    what: Spoken,
+    what: MatchFields,
     audits: &mut Vec<Audit>,
 ) -> bool {
-    deciding(&domain.rules, direction, ends, what, audits).map_or(domain.default_policy == DefaultPolicy::Allow, |it| {
-        it.action == Action::Allow
-    })
+    deciding_rule(&domain.rules, direction, ends, what, audits)
+        .map_or(domain.default_policy == DefaultPolicy::Allow, |it| {
+            it.action == Action::Allow
+        })
 }
 
 /// The rule that allows or denies a connection, unless the default policy does.
-pub(crate) fn deciding<'a>(
+pub(crate) fn deciding_rule<'a>(
     rules: &'a [Rule],
     direction: Direction,
     (local, far): (End<'_>, End<'_>),
-    what: Spoken,
+    what: MatchFields,
     audits: &mut Vec<Audit>,
 ) -> Option<&'a Rule> {
     let rules: Vec<&Rule> = rules.iter().filter(|rule| rule.direction == direction).collect();
@@ -96,7 +97,7 @@ fn decide<'a>(
     policy: &[&'a Rule],
     local: End<'_>,
     far: End<'_>,
-    what: Spoken,
+    what: MatchFields,
     audits: &mut Vec<Audit>,
 ) -> Option<&'a Rule> {
     let versions = policy.first()?.versions;
@@ -119,7 +120,7 @@ fn decide<'a>(
     None
 }
 
-fn matches(rule: &Rule, local: End<'_>, far: End<'_>, what: Spoken) -> bool {
+fn matches(rule: &Rule, local: End<'_>, far: End<'_>, what: MatchFields) -> bool {
     let subject = rule.subject.is_none_or(|group| local.groups.contains(&group));
     let peer = match &rule.peer {
         Peer::Any => true,
@@ -129,25 +130,25 @@ fn matches(rule: &Rule, local: End<'_>, far: End<'_>, what: Spoken) -> bool {
     subject
         && peer
         && if what.unknown {
-            may_speak(rule, what)
+            matches_unknown_ports(rule, what)
         } else {
-            speaks(&rule.protocol, what)
+            matches_protocol(&rule.protocol, what)
         }
 }
 
 /// Matches a fragment with unknown ports (F3): an allow rule matches if it covers any port, a deny rule if it covers
 /// all.
-fn may_speak(rule: &Rule, what: Spoken) -> bool {
+fn matches_unknown_ports(rule: &Rule, what: MatchFields) -> bool {
     let (example, all) = match &rule.protocol {
         Protocol::Tcp(ports) | Protocol::Udp(ports) | Protocol::Sctp(ports) => (
-            Spoken {
+            MatchFields {
                 port: *ports.start(),
                 ..what
             },
             ports.contains(&1) && ports.contains(&u16::MAX),
         ),
         Protocol::Icmp(kind, code) => (
-            Spoken {
+            MatchFields {
                 icmp: what.icmp.and(Some((kind.unwrap_or(0), code.unwrap_or(0)))),
                 ..what
             },
@@ -155,17 +156,17 @@ fn may_speak(rule: &Rule, what: Spoken) -> bool {
         ),
         Protocol::Any | Protocol::Number(_) => (what, true),
     };
-    speaks(&rule.protocol, example) && (rule.action == Action::Allow || rule.action == Action::Deny && all)
+    matches_protocol(&rule.protocol, example) && (rule.action == Action::Allow || rule.action == Action::Deny && all)
 }
 
-fn speaks(protocol: &Protocol, what: Spoken) -> bool {
+fn matches_protocol(protocol: &Protocol, what: MatchFields) -> bool {
     match protocol {
         Protocol::Any => true,
         Protocol::Tcp(ports) => what.protocol == 6 && ports.contains(&what.port),
         Protocol::Udp(ports) => what.protocol == 17 && ports.contains(&what.port),
         Protocol::Sctp(ports) => what.protocol == 132 && ports.contains(&what.port),
-        Protocol::Icmp(kind, code) => what.icmp.is_some_and(|(its_kind, its_code)| {
-            kind.is_none_or(|kind| kind == its_kind) && code.is_none_or(|code| code == its_code)
+        Protocol::Icmp(kind, code) => what.icmp.is_some_and(|(packet_kind, packet_code)| {
+            kind.is_none_or(|kind| kind == packet_kind) && code.is_none_or(|code| code == packet_code)
         }),
         Protocol::Number(number) => what.protocol == *number,
     }

@@ -7,9 +7,9 @@ use std::net::IpAddr;
 
 use etherparse::{IpNumber, Ipv4HeaderSlice, Ipv6FragmentHeaderSlice, Ipv6HeaderSlice};
 
-use super::admission::Passenger;
+use super::admission::CheckedPacket;
 use super::conntrack::Connections;
-use super::owner::Speaker;
+use super::owner::SenderKey;
 use crate::model::Reason;
 use crate::model::parse::transport::{Message, Transport, Tuple};
 
@@ -18,11 +18,11 @@ const ICMP: usize = 8;
 const UPPER: usize = 8;
 
 /// Checks that an error quotes a live connection, and that its sender may use one of that connection's addresses.
-pub(crate) fn check(connections: &Connections, error: &Passenger<'_>, speaker: Speaker) -> Result<(), Reason> {
+pub(crate) fn check(connections: &Connections, error: &CheckedPacket<'_>, sender: SenderKey) -> Result<(), Reason> {
     let (source, destination, transport) = quoted(error).ok_or(Reason::Unrelated)?;
     if ![destination, source]
         .into_iter()
-        .any(|end| speaker.may_use(error.domain, end))
+        .any(|end| sender.may_use(error.domain, end))
     {
         return Err(Reason::Unrelated);
     }
@@ -37,7 +37,7 @@ pub(crate) fn check(connections: &Connections, error: &Passenger<'_>, speaker: S
 type Quoted = (IpAddr, IpAddr, Transport);
 
 /// Parses the source, destination and upper-layer header that an error quotes (E1, E2).
-pub(super) fn quoted(error: &Passenger<'_>) -> Option<Quoted> {
+pub(super) fn quoted(error: &CheckedPacket<'_>) -> Option<Quoted> {
     let quote = error
         .ip
         .upper

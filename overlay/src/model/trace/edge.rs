@@ -6,9 +6,9 @@ use membership::id::Label;
 
 use super::{Path, Stage, Tracer, Workload};
 use crate::forwarding::edge::Gateway;
-use crate::forwarding::{Direction, Place, Route};
+use crate::forwarding::{Direction, Location, Route};
 use crate::model::nat::{TUNNEL_PORTS, UDP, is_routed};
-use crate::model::stage::owner::longest;
+use crate::model::stage::owner::longest_match;
 use crate::object::Kind;
 use crate::object::gateway::GatewayMode;
 use crate::types::name::NetworkName;
@@ -139,7 +139,8 @@ impl Tracer {
 
     pub(super) fn inbound(&self, mut path: Path) -> Vec<Path> {
         let to = path.tuple.destination.ip();
-        let exposes = |it: &Gateway| it.spec.pools(to) || it.spec.snat_addresses.contains(&to) || is_routed(it, to);
+        let exposes =
+            |it: &Gateway| it.spec.pool_contains(to) || it.spec.snat_addresses.contains(&to) || is_routed(it, to);
         let Some((name, gateway)) = self.domain.edge.gateways.iter().find(|(_, it)| exposes(it)) else {
             return path.dropped(
                 "no_translation",
@@ -150,7 +151,7 @@ impl Tracer {
         let (object, router) = (Some((Kind::Gateway, name)), &gateway.spec.router);
         self.reach_gateway(&mut path, (name, gateway));
         path.step(Stage::Gateway, object, format!("receives it for {to}"));
-        if longest(&self.domain.routers[router].routes, path.tuple.source.ip()) != Some(&Route::Gateway) {
+        if longest_match(&self.domain.routers[router].routes, path.tuple.source.ip()) != Some(&Route::Gateway) {
             return path.dropped("gateway_source", None, "the source is not an outside address".into());
         }
         self.balance(path, None, &|mut path| {
@@ -178,7 +179,7 @@ impl Tracer {
 
     fn reach_gateway(&self, path: &mut Path, (name, gateway): (&Label, &Gateway)) {
         let first = gateway.nodes.iter().find_map(|it| match it {
-            Some(Place::Host(host)) => Some(*host),
+            Some(Location::Host(host)) => Some(*host),
             _ => None,
         });
         match self.active.get(name).copied().unwrap_or(first) {

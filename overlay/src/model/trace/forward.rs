@@ -6,7 +6,7 @@ use membership::id::NodeId;
 
 use super::{Path, Stage, Tracer, Workload};
 use crate::forwarding::{Direction, Route, Router};
-use crate::model::stage::owner::{is_link_local, is_martian, longest};
+use crate::model::stage::owner::{is_link_local, is_martian, longest_match};
 use crate::object::Kind;
 use crate::object::kinds::domain::Encapsulation;
 use crate::types::name::{NetworkName, RouterName};
@@ -45,7 +45,7 @@ impl Tracer {
     /// Handles a packet to an address of the router, the resolver or a load balancer.
     fn local(&self, path: Path, from: Workload<'_>) -> Vec<Path> {
         let (to, services) = (path.tuple.destination, &from.segment.services);
-        let resolves = services.dns.is_some() && services.subnets.iter().any(|it| it.gateway() == to.ip());
+        let resolves = services.dns.is_some() && services.subnets.iter().any(|it| it.router_address() == to.ip());
         let balancer = self.names.get(&to.ip()).map(|it| (Kind::LoadBalancer, it));
         match (path.tuple.protocol, to.port()) {
             (1 | 58, _) => path.end(balancer, "answered on this host".into()),
@@ -63,7 +63,7 @@ impl Tracer {
         (name, router): (&RouterName, &Router),
     ) -> Vec<Path> {
         let (to, object) = (path.tuple.destination.ip(), Some((Kind::Router, name)));
-        let Some((prefix, route)) = longest(router.routes.iter().map(|it| (it.0, it)), to) else {
+        let Some((prefix, route)) = longest_match(router.routes.iter().map(|it| (it.0, it)), to) else {
             return path.dropped("unroutable", object, format!("no route to {to}"));
         };
         let taking = |how: &str| {
@@ -89,7 +89,7 @@ impl Tracer {
 
     fn switch(&self, mut path: Path, from: Option<Workload<'_>>, network: &NetworkName, address: IpAddr) -> Vec<Path> {
         let Some(to) = self.workload(address, self.domain.networks.get(network).map(|it| it.vni)) else {
-            return self.nobody(path, address, "unknown_neighbour");
+            return self.drop_unowned(path, address, "unknown_neighbour");
         };
         let name = &to.station.endpoint;
         path.step(

@@ -12,9 +12,9 @@ use membership::id::{Label, NodeId};
 
 pub use self::path::{Path, Stage, Step, Tuple};
 pub use self::policy::{Check, Decision};
-use super::stage::owner::longest;
+use super::stage::owner::longest_match;
 use crate::compile::compile_part;
-use crate::forwarding::{Forwarding, Place, Route, Segment, Station};
+use crate::forwarding::{FdbEntry, Forwarding, Location, Route, Segment};
 use crate::object::Kind;
 use crate::types::name::{Mac, NetworkName, Vni};
 use crate::view::View;
@@ -40,7 +40,7 @@ pub struct Tracer {
 /// An attached endpoint.
 #[derive(Debug, Clone, Copy)]
 struct Workload<'a> {
-    station: &'a Station,
+    station: &'a FdbEntry,
     host: NodeId,
     network: &'a NetworkName,
     segment: &'a Segment,
@@ -108,7 +108,7 @@ impl Tracer {
             return self.inbound(path);
         }
         let Some(from) = self.workload(source, None) else {
-            return self.nobody(path, source, "source_address");
+            return self.drop_unowned(path, source, "source_address");
         };
         path.arrive(from.host);
         path.step(
@@ -126,7 +126,7 @@ impl Tracer {
             self.domain
                 .routers
                 .get(router)
-                .and_then(|it| longest(&it.routes, address))
+                .and_then(|it| longest_match(&it.routes, address))
         };
         let in_subnet = || {
             self.view
@@ -157,9 +157,11 @@ impl Tracer {
             .owners
             .get(&address)
             .filter(within)
-            .or_else(|| longest(held, address))?;
+            .or_else(|| longest_match(held, address))?;
         let station = &self.domain.stations[key];
-        let Place::Host(host) = station.place else { return None };
+        let Location::Host(host) = station.place else {
+            return None;
+        };
         let (network, segment) = self.domain.networks.iter().find(|(_, it)| it.vni == key.0)?;
         Some(Workload {
             station,
@@ -170,7 +172,7 @@ impl Tracer {
     }
 
     /// Drops a packet whose address has no FDB entry, and explains why.
-    fn nobody(&self, path: Path, address: IpAddr, reason: &'static str) -> Vec<Path> {
+    fn drop_unowned(&self, path: Path, address: IpAddr, reason: &'static str) -> Vec<Path> {
         let Some((name, seen)) = self
             .names
             .get(&address)

@@ -10,7 +10,7 @@ use crate::forwarding::chain::StepAction;
 use crate::forwarding::condition::Report;
 use crate::forwarding::{Action, Direction, Group, Rule};
 use crate::model::stage::owner::NO_GROUPS;
-use crate::model::stage::policy::{End, Spoken, deciding};
+use crate::model::stage::policy::{End, MatchFields, deciding_rule};
 use crate::object::Kind;
 use crate::object::chain::ChainDirection;
 use crate::object::kinds::domain::DefaultPolicy;
@@ -39,7 +39,7 @@ impl Check {
     /// Whether all checks pass in another view of the domain. Returns `None` if that view lacks one of their endpoints.
     #[must_use]
     pub fn pass_in(checks: &[Self], view: &View) -> Option<bool> {
-        let (default, ruleset) = policies::in_force(view, &mut Report::default());
+        let (default, ruleset) = policies::compile(view, &mut Report::default());
         let groups = |end: &Option<EndpointName>| match end {
             Some(name) => Some(ruleset.groups(&view.endpoints.get(name)?.spec.labels)),
             None => Some(BTreeSet::new()),
@@ -70,13 +70,13 @@ impl Check {
         let ends = [0, 1].map(|end| End {
             address: addresses[end].ip(),
             groups: groups[end],
-            asked: true,
+            evaluated: true,
         });
-        let rule = deciding(
+        let rule = deciding_rule(
             rules,
             direction,
             ends.into(),
-            Spoken::to(protocol, destination),
+            MatchFields::for_destination(protocol, destination),
             &mut Vec::new(),
         );
         Decision {

@@ -26,8 +26,8 @@ use crate::types::name::{Mac, Mtu, ValueError, Vni};
 use crate::types::prefix::Prefix;
 use crate::types::subnet::Subnet;
 
-/// The body version of [`KeptV3`].
-const KEPT: u16 = 3;
+/// The body version of [`TimestampedV3`].
+const TIMESTAMPED_VERSION: u16 = 3;
 
 /// Why a body cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -101,7 +101,7 @@ struct EndpointV2 {
 
 /// Wraps another body with the time at which the object acquired its exclusive resources. See `object::age`.
 #[derive(Serialize, Deserialize)]
-struct KeptV3 {
+struct TimestampedV3 {
     since: Stamp,
     version: u16,
     bytes: Vec<u8>,
@@ -143,8 +143,12 @@ impl Spec {
             (Kind::Endpoint, 2) => Ok(Self::Endpoint(read::<EndpointV2>(body)?.try_into()?)),
             (Kind::Router, 1) => Ok(Self::Router(read::<RouterV1>(body)?.try_into()?)),
             (Kind::SecurityPolicy, 1) => Ok(Self::SecurityPolicy(read::<PolicyV1>(body)?.try_into()?)),
-            (Kind::Network | Kind::Endpoint | Kind::Gateway, KEPT) => match read::<KeptV3>(body)? {
-                KeptV3 { version: KEPT, .. } => Err(BodyError::Nested),
+            (Kind::Network | Kind::Endpoint | Kind::Gateway, TIMESTAMPED_VERSION) => match read::<TimestampedV3>(body)?
+            {
+                TimestampedV3 {
+                    version: TIMESTAMPED_VERSION,
+                    ..
+                } => Err(BodyError::Nested),
                 kept => Self::decode(kind, &kept.inner()),
             },
             (_, numbered::VERSION) => numbered::decode(kind, &body.bytes),
@@ -153,7 +157,7 @@ impl Spec {
     }
 }
 
-impl KeptV3 {
+impl TimestampedV3 {
     fn inner(self) -> Body {
         Body {
             version: self.version,
@@ -163,16 +167,16 @@ impl KeptV3 {
 }
 
 /// Encodes a spec together with the time at which the object acquired its exclusive resources.
-pub(super) fn keep(since: Stamp, spec: &Spec) -> Body {
+pub(super) fn encode_with_age(since: Stamp, spec: &Spec) -> Body {
     let Body { version, bytes } = spec.encode();
     let bytes = bytes.to_vec();
-    body(KEPT, &KeptV3 { since, version, bytes })
+    body(TIMESTAMPED_VERSION, &TimestampedV3 { since, version, bytes })
 }
 
-/// The timestamp that [`keep`] stored in a body, if any.
-pub(super) fn kept_since(body: &Body) -> Option<Stamp> {
+/// The timestamp that [`encode_with_age`] stored in a body, if any.
+pub(super) fn carried_age(body: &Body) -> Option<Stamp> {
     // The timestamp is the first field, so it can be read without copying the inner body.
-    let kept = (body.version == KEPT).then(|| postcard::take_from_bytes(&body.bytes));
+    let kept = (body.version == TIMESTAMPED_VERSION).then(|| postcard::take_from_bytes(&body.bytes));
     kept?.ok().map(|(since, _)| since)
 }
 
@@ -186,11 +190,11 @@ fn body(version: u16, value: &impl Serialize) -> Body {
     }
 }
 
-fn wire(prefix: &Prefix) -> PrefixV1 {
+fn encode_prefix(prefix: &Prefix) -> PrefixV1 {
     (prefix.net().addr(), prefix.net().prefix_len())
 }
 
-fn prefix((address, length): PrefixV1) -> Result<Prefix, ValueError> {
+fn decode_prefix((address, length): PrefixV1) -> Result<Prefix, ValueError> {
     let net = IpNet::new(address, length).map_err(|_| ValueError::PrefixSyntax(format!("{address}/{length}")))?;
     net.try_into()
 }
@@ -344,7 +348,7 @@ impl TryFrom<EndpointV1> for EndpointSpec {
 
 impl From<EndpointSpec> for EndpointV2 {
     fn from(spec: EndpointSpec) -> Self {
-        let allowed = spec.allowed_addresses.iter().map(wire).collect();
+        let allowed = spec.allowed_addresses.iter().map(encode_prefix).collect();
         let endpoint = spec.into();
         Self { endpoint, allowed }
     }
@@ -354,7 +358,7 @@ impl TryFrom<EndpointV2> for EndpointSpec {
     type Error = BodyError;
 
     fn try_from(wire: EndpointV2) -> Result<Self, BodyError> {
-        let sources = wire.allowed.into_iter().map(|it| prefix(it).map(Source));
+        let sources = wire.allowed.into_iter().map(|it| decode_prefix(it).map(Source));
         Ok(Self {
             allowed_addresses: sources.collect::<Result<Vec<Source>, ValueError>>()?.try_into()?,
             ..wire.endpoint.try_into()?

@@ -93,7 +93,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::object::body::keep;
+    use crate::object::body::encode_with_age;
 
     const ROUTER: &[u8] = b"\xa2\x01\x81\x63lan\x03\x64core";
 
@@ -114,7 +114,7 @@ mod tests {
             let spec = document.object.spec;
             let mut bodies = vec![encode(&spec), spec.encode()];
             if matches!(spec.kind(), Kind::Network | Kind::Endpoint) {
-                bodies.push(keep(Stamp::default(), &spec));
+                bodies.push(encode_with_age(Stamp::default(), &spec));
             }
             for body in bodies {
                 assert_eq!(Spec::decode(spec.kind(), &body).as_ref(), Ok(&spec));

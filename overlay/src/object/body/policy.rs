@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{BodyError, PrefixV1, prefix, wire};
+use super::{BodyError, PrefixV1, decode_prefix, encode_prefix};
 use crate::object::SpecError;
 use crate::object::kinds::endpoint::LabelValue;
 use crate::object::kinds::policy::{
@@ -143,7 +143,7 @@ impl From<&Rule> for RuleV1 {
         };
         let peer = rule.peer.as_ref().map(|peer| match peer {
             Peer::Selector(selector) => PeerV1::Selector(selector.clone().into()),
-            Peer::Cidrs(cidrs) => PeerV1::Cidrs(cidrs.iter().map(wire).collect()),
+            Peer::Cidrs(cidrs) => PeerV1::Cidrs(cidrs.iter().map(encode_prefix).collect()),
         });
         let (traffic, description) = ((&rule.traffic).into(), rule.description.clone().into());
         Self {
@@ -168,7 +168,7 @@ impl TryFrom<RuleV1> for Rule {
             None => None,
             Some(PeerV1::Selector(selector)) => Some(Peer::Selector(selector.try_into()?)),
             Some(PeerV1::Cidrs(prefixes)) => {
-                let prefixes = prefixes.into_iter().map(prefix);
+                let prefixes = prefixes.into_iter().map(decode_prefix);
                 let prefixes = prefixes.collect::<Result<Vec<Prefix>, ValueError>>()?;
                 Some(Peer::Cidrs(prefixes.try_into()?))
             }
@@ -184,7 +184,7 @@ impl TryFrom<RuleV1> for Rule {
 
 impl From<&Traffic> for TrafficV1 {
     fn from(traffic: &Traffic) -> Self {
-        let list = |ports: &Ports| ports.written().map(PortRange::ends).collect();
+        let list = |ports: &Ports| ports.listed().map(PortRange::bounds).collect();
         match traffic {
             Traffic::Any => Self::Any,
             Traffic::Tcp(ports) => Self::Tcp(list(ports)),

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use membership::id::Label;
 use serde::{Deserialize, Serialize};
 
-use super::{BodyError, PrefixV1, prefix, wire};
+use super::{BodyError, PrefixV1, decode_prefix, encode_prefix};
 use crate::object::SpecError;
 use crate::object::kinds::router::{RouterSpec, StaticRoute, Target};
 
@@ -27,7 +27,10 @@ impl From<RouterSpec> for RouterV1 {
             Target::Via(hops) => TargetV1::Via(hops.clone().into()),
             Target::Blackhole => TargetV1::Blackhole,
         };
-        let routes = spec.routes.iter().map(|(prefix, to)| (wire(prefix), target(to)));
+        let routes = spec
+            .routes
+            .iter()
+            .map(|(prefix, to)| (encode_prefix(prefix), target(to)));
         Self {
             routes: routes.collect(),
             networks: spec.networks.into(),
@@ -44,7 +47,7 @@ impl TryFrom<RouterV1> for RouterSpec {
                 TargetV1::Via(hops) => Target::Via(hops.try_into()?),
                 TargetV1::Blackhole => Target::Blackhole,
             };
-            Ok(StaticRoute::new(prefix(to)?, target).map_err(SpecError::from)?)
+            Ok(StaticRoute::new(decode_prefix(to)?, target).map_err(SpecError::from)?)
         };
         let routes = wire.routes.into_iter().map(route);
         Ok(Self {

@@ -262,8 +262,8 @@ fn an_invalid_policy_or_router_cannot_be_read() {
         bytes: Bytes::copy_from_slice(bytes),
     };
     // Priority 0; a selector with `a NotIn []`; no rules.
-    let everybody = body(&[0, 0, 1, 1, b'a', 1, 0, 0, 0]);
-    let error = Spec::decode(Kind::SecurityPolicy, &everybody).unwrap_err();
+    let empty_not_in = body(&[0, 0, 1, 1, b'a', 1, 0, 0, 0]);
+    let error = Spec::decode(Kind::SecurityPolicy, &empty_not_in).unwrap_err();
     assert_eq!(error.to_string(), "NotIn needs at least one value");
     // Priority 0; an empty selector; TCP to 90-80.
     let ports = body(&[0, 0, 0, 1, 0, 0, 1, 1, 90, 80, 0, 0]);

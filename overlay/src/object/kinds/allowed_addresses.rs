@@ -40,7 +40,7 @@ impl TryFrom<Vec<Source>> for AllowedAddresses {
         SpecError::limit("allowed addresses", Self::MAX, given.len())?;
         let mut prefixes = BTreeSet::new();
         for Source(prefix) in given {
-            if let Some(why) = prefix.unusable() {
+            if let Some(why) = prefix.unusable_reason() {
                 return Err(SpecError::Source(prefix, why));
             }
             if !prefixes.insert(prefix) {
@@ -90,7 +90,7 @@ impl From<Source> for String {
 
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0.single() {
+        match self.0.host_address() {
             Some(address) => fmt::Display::fmt(&address, f),
             None => fmt::Display::fmt(&self.0, f),
         }

@@ -91,13 +91,13 @@ pub struct Container {
 impl EndpointSpec {
     /// Whether the endpoint may use MAC addresses besides its own.
     #[must_use]
-    pub fn has_more_macs(&self) -> bool {
+    pub fn has_extra_macs(&self) -> bool {
         !self.port_security || !self.allowed_macs.is_empty()
     }
 
     /// Whether the endpoint may use addresses that it could share with other endpoints.
-    pub(crate) fn shares(&self) -> bool {
-        self.has_more_macs() || !self.allowed_addresses.is_empty()
+    pub(crate) fn may_share_addresses(&self) -> bool {
+        self.has_extra_macs() || !self.allowed_addresses.is_empty()
     }
 }
 

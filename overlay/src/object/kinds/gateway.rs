@@ -121,18 +121,18 @@ impl GatewaySpec {
 
     /// Whether the address is in the gateway's address pool.
     #[must_use]
-    pub fn pools(&self, address: IpAddr) -> bool {
+    pub fn pool_contains(&self, address: IpAddr) -> bool {
         self.address_pool.iter().any(|prefix| prefix.contains(address))
     }
 
     /// Whether the gateway forwards traffic of this address's family.
     #[must_use]
-    pub fn carries(&self, address: IpAddr) -> bool {
+    pub fn supports_family(&self, address: IpAddr) -> bool {
         self.mode == GatewayMode::Host || self.next_hops.iter().any(|hop| hop.is_ipv4() == address.is_ipv4())
     }
 
     /// The external prefixes that no other gateway may have, each with the path of its field.
-    pub fn externals(&self) -> impl Iterator<Item = (&'static str, IpNet)> {
+    pub fn external_prefixes(&self) -> impl Iterator<Item = (&'static str, IpNet)> {
         let addresses = [
             ("spec.snatAddresses", &*self.snat_addresses),
             ("spec.virtualAddresses", &*self.virtual_addresses),

@@ -87,12 +87,12 @@ impl NetworkSpec {
     /// Returns the router address and subnet if `prefix` lies within a subnet and covers its router address. A wider
     /// prefix, such as 0.0.0.0/0, does not conflict, because an address's exact owner takes precedence over prefixes.
     #[must_use]
-    pub fn gateway_in(&self, prefix: Prefix) -> Option<(IpAddr, Subnet)> {
+    pub fn router_address_in(&self, prefix: Prefix) -> Option<(IpAddr, Subnet)> {
         let parted = self
             .subnets
             .iter()
             .filter(|subnet| subnet.net().contains(&prefix.net()));
-        let mut gateways = parted.map(|subnet| (subnet.gateway(), *subnet));
+        let mut gateways = parted.map(|subnet| (subnet.router_address(), *subnet));
         gateways.find(|(gateway, _)| prefix.contains(*gateway))
     }
 }

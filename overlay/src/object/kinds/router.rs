@@ -22,7 +22,7 @@ use crate::types::subnet::unusable_address;
 pub struct RouterSpec {
     /// The connected networks; a network has at most one router.
     #[schema(value_type = Vec<String>)]
-    pub networks: Joined,
+    pub networks: ConnectedNetworks,
     /// Static routes, in addition to the connected subnets.
     #[serde(default, skip_serializing_if = "Routes::is_empty")]
     #[schema(value_type = Vec<Raw>)]
@@ -60,7 +60,7 @@ pub enum RouterError {
     #[error("nothing can be routed to {0}: {1}")]
     Unroutable(Prefix, &'static str),
     /// A route has neither or both of `via` and `blackhole`.
-    #[error("a route to {0} has either `via` with one to {max} addresses or `blackhole: true`", max = Hops::MAX)]
+    #[error("a route to {0} has either `via` with one to {max} addresses or `blackhole: true`", max = NextHops::MAX)]
     Target(Prefix),
     /// The next hop and the prefix are of different address families.
     #[error("{hop} cannot be a next hop to {prefix}: one is IPv4, the other IPv6")]
@@ -70,13 +70,13 @@ pub enum RouterError {
 /// A router's connected networks: 1 to 64 distinct names, sorted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<Label>", into = "Vec<Label>")]
-pub struct Joined(BTreeSet<Label>);
+pub struct ConnectedNetworks(BTreeSet<Label>);
 
-impl Joined {
+impl ConnectedNetworks {
     pub const MAX: usize = 64;
 }
 
-impl Deref for Joined {
+impl Deref for ConnectedNetworks {
     type Target = BTreeSet<Label>;
 
     fn deref(&self) -> &BTreeSet<Label> {
@@ -84,7 +84,7 @@ impl Deref for Joined {
     }
 }
 
-impl TryFrom<Vec<Label>> for Joined {
+impl TryFrom<Vec<Label>> for ConnectedNetworks {
     type Error = SpecError;
 
     fn try_from(given: Vec<Label>) -> Result<Self, SpecError> {
@@ -102,8 +102,8 @@ impl TryFrom<Vec<Label>> for Joined {
     }
 }
 
-impl From<Joined> for Vec<Label> {
-    fn from(networks: Joined) -> Self {
+impl From<ConnectedNetworks> for Vec<Label> {
+    fn from(networks: ConnectedNetworks) -> Self {
         networks.0.into_iter().collect()
     }
 }
@@ -162,7 +162,7 @@ pub struct StaticRoute {
 impl StaticRoute {
     /// Fails if the prefix is reserved, or a next hop is of the other address family.
     pub fn new(prefix: Prefix, target: Target) -> Result<Self, RouterError> {
-        if let Some(why) = prefix.unusable() {
+        if let Some(why) = prefix.unusable_reason() {
             return Err(RouterError::Unroutable(prefix, why));
         }
         if let Target::Via(hops) = &target
@@ -178,7 +178,7 @@ impl StaticRoute {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
     /// Forward to one of these next hops, chosen by flow hash.
-    Via(Hops),
+    Via(NextHops),
     /// Drop silently.
     Blackhole,
 }
@@ -186,13 +186,13 @@ pub enum Target {
 /// One to eight distinct next hop addresses, sorted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<IpAddr>", into = "Vec<IpAddr>")]
-pub struct Hops(BTreeSet<IpAddr>);
+pub struct NextHops(BTreeSet<IpAddr>);
 
-impl Hops {
+impl NextHops {
     pub const MAX: usize = 8;
 }
 
-impl Deref for Hops {
+impl Deref for NextHops {
     type Target = BTreeSet<IpAddr>;
 
     fn deref(&self) -> &BTreeSet<IpAddr> {
@@ -200,7 +200,7 @@ impl Deref for Hops {
     }
 }
 
-impl TryFrom<Vec<IpAddr>> for Hops {
+impl TryFrom<Vec<IpAddr>> for NextHops {
     type Error = SpecError;
 
     fn try_from(given: Vec<IpAddr>) -> Result<Self, SpecError> {
@@ -221,8 +221,8 @@ impl TryFrom<Vec<IpAddr>> for Hops {
     }
 }
 
-impl From<Hops> for Vec<IpAddr> {
-    fn from(hops: Hops) -> Self {
+impl From<NextHops> for Vec<IpAddr> {
+    fn from(hops: NextHops) -> Self {
         hops.0.into_iter().collect()
     }
 }
@@ -238,7 +238,7 @@ struct Raw {
     /// Next hops: addresses of endpoints in the router's networks.
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Vec<String>)]
-    via: Option<Hops>,
+    via: Option<NextHops>,
     /// If true, packets to the prefix are dropped.
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = bool)]

@@ -89,7 +89,14 @@ impl Cluster {
 
     /// Sets the gateway's next hop. The external interface is the loopback, whose MAC address is zero.
     pub(super) fn set_next_hop(&mut self, mac: [u8; 6]) {
-        let id = self.domains[0].1.edge.gateways.values().next().unwrap().uplink();
+        let id = self.domains[0]
+            .1
+            .edge
+            .gateways
+            .values()
+            .next()
+            .unwrap()
+            .failover_group();
         for ((bench, _), ifindex) in self.hosts.iter_mut().zip([LOOPBACK, 0]) {
             bench.put(
                 "UPLINKS",

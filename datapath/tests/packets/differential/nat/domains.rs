@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use membership::hlc::Stamp;
 use overlay::object::Spec;
 use overlay::object::domain::Encapsulation;
-use overlay::view::edge::{PortBlock, PortBlocks, SeenGateway};
+use overlay::view::edge::{GatewayView, PortBlock, PortBlocks};
 use overlay::view::{PolicyVersion, View};
 
 use crate::differential::hosts::{B, HERE, node, tunnel_ends, vtep};
@@ -50,7 +50,7 @@ pub(super) fn domain(number: usize, mode: &str, underlay_v4: bool) -> (Plan, Vie
         match object.spec {
             Spec::Gateway(spec) => drop(view.edge.gateways.insert(
                 key,
-                SeenGateway {
+                GatewayView {
                     spec,
                     nodes,
                     conflict: None,

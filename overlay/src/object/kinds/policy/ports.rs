@@ -37,7 +37,7 @@ impl Ports {
     }
 
     /// The ranges as the manifest lists them: empty for all ports.
-    pub fn written(&self) -> impl ExactSizeIterator<Item = PortRange> + '_ {
+    pub fn listed(&self) -> impl ExactSizeIterator<Item = PortRange> + '_ {
         self.0.iter().copied()
     }
 
@@ -68,7 +68,7 @@ impl PortRange {
 
     /// The lowest and highest port.
     #[must_use]
-    pub fn ends(self) -> (u16, u16) {
+    pub fn bounds(self) -> (u16, u16) {
         (self.low, self.high)
     }
 
@@ -154,7 +154,7 @@ mod tests {
             ("1-65535", 1, 65535),
             ("7-7", 7, 7),
         ] {
-            assert_eq!(text.parse::<PortRange>().unwrap().ends(), (low, high), "{text}");
+            assert_eq!(text.parse::<PortRange>().unwrap().bounds(), (low, high), "{text}");
         }
         for text in [
             "",

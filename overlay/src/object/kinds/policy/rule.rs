@@ -196,7 +196,7 @@ impl Raw {
             ..
         } = rule;
         let text = |text: &str| Some(Scalar::Text(text.to_owned()));
-        let list = |ports: Ports| (ports.written().len() > 0).then(|| ports.written().collect());
+        let list = |ports: Ports| (ports.listed().len() > 0).then(|| ports.listed().collect());
         let (protocol, ports, icmp) = match traffic {
             Traffic::Any => (None, None, None),
             Traffic::Tcp(ports) => (text("tcp"), list(ports), None),
